@@ -447,6 +447,12 @@ class World:
     def _writes(self, key: str) -> None:
         self.laws.writes(key)
 
+    def mends_store(self) -> None:
+        """Have the store answer everybody, at once and rightly."""
+        self.laws.store_returns()
+        self.store_away.clear()
+        self.store_trouble, self.loop.threads_take = "", 0.0
+
     def empties_store(self) -> None:
         """Have somebody delete all that is in the store, the leader's lock included, and kops write its part again."""
         self.bucket.clear()

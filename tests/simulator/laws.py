@@ -74,6 +74,8 @@ class Laws:
         self._replaced_at: dict[str, set[str]] = {}
         #: When somebody emptied the store, and what it had; a leader takes a listing without its last backup for late, at first.
         self._emptied, self._had = 0.0, dict[int, float]()
+        #: Until when each machine had no store, the last time.
+        self._without_store: dict[str, float] = {}
         #: How many members were wanted before, and until when.
         self._wanted_before = (0, -_BLIND)
         #: Since when an operator's pause holds; None without one.
@@ -171,10 +173,17 @@ class Laws:
         return is_empty and self._is_calm() and self._world.in_contact(seen_by, row.name)
 
     def _is_backed_up(self, me: str, what: str) -> None:
-        """Rule S5; without a store no backup can be had."""
-        is_well = self._world.reaches_store(me) and not self._world.store_trouble
+        """Rule S5; without a store no backup can be had, and that it is back nobody knows at once."""
+        is_well = self._has_store(me) and self._now - self._without_store.get(me, 0.0) > _BLIND
         if is_well and self._now - max(self._known_backups().values(), default=0.0) > _FRESH + _SLACK:
             self.breaks(f"{what} without a backup of the last minutes")
+
+    def _has_store(self, name: str) -> bool:
+        return self._world.reaches_store(name) and not self._world.store_trouble
+
+    def store_returns(self) -> None:
+        """The store is to be well again, for all."""
+        self._without_store |= {name: self._now for name in self._world.machines if not self._has_store(name)}
 
     def _known_backups(self) -> dict[int, float]:
         """Return when each life of the cluster was last backed up, as far as a leader can know: no look tells of the second before."""

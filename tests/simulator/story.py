@@ -347,8 +347,7 @@ def befall(world: World, event: Event) -> None:  # noqa: C901, PLR0912, PLR0915 
         case "store-empty":
             return  # What a restore replaces is lost with its documents, and nobody could say which data is right.
         case "store-well":
-            world.store_trouble, world.loop.threads_take = "", 0.0
-            world.store_away.clear()
+            world.mends_store()
         case "still" if machine is not None:
             machine.stands_still_until = world.loop.time() + 40
         case "ahead" | "behind" if machine is not None:
@@ -425,8 +424,7 @@ def _end_faults(world: World) -> None:
     """Have all faults end, and operators who forgot a pause end it."""
     world.cuts.clear()
     world.noisy.clear()
-    world.store_away.clear()
-    world.store_trouble, world.loop.threads_take = "", 0.0
+    world.mends_store()
     world.backup_takes, world.restore_takes = 1.0, 2.0
     world.ambush = None
     ask(world, "resume", "")

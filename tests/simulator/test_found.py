@@ -13,6 +13,13 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a member that is replaced without the store is so too in the moment in which the store returns": Story(
+        seed=327081,
+        machines="abcde",
+        go="e",
+        is_busy=False,
+        events=(Event(400, "slow"), Event(13, "store-slow"), Event(400, "wipe", LEADER), Event(90, "store-away")),
+    ),
     "a clock that is set back keeps no member from being replaced": Story(
         seed=0, machines="abcde", events=(Event(8, "ahead", "the leader"), Event(1.5, "wipe", "etcd-b"))
     ),
