@@ -395,7 +395,7 @@ class World:
         named = next((r for r in etcd.rows.values() if r.name == machine.id), None)
         unnamed = next((r for r in etcd.rows.values() if not r.name and r.urls == node_of(machine.id).peer_urls), None)
         if is_new_cluster and named is not None:
-            if etcd.revision > 1 and not self.disaster:
+            if named.has_run and etcd.revision > 1 and not self.disaster:
                 self.broken.append(f"{machine.id} votes again under its old identity, without its log")
             disk.member_id, named.has_run = named.id, True
         elif unnamed is not None:

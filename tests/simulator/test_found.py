@@ -13,6 +13,12 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a founder that starts late for the first time has no old identity": Story(
+        seed=1007212,
+        machines="abc",
+        is_new=True,
+        events=(Event(40, "fire"), Event(20, "noisy", LEADER, begun=5), Event(0.3, "store-empty"), Event(8.8, "unqueue")),
+    ),
     "a member that is replaced without the store is so too in the moment in which the store returns": Story(
         seed=327081,
         machines="abcde",
