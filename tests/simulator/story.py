@@ -290,7 +290,8 @@ async def _look_after(world: World, story: Story) -> None:
         return
     world.is_busy = False
     before = world.restarted
-    await world.live(20 * 60, hurry=15)
+    # Looks must come sooner than what fails for good is tried again (`decide.LONGEST_PAUSE`), as a real leader's do: else it has them all.
+    await world.live(20 * 60, hurry=12)
     if world.restarted != before or not _is_healed(world):
         world.laws.breaks(f"a healed cluster is not left alone: {world.restarted - before} restarts, {what_is_wrong(world)}")
     if not world.laws.is_protected(life, within=20 * 60):

@@ -13,6 +13,9 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "backups go on beside what fails for good": Story(
+        seed=1008212, machines="abc", is_busy=False, events=(Event(400, "fire"), Event(400, "store-empty"), Event(5, "keeps"))
+    ),
     "a founder that starts late for the first time has no old identity": Story(
         seed=1007212,
         machines="abc",
