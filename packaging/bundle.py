@@ -68,6 +68,10 @@ if "SSL_CERT_FILE" not in os.environ:
             os.environ["SSL_CERT_FILE"] = bundle
             break
 
+import late_methods
+
+late_methods.install()
+
 if name == "protokube":
     from protokube.cli import main
 elif name == "etcd-manager":
@@ -102,6 +106,7 @@ def build(out: Path, architecture: str = "", *, source: Path = ROOT, exact: bool
         (metadata,) = (home / "site").glob("node_agents-*.dist-info")
         for record in ("RECORD", "WHEEL"):  # pip's own, with the versions of its tools
             (metadata / record).unlink()
+        shutil.copy(ROOT / "packaging/late_methods.py", home / "site")
         (home / "start.py").write_text(START % {"minor": PYTHON_MINOR})
         own = pack(home, scratch / "own.tar.xz", "--last")
         payload = libraries.read_bytes() + own.read_bytes()

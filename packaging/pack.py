@@ -1,14 +1,18 @@
 """Compile and pack one part of the single file; run by the very interpreter that goes into it, so that equal inputs give equal bytes.
 
-    python3 -S -B packaging/pack.py TREE ARCHIVE [--x86] [--halves] [--last]
+    python3 -S -B -X no_debug_ranges packaging/pack.py TREE ARCHIVE [--x86] [--halves] [--last]
 
-Each module of TREE becomes code without its source, under the path in TREE by which a traceback names it. ARCHIVE is a tar.xz in
-sorted order with fixed times and owners; without --last its end is open, so that another can be appended to it. --x86: most of it is
-machine code for that processor, which xz then compresses better. --halves: it has two streams, which two processors can unpack at once.
+Each module of TREE becomes code without its source, under the path in TREE by which a traceback names it. Without source that has no use
+for columns, and -X no_debug_ranges leaves them out.
+
+ARCHIVE is a tar.xz in sorted order with fixed times and owners; without --last its end is open, so that another can be appended to it.
+--x86: most of it is machine code for that processor, which xz then compresses better. --halves: it has two streams, which two processors
+can unpack at once.
 """
 
 from __future__ import annotations
 
+import ast
 import bisect
 import importlib.util
 import itertools
@@ -33,9 +37,17 @@ def compile_tree(tree: Path) -> None:
     for source in sorted(tree.rglob("*.py")):
         name = str(source.relative_to(tree))
         if name != "start.py":
-            code = compile(source.read_bytes(), name, "exec", dont_inherit=True)
+            code = compile(without_docstrings(ast.parse(source.read_bytes(), name)), name, "exec", dont_inherit=True)
             source.with_suffix(".pyc").write_bytes(importlib.util.MAGIC_NUMBER + UNCHECKED + dump(code))
             source.unlink()
+
+
+def without_docstrings(module: ast.Module) -> ast.Module:
+    """Return a module whose functions have no docstrings: each daemon would hold a megabyte of them. Unlike `-OO` this keeps assertions."""
+    for node in ast.walk(module):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and ast.get_docstring(node, clean=False) is not None:
+            node.body[0] = ast.copy_location(ast.Pass(), node.body[0])
+    return module
 
 
 def dump(code: CodeType) -> bytes:

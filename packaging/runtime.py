@@ -70,7 +70,8 @@ def pack(home: Path, archive: Path, *options: str) -> Path:
             copy_python(unpack_debs(files, Path(directory) / "tree"), Path(directory) / "home", this_machine())
             (Path(directory) / "home").rename(interpreter)
     loader = (str(interpreter / "lib/ld-linux.so"), "--argv0", str(interpreter / "bin/python3"), "--library-path", str(interpreter / "lib"))
-    command = [*loader, str(interpreter / "bin/python3"), "-S", "-B", str(ROOT / "packaging/pack.py"), str(home), str(archive), *options]
+    python = (*loader, str(interpreter / "bin/python3"), "-S", "-B", "-X", "no_debug_ranges")
+    command = [*python, str(ROOT / "packaging/pack.py"), str(home), str(archive), *options]
     subprocess.run(command, check=True, env={"PYTHONHASHSEED": "0", "LC_ALL": "C.UTF-8"})
     return archive
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 import tarfile
 from pathlib import Path
+from typing import Any
 
+import pytest
 from bundle import NEXT_STREAM
+from pack import without_docstrings
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULE = """\
@@ -52,3 +56,15 @@ def test_the_halves_of_an_archive_can_be_unpacked_at_once_or_all_in_one_go(tmp_p
 
         found = {path.relative_to(tmp_path / name).as_posix() for path in (tmp_path / name).rglob("*")}
         assert found == {"package", "package/__init__.pyc", "package/data.txt"}
+
+
+def test_functions_lose_their_docstrings_and_keep_their_assertions() -> None:
+    source = (
+        '"Help."\nclass Kind:\n  "A kind."\n  def only(self): "Nothing else."\ndef check(value):\n  "Check."\n  "text"\n  assert value\n'
+    )
+    made: dict[str, Any] = {}
+    exec(compile(without_docstrings(ast.parse(source)), "module", "exec"), made)  # noqa: S102
+
+    assert (made["__doc__"], made["Kind"].__doc__, made["Kind"].only.__doc__, made["check"].__doc__) == ("Help.", "A kind.", None, None)
+    with pytest.raises(AssertionError):
+        made["check"](0)

@@ -1,0 +1,97 @@
+"""Dataclasses whose methods are compiled late are what they are without that."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from parts import PYTHON_MINOR
+
+ROOT = Path(__file__).resolve().parents[2]
+pytestmark = pytest.mark.skipif(
+    not sys.version.startswith(f"{PYTHON_MINOR}."), reason=f"it is a part of the single file's Python, which is {PYTHON_MINOR}"
+)
+
+CLASSES = """
+import copy, inspect, pickle
+from dataclasses import InitVar, dataclass, field, replace
+from typing import Generic, Protocol, TypeVar
+
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class Value:
+    name: str
+    parts: tuple = field(default_factory=tuple)
+    secret: str = field(default="s", repr=False, compare=False)
+
+@dataclass
+class Base:
+    size: int
+    twice: InitVar[bool] = False
+    inner: object = None
+    def __post_init__(self, twice):
+        self.size *= 1 + twice
+
+class Heir(Base):
+    def __init__(self):
+        super().__init__(3, twice=True)
+
+class Named(Protocol):
+    name: str
+
+@dataclass(frozen=True)
+class Told(Named, Generic[TypeVar("T")]):
+    "With a docstring nobody asks for its signature."
+    name: str
+
+@dataclass(frozen=True, slots=True)
+class Empty:
+    "Without any field."
+"""
+USES = """
+def tried(act):
+    try:
+        return act()
+    except Exception as error:
+        return type(error).__name__, str(error)
+
+one, loop = Value(name="a"), Heir()
+loop.inner = loop
+for act in (
+    lambda: (one, replace(one, parts=(1,)), loop, Told("t"), Empty()),
+    lambda: (one == Value(name="a", secret="other"), one != Value(name="b"), one < Value(name="b"), one == 1, Empty() == Empty()),
+    lambda: (len({one, Value(name="a"), Told("a"), Empty()}), copy.deepcopy(one), pickle.loads(pickle.dumps(one))),
+    lambda: (inspect.signature(Value), inspect.signature(Told), Base.__doc__, Told.__eq__.__qualname__),
+    lambda: hash(loop),
+    lambda: Value(),
+    lambda: Value("a"),
+    lambda: setattr(one, "name", "b"),
+    lambda: delattr(Told("t"), "name"),
+):
+    print(tried(act))
+"""
+LATE = "import late_methods; late_methods.install()"
+
+
+def said(*parts: str) -> str:
+    argv = [sys.executable, "-c", "\n".join(parts)]
+    return subprocess.run(argv, cwd=ROOT / "packaging", check=True, capture_output=True, text=True, timeout=60).stdout
+
+
+def test_they_do_and_refuse_the_same() -> None:
+    assert said(LATE, CLASSES, USES) == said(CLASSES, USES)
+
+
+def test_only_what_is_used_is_compiled_and_that_once() -> None:
+    counted = """
+import sys
+compiled = []
+sys.addaudithook(lambda event, arguments: compiled.append(arguments) if event == "compile" else None)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Counted:
+    "A value."
+    name: str
+print(len(compiled), [repr(Counted(name="a")) for _ in range(3)] and len(compiled))
+"""
+    assert said(LATE, CLASSES, counted).split() == ["0", "2"]
