@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import signal
@@ -160,10 +161,16 @@ async def _picture(group: ManagerGroup) -> Mapping[str, str]:
     # Which members go when there are too many depends on who led etcd.
     for owners in (members.keys(), group.names - members.keys()):
         tops = [group.managers[name].data_dir for name in owners]
-        paths = Counter(lasting(str(path.relative_to(top))) for top in tops for path in top.rglob("*"))
+        paths = Counter(lasting(str(path.relative_to(top))) for top in tops for path in _all_below(top))
         whose = "members" if owners == members.keys() else "others"
         found |= {f"on disks of {whose}: {path}": str(count) for path, count in paths.items() if not _NOT_COMPARED_ON_DISKS.search(path)}
     return found
+
+
+def _all_below(top: Path) -> Iterator[Path]:
+    """Yield every file and directory; a living manager may delete one meanwhile, which ends `Path.rglob`."""
+    for directory, directories, files in os.walk(top):
+        yield from (Path(directory, name) for name in (*directories, *files))
 
 
 async def _members(group: ManagerGroup) -> Mapping[str, bool]:
