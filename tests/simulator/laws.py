@@ -13,7 +13,7 @@ from etcdmanager.control.claim import Claim
 from etcdmanager.etcd.quorum import quorum
 from etcdmanager.leader import actions as a
 from etcdmanager.peering.work import WorkKind
-from tests.simulator.simulated_store import Backups
+from tests.simulator.simulated_store import STALE, Backups
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import World
@@ -132,8 +132,8 @@ class Laws:
     # --- members
 
     def wanted(self, members: int) -> None:
-        """So many members were wanted until now; a leader that has just read that may act on it."""
-        self._wanted_before = members, self._now
+        """So many members were wanted until now; a leader that has just read that may act on it, and a stale store says it for longer."""
+        self._wanted_before = members, self._now + (STALE.total_seconds() if self._world.store_trouble == "stale" else 0)
 
     def lists(self, me: str) -> None:
         """A leader changes the list of members: never after a later one did."""
