@@ -1,4 +1,4 @@
-"""Telling an archive that is damaged from a disk that is: Python's libraries raise an error of their own for each kind of compression."""
+"""Opening tar archives, and telling one that is damaged from a disk that is: each kind of compression has errors of its own."""
 
 from __future__ import annotations
 
@@ -7,8 +7,35 @@ import tarfile
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from agents.errors import VerificationError
+
+_GZIP = b"\x1f\x8b"
+
+
+@contextmanager
+def opened_tar(path: Path) -> Iterator[tarfile.TarFile]:
+    """Open a tar archive (plain, gzip, xz, bzip2) as `tarfile` does, errors included; gzip is read with isal where that is installed.
+
+    That takes a third of the time, and nearly all that a node unpacks is gzip.
+    """
+    with path.open("rb") as file:
+        try:
+            from isal import igzip, isal_zlib
+        except ImportError:
+            is_quick = False
+        else:
+            is_quick = file.peek(len(_GZIP)).startswith(_GZIP)
+        if not is_quick:
+            with tarfile.open(fileobj=file, mode="r:*") as tar:
+                yield tar
+            return
+        try:
+            with igzip.IGzipFile(fileobj=file) as plain, tarfile.open(fileobj=plain, mode="r:") as tar:
+                yield tar
+        except isal_zlib.error as error:
+            raise tarfile.ReadError(str(error)) from error
 
 
 @contextmanager

@@ -13,12 +13,11 @@ import hashlib
 import json
 import os
 import shutil
-import tarfile
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from agents.archives import sound_archive
+from agents.archives import opened_tar, sound_archive
 from agents.documents import parse_json
 from agents.errors import VerificationError
 from agents.host.os_errors import translate
@@ -96,7 +95,7 @@ def member_path(name: str) -> str | None:
 def _extract_all(archive: Path, directory: Path) -> dict[str, str]:
     digests: dict[str, str] = {}
     size = 0
-    with tarfile.open(archive, "r:*") as tar:
+    with opened_tar(archive) as tar:
         for member in tar:
             path = member_path(member.name)
             if path is None or not member.isfile():

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import re
 import shutil
-import tarfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from agents.archives import sound_archive
+from agents.archives import opened_tar, sound_archive
 from agents.errors import AccessError, DeadlineError, NotFoundError, TransientError, VerificationError
 from agents.host.os_errors import translate
 from nodeup.assets.access import Access
@@ -95,7 +94,7 @@ def _taken_from(digest: str, fetch: Callable[[str, Path], None], wanted: Mapping
 
 def _files_of(layer: Path, wanted: Mapping[str, str], target: Path) -> Iterator[tuple[str, Path]]:
     """Yield the wanted files that a layer has; gzip and plain layers. A wanted path that is a link is not followed."""
-    with sound_archive("a layer is no archive that can be opened", code="image-digest"), tarfile.open(layer, "r:*") as tar:
+    with sound_archive("a layer is no archive that can be opened", code="image-digest"), opened_tar(layer) as tar:
         for member in tar:
             path = member_path(member.name.lstrip("/"))
             if path is None or path not in wanted or not member.isfile():

@@ -1,7 +1,9 @@
 from __future__ import annotations
 
+import gzip
 import hashlib
 import io
+import sys
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -83,6 +85,22 @@ def test_a_truncated_archive_leaves_nothing(tmp_path: Path) -> None:
 
     assert unpacked_members(tmp_path / "out") is None
     assert [path.name for path in tmp_path.iterdir()] == ["a.tgz"]
+
+
+@pytest.mark.parametrize("has_isal", [True, False])
+def test_gzip_is_unpacked_and_its_damage_refused_whichever_library_reads_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_isal: bool
+) -> None:
+    if not has_isal:
+        monkeypatch.setitem(sys.modules, "isal", None)
+    members = {"large": bytes(range(256)) * 10_000, "odd": b"x" * 513, "empty": b""}
+    archive = an_archive(tmp_path / "a.tgz", members)
+    assert {member.path: member.file.read_bytes() for member in unpack(archive, tmp_path / "out")} == members
+    # After the header: a block of a kind that there is not.
+    archive.write_bytes(gzip.compress(b"")[:10] + b"\xff" * 100)
+
+    with pytest.raises(VerificationError, match="no archive that can be unpacked"):
+        unpack(archive, tmp_path / "other")
 
 
 def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
