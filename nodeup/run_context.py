@@ -170,9 +170,9 @@ class EngineContext:
         """Return the node's addresses."""
         return self.addresses
 
-    def reload_units(self, host: Host) -> None:
+    def reload_units(self, host: Host, *, is_needed: Callable[[], bool] | None = None) -> None:
         """Share a reload."""
-        self.reloads.reload(host)
+        self.reloads.reload(host, is_needed=is_needed)
 
     def show_unit(self, host: Host, name: str) -> Mapping[str, str] | None:
         """Share a question."""

@@ -137,8 +137,8 @@ class RunContext(Protocol):
         """Record that the action ended well."""
         ...
 
-    def reload_units(self, host: Host) -> None:
-        """Have systemd read its unit files again; several who ask at the same time share one reload. Only for apply."""
+    def reload_units(self, host: Host, *, is_needed: Callable[[], bool] | None = None) -> None:
+        """Have systemd read its unit files again, if that `is_needed` still; who ask at the same time share one reload. Only for apply."""
         ...
 
     def show_unit(self, host: Host, name: str) -> Mapping[str, str] | None:

@@ -5,6 +5,7 @@ systemd runs all of its generators for it, and does nothing else meanwhile: a co
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from threading import Lock
 
 from agents.host.protocol import Host
@@ -19,11 +20,14 @@ class Reloads:
         #: Numbers of the last reload that began, and of the last one that went well.
         self._begun = self._done = 0
 
-    def reload(self, host: Host) -> None:
-        """Return when systemd knows every unit file as it was at the call, or a later state of it; TransientError when it does not."""
+    def reload(self, host: Host, *, is_needed: Callable[[], bool] | None = None) -> None:
+        """Return when systemd knows every unit file as it was at the call, or a later state of it; TransientError when it does not.
+
+        `is_needed` is asked in the place of that, when no reload is under way: one that began before the call may have been enough.
+        """
         next_one = self._begun + 1
         with self._turn:
-            if self._done >= next_one:
+            if self._done >= next_one or (is_needed is not None and not is_needed()):
                 return
             self._begun += 1
             systemctl(host, "daemon-reload")

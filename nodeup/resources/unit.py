@@ -12,6 +12,7 @@ import logging
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 
 from agents.documents import parse_json
 from agents.errors import DeadlineError, NotFoundError, TransientError
@@ -137,16 +138,18 @@ class Unit:
         switched = self.is_managed and self.enabled is not None and (actual is None or actual.enabled != self.enabled)
         if switched:
             systemctl(host, "enable" if self.enabled else "disable", "--no-reload", self.full_name)
-        if self._is_outdated(context.show_unit(host, self.full_name) or {}):
-            context.reload_units(host)
+        is_outdated = partial(self._is_outdated, host, context)
+        if is_outdated():
+            context.reload_units(host, is_needed=is_outdated)
         if self.is_managed:
             self._set_running(host, context, actual)
 
-    def _is_outdated(self, shown: Mapping[str, str]) -> bool:
+    def _is_outdated(self, host: Host, context: RunContext) -> bool:
         """Whether systemd has to read all unit files again to know this one as it is now.
 
         Since release 247 it finds new files by itself, and a control plane has a dozen of them. Reading all takes it as long as a start.
         """
+        shown = context.show_unit(host, self.full_name) or {}
         is_known = shown.get("LoadState") == "loaded" and shown.get("NeedDaemonReload") != "yes"
         is_switched = not self.is_managed or self.enabled is None or _is_enabled(shown) == self.enabled
         return not (is_known and is_switched)

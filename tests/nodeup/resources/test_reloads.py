@@ -82,6 +82,28 @@ def test_those_who_ask_during_a_reload_share_the_next_one(
     assert host.commands == [RELOAD, RELOAD]
 
 
+def test_who_asks_during_a_reload_that_was_enough_for_it_needs_none() -> None:
+    host, reloads = FakeHost(), Reloads()
+    runs, goes_on, is_over = threading.Event(), threading.Event(), threading.Event()
+
+    def hold(argv: tuple[str, ...]) -> CommandResult | None:
+        runs.set()
+        assert goes_on.wait(60)
+        is_over.set()
+        return None
+
+    host.answer(RELOAD, effect=hold)
+    with ThreadPoolExecutor(2) as pool:
+        first = pool.submit(reloads.reload, host, is_needed=lambda: True)
+        assert runs.wait(60)
+        second = pool.submit(reloads.reload, host, is_needed=lambda: not is_over.is_set())
+        goes_on.set()
+        first.result(60)
+        second.result(60)
+
+    assert host.commands == [RELOAD]
+
+
 def test_a_reload_that_failed_serves_nobody() -> None:
     host, reloads = FakeHost(), Reloads()
     host.answer(RELOAD, exit_code=1, stderr="Connection timed out")
