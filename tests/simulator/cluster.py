@@ -54,6 +54,8 @@ class Lock:
         self.above = 0
         #: When it was last renewed, or could have been.
         self._renewed = 0.0
+        #: Whether this life of the manager ever took it: one that is started again takes its own lock anew, under the next epoch.
+        self.was_taken = False
 
     def _until(self) -> float:
         now = self._world.loop.time()
@@ -63,7 +65,7 @@ class Lock:
 
     @property
     def is_ours(self) -> bool:
-        return self._world.holder == self._machine.id
+        return self.was_taken and self._world.holder == self._machine.id
 
     @property
     def is_held(self) -> bool:
@@ -89,7 +91,7 @@ class Lock:
             holder=world.holder, instance="", epoch=world.epoch, renewed_at=renewed, expires_at=renewed + TTL, acquired_at=renewed
         )
         world.epoch = max(world.epoch, self.above) + 1
-        world.holder = self._machine.id
+        world.holder, self.was_taken = self._machine.id, True
         self._renewed, world.renewed_at = world.loop.time(), self._machine.clock.now()
 
     def require(self, epoch: int) -> timedelta:
@@ -544,6 +546,9 @@ class World:
         if holder is not None and holder[1].is_held:
             return
         now = self.loop.time()
+        if holder is not None and not holder[1].was_taken and self.reaches_store(self.holder):
+            holder[1].take()
+            return
         if holder is not None and self.reaches_store(self.holder) is False and now < holder[1]._renewed + _TTL:
             return
         able = [name for name, (_, lock) in self.leaders.items() if self.reaches_store(name) and now >= lock.abstains_until]
