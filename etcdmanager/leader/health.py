@@ -7,6 +7,8 @@ durations are handed over, each of which *one* machine measured by its own clock
     leader of epoch 7    since ──────────────── last renewal of its lock        counted
     nobody leads                                                                not counted: nobody saw
     leader of epoch 8                                  first look ── now        counted on from there
+
+A leader whose looks fail for long counts anew (`memory.UNSEEN_FOR`).
 """
 
 from __future__ import annotations

@@ -207,6 +207,7 @@ class LeaderLoop:
             with self._timed("observe"):
                 view = await self._observer.observe(self._term.memory, epoch=lease.epoch, now=self._moment())
         except AgentError as error:
+            self._term.memory.look_failed(self._moment())
             self._tell_error(lease, error)
             return WAITING
         await self._keep_health(self._term, view)
@@ -240,6 +241,7 @@ class LeaderLoop:
             promised = await self._ask_for_promises(term)
             view = await self._observer.observe(term.memory, epoch=term.lease.epoch, now=self._moment(), store_away=True)
         except AgentError as error:
+            term.memory.look_failed(self._moment())
             self._tell_error(term.lease, error)
             return AT_REST
         await self._tell_endpoints(term, view)

@@ -26,6 +26,10 @@ BACKUPS_FRESH = timedelta(minutes=1)
 #: How long a store may take to list a backup. Most do it at once; replicas of Swift that answer do it within seconds.
 LISTED_WITHIN = timedelta(minutes=1)
 
+#: Where all looks failed for longer, a member may have served meanwhile, and be away anew: a machine is back from a reboot in that time.
+#: Much shorter, and a store that often fails would keep a dead member listed.
+UNSEEN_FOR = timedelta(seconds=30)
+
 
 def troubles_after(troubles: Mapping[str, Trouble], rule: str, action: Action) -> dict[str, Trouble]:
     """Return the troubles, by rule, that are left once a rule's action worked. Pure.
@@ -52,6 +56,8 @@ class Memory:
     answering: frozenset[int] = frozenset()
     #: For how long members did not serve under the leaders before, until it is counted once; None: not read yet.
     watched: Mapping[int, timedelta] | None = None
+    #: Since when no look told who serves, because one failed; None where none has since.
+    blind_since: datetime | None = None
     #: What the store says of members that do not serve.
     kept: UnhealthyMembers | None = None
     #: The lock as it was before this leadership.
@@ -83,7 +89,7 @@ class Memory:
         self.answered_itself = {member: at + by for member, at in self.answered_itself.items()}
         self.absent = {peer: replace(absent, since=absent.since + by) for peer, absent in self.absent.items()}
         self.taken = {name: at + by for name, at in self.taken.items()}
-        self.last_cleanup = moved(self.last_cleanup, by)
+        self.last_cleanup, self.blind_since = moved(self.last_cleanup, by), moved(self.blind_since, by)
         self.backups_changed()
         self.maintenance = self.maintenance.moved(by)
 
@@ -115,9 +121,19 @@ class Memory:
             if name != rule and now - trouble.last > timedelta(minutes=5):
                 del self.troubles[name]
 
+    def look_failed(self, now: datetime) -> None:
+        """Note that nothing was seen."""
+        self.blind_since = self.blind_since or now
+
     def note_health(self, serving: Iterable[int], listed: Iterable[int], now: datetime) -> None:
-        """Keep for each listed member since when it does not serve; a first sighting counts on from what the leaders before saw."""
+        """Keep for each listed member since when it does not serve; a first sighting counts on from what the leaders before saw.
+
+        After looks that failed for long, counting begins anew.
+        """
         watched, self.watched = self.watched or {}, {}
+        if self.blind_since is not None and now - self.blind_since > UNSEEN_FOR:
+            watched, self.unhealthy = {}, {}
+        self.blind_since = None
         self.unhealthy = {i: since_when(self.unhealthy, watched, i, now) for i in set(listed) - set(serving)}
 
     def note_answers(self, answering: Iterable[int], now: datetime) -> None:

@@ -263,6 +263,22 @@ def test_a_member_that_is_away_for_a_moment_keeps_its_place_though_the_leaders_c
     world.loop.run(story())
 
 
+def test_a_member_that_was_back_while_all_looks_failed_keeps_its_place_when_it_is_away_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = founded("abc", spare="x")
+    # The store renews the lock, and loses every other answer.
+    monkeypatch.setattr(world.random, "choice", lambda fates: fates[-1])
+
+    async def story() -> None:
+        for after, what in ((5, "die"), (30, "store-lossy"), (5, "boot"), (400, "die"), (1, "store-well")):
+            await world.live(after)
+            befall(world, Event(0, what, "etcd-c"))
+        await world.live(60)
+        assert {row.name for row in world.etcds["token-1"].rows.values()} == {"etcd-a", "etcd-b", "etcd-c"}
+        assert world.broken == []
+
+    world.loop.run(story())
+
+
 def test_where_two_members_come_back_empty_an_operator_need_replace_only_one() -> None:
     world = founded("abcde")
 

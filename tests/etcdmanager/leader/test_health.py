@@ -15,7 +15,7 @@ from etcdmanager.backups.retention import Retention
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.control.unhealthy import UNHEALTHY, UnhealthyMembers, parse_unhealthy, render_unhealthy
 from etcdmanager.leader.health import to_keep, watched_for
-from etcdmanager.leader.memory import Memory
+from etcdmanager.leader.memory import UNSEEN_FOR, Memory
 from etcdmanager.leader.observe import Observer
 from etcdmanager.leader.rules.membership import REPLACE_AFTER, REPLACE_DEAD_AFTER
 from etcdmanager.leader.view import BackupPolicy
@@ -50,6 +50,19 @@ def test_of_a_leader_before_the_former_only_what_it_wrote_counts() -> None:
 
 def test_a_leader_whose_clock_was_set_just_before_it_ended_did_not_watch_for_hours() -> None:
     assert watched_for(kept(NOW - SECOND), lock(NOW + 3 * HOUR)) == {1: SECOND}
+
+
+@pytest.mark.parametrize(("blind_for", "is_anew"), [(UNSEEN_FOR, False), (UNSEEN_FOR + SECOND, True)])
+@pytest.mark.parametrize("seen_by", ["this leader", "a former one"])
+def test_a_member_that_may_have_served_while_no_look_worked_is_waited_for_anew(blind_for: timedelta, is_anew: bool, seen_by: str) -> None:
+    memory = Memory(unhealthy={1: NOW - HOUR}) if seen_by == "this leader" else Memory(watched={1: HOUR})
+    memory.look_failed(NOW - blind_for)
+    memory.look_failed(NOW - SECOND)
+
+    memory.note_health([], [1], NOW)
+    memory.note_health([], [1], NOW + HOUR)
+
+    assert memory.unhealthy == {1: NOW if is_anew else NOW - HOUR}
 
 
 @pytest.mark.parametrize("renewed_at", [NOW - HOUR, NOW, NOW + SECOND])
