@@ -70,7 +70,7 @@ class Laws:
         self._lists = 0
         #: The restores that passed their point of no return.
         self._committed: set[str] = set()
-        #: Who had data in place, and was heard of by the leader, when a restore began to swap its own in; by the restored cluster's token.
+        #: Who had data in place, and could be asked by the leader, when a restore began to swap its own in; by the restored cluster's token.
         self._replaced_at: dict[str, set[str]] = {}
         #: When somebody emptied the store, and what it had; a leader takes a listing without its last backup for late, at first.
         self._emptied, self._had = 0.0, dict[int, float]()
@@ -264,7 +264,7 @@ class Laws:
             return
         # A damaged member cannot say what it has; the plan of the restore says that it may be newer.
         sound = [one for one in world.machines.values() if one.disk.token and not one.damaged]
-        self._replaced_at[prepared.token] = {one.id for one in sound if world.in_contact(by, one.id)}
+        self._replaced_at[prepared.token] = {one.id for one in sound if world.links(by, one.id)}
         request = world.control.request(claim.command)
         gone = request.gone if request is not None else ()
         for old in world.etcds.values():
