@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import assert_never
 
-from agents.errors import NotFoundError, TransientError
+from agents.errors import AgentError, NotFoundError, TransientError
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.control.backup_request import BackupAnswer
 from etcdmanager.control.formation import Formation
@@ -26,9 +27,13 @@ from etcdmanager.leader.execute_maintenance import MaintenanceExecutor
 from etcdmanager.leader.execute_restore import RestoreExecutor
 from etcdmanager.leader.group import Surroundings
 from etcdmanager.leader.member_calls import SHORT, MemberCalls, Order, answer_requests, new_token
+from etcdmanager.leader.view import Peer
 from etcdmanager.peering import messages as m
 
 log = logging.getLogger(__name__)
+
+#: The id that etcd gives to no lease.
+_NO_LEASE = 0
 
 #: How long answers to backup-now stay for whoever asked.
 ANSWERS_STAY = timedelta(days=7)
@@ -100,7 +105,7 @@ class Executor:
             case a.RemoveMember():
                 await self._remove(order, action)
             case a.StopRemoved(peer=peer):
-                await self._calls.connection(peer).stop_etcd(order.authority.header, deadline=order.authority.within(SHORT))
+                await self._stop_removed(order, order.peer(peer))
             case a.MoveRaftLeader(peer=peer):
                 await self._move_leader(order, peer)
             case a.AnswerMemberRequest(request=request, text=text, code=code):
@@ -183,6 +188,26 @@ class Executor:
         if action.request:
             known = order.memory.maintenance
             order.memory.maintenance = replace(known, removed_for=known.removed_for | {action.request})
+        try:
+            await self._make_removal_last(order, [p for p in order.view.peers if p is not removed])
+        except AgentError as error:
+            log.warning("the removal of member %x may not outlast a power cut until something is written: %s", action.member_id, error)
+
+    async def _stop_removed(self, order: Order, peer: Peer) -> None:
+        """Have a peer put its data aside; the leader that removed its member may have ended before it made that last."""
+        others = [p for p in order.view.configured if p is not peer and p.cluster_token == peer.cluster_token]
+        await self._make_removal_last(order, others)
+        await self._calls.connection(peer.id).stop_etcd(order.authority.header, deadline=order.authority.within(SHORT))
+
+    async def _make_removal_last(self, order: Order, staying: Sequence[Peer]) -> None:
+        """Have etcd append an entry to its log that changes nothing, through the first of these that serves, if one does.
+
+        That an entry is committed reaches etcd's disk only with the next one. The last member of two that loses its power before does not
+        know that it is alone, and waits for the other one's vote for ever. Revoking no lease is logged under any alarm, too.
+        """
+        if (asked := next((p for p in staying if p.serves), None)) is not None:
+            with suppress(NotFoundError):
+                await self._calls.etcd(asked).revoke(_NO_LEASE, deadline=order.authority.within(SHORT))
 
     async def _add_learner(self, order: Order, name: str, *, list_first: bool) -> None:
         """Prepare the peer, list it as a learner, have it join. Cut off after listing, `join_learner` goes on from there."""

@@ -169,3 +169,22 @@ def test_a_cluster_is_recovered_from_its_last_member_with_what_no_backup_has(tmp
 def recoverable(group: ManagerGroup) -> bool:
     argv = [sys.executable, "-m", "etcdmanager.cli", "recover-from-member", "main", "etcd-a", "--plan", "--backup-store", group.store_url]
     return subprocess.run(argv, capture_output=True, check=False).returncode == 0
+
+
+def test_the_last_member_of_a_cluster_that_shrank_comes_back_after_a_power_cut_though_nothing_was_written_since(tmp_path: Path) -> None:
+    """etcd stores that a removal is committed only with its next entry. Without that it waits for the removed member's vote, for ever."""
+    with manager_group(tmp_path, 3) as group:
+
+        async def scenario() -> None:
+            group.start_all()
+            await group.until_written("etcd-a", b"key", b"value")
+            await group.until_healthy()
+            want(group, 1)
+            await group.until(lambda: sum(bool(_data(group, name)) for name in group.names) == 1, within=120)
+            (last,) = (name for name in group.names if _data(group, name))
+            group.kill(last, etcd=True)
+            group.start(last)
+            await group.until_written(last, b"after", b"write", within=40)
+            assert await value(group, last) == b"value"
+
+        asyncio.run(scenario())

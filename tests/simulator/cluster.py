@@ -376,6 +376,7 @@ class World:
             _, group = self.raft(etcd)
             etcd.revision += 1
             etcd.keys += 1
+            etcd.ends_with_removal = False
             self.acked = etcd.keys
             for name in group:
                 self.machines[name].disk.revision = etcd.revision

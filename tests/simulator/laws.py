@@ -195,6 +195,8 @@ class Laws:
         is_member = etcd is not None and machine.disk.member_id in etcd.rows and self._world.serving() == [etcd]
         if is_member and self._is_calm() and not self._is_replaced(machine.disk.token):
             self.breaks(f"a listed member is stopped: {machine.id}")
+        if etcd is not None and etcd.ends_with_removal and len(etcd.rows) == 1 and not is_member and self._world.serving() == [etcd]:
+            self.breaks(f"a member is stopped whose removal the last one would forget with its power: {machine.id}")
 
     def _is_replaced(self, token: str) -> bool:
         """Return whether a restore that can no longer be called off replaces this cluster."""

@@ -85,6 +85,8 @@ class Etcd:
     #: How many writes of clients it holds; each was acknowledged.
     keys: int = 0
     raft_leader: str = ""
+    #: Whether a removal is the last entry of its log: that it is committed is then on no disk.
+    ends_with_removal: bool = False
 
 
 @dataclass(slots=True, kw_only=True)
@@ -641,6 +643,7 @@ class Client:
             if not row.is_learner and row.name in group and active - 1 < quorum(len(voters)) and len(voters) > 1 and active < len(voters):
                 raise TransientError("etcdserver: unhealthy cluster", code="etcd-unhealthy")
             del etcd.rows[member_id]
+            etcd.ends_with_removal = True
 
         await self._change(remove, deadline)
 
@@ -683,4 +686,7 @@ class Client:
         return await self._agree(lambda _etcd, _group: 1, deadline)
 
     async def revoke(self, lease: int, *, deadline: timedelta) -> None:
-        await self._agree(lambda _etcd, _group: None, deadline)
+        def log(etcd: Etcd, _: frozenset[str]) -> None:
+            etcd.ends_with_removal = False
+
+        await self._agree(log, deadline)

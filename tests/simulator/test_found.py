@@ -13,6 +13,7 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a removal is made to last where nobody writes": Story(seed=0, machines="abc", is_busy=False, events=(Event(5, "members", "1"),)),
     "backups go on beside what fails for good": Story(
         seed=1008212, machines="abc", is_busy=False, events=(Event(400, "fire"), Event(400, "store-empty"), Event(5, "keeps"))
     ),
