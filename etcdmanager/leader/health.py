@@ -19,8 +19,10 @@ from datetime import datetime, timedelta
 from etcdmanager.control.unhealthy import UnhealthyMembers
 from etcdmanager.leadership.claim import LockRecord
 
-#: A leader replaces a member sooner. Where one seems to have watched for longer, its clock may have been set just before it ended.
-_BELIEVED = timedelta(minutes=10)
+#: While a member does not serve, that is written down again so often: eight times more seldom than the lock.
+WRITTEN_EVERY = timedelta(seconds=30)
+#: Where a leader seems to have watched for longer since, it could not look or could not write, or its clock was set just before it ended.
+_BELIEVED = 2 * WRITTEN_EVERY
 
 
 def watched_for(kept: UnhealthyMembers | None, former: LockRecord | None) -> dict[int, timedelta]:
@@ -47,7 +49,10 @@ def since_when(unhealthy: Mapping[int, datetime], watched: Mapping[int, timedelt
 def to_keep(
     unhealthy: Mapping[int, datetime], kept: UnhealthyMembers | None, *, by: str, epoch: int, now: datetime
 ) -> UnhealthyMembers | None:
-    """Return what the store shall say in place of `kept`; None where that says it already."""
+    """Return what the store shall say in place of `kept`; None where that says it already, and is not old."""
     since = tuple(sorted(unhealthy.items()))
-    changed = bool(since) if kept is None or not kept.since else (kept.since, kept.epoch) != (since, epoch)
+    if kept is None or not kept.since:
+        changed = bool(since)
+    else:
+        changed = (kept.since, kept.epoch) != (since, epoch) or now - kept.written_at >= WRITTEN_EVERY
     return UnhealthyMembers(by=by, epoch=epoch, written_at=now, since=since) if changed else None

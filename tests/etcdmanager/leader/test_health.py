@@ -14,7 +14,7 @@ from agents.stores.memory import MemoryStore
 from etcdmanager.backups.retention import Retention
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.control.unhealthy import UNHEALTHY, UnhealthyMembers, parse_unhealthy, render_unhealthy
-from etcdmanager.leader.health import to_keep, watched_for
+from etcdmanager.leader.health import WRITTEN_EVERY, to_keep, watched_for
 from etcdmanager.leader.memory import UNSEEN_FOR, Memory
 from etcdmanager.leader.observe import Observer
 from etcdmanager.leader.rules.membership import REPLACE_AFTER, REPLACE_DEAD_AFTER
@@ -46,6 +46,13 @@ def test_of_a_leader_before_the_former_only_what_it_wrote_counts() -> None:
     assert watched_for(kept(NOW - 30 * SECOND, epoch=5), lock(NOW + HOUR)) == {1: 30 * SECOND}
     assert watched_for(kept(NOW - 30 * SECOND), None) == {1: 30 * SECOND}
     assert watched_for(None, lock(NOW)) == {}
+
+
+def test_a_leader_that_renewed_its_lock_and_did_not_write_again_may_have_seen_the_member_serve() -> None:
+    record = kept(NOW - SECOND)
+    assert to_keep({1: NOW - SECOND}, record, by="etcd-a", epoch=7, now=NOW + WRITTEN_EVERY - SECOND) is None
+    assert to_keep({1: NOW - SECOND}, record, by="etcd-a", epoch=7, now=NOW + WRITTEN_EVERY) is not None
+    assert watched_for(record, lock(NOW + 2 * WRITTEN_EVERY)) == {1: SECOND}
 
 
 def test_a_leader_whose_clock_was_set_just_before_it_ended_did_not_watch_for_hours() -> None:
@@ -92,7 +99,7 @@ def test_the_store_is_written_when_a_member_begins_or_ceases_to_serve_and_by_eac
     assert to_keep({}, None, by="a", epoch=1, now=NOW) is None, "all well, and nothing was ever written"
     first = to_keep({1: NOW}, None, by="a", epoch=1, now=NOW)
     assert first is not None
-    assert to_keep({1: NOW}, first, by="a", epoch=1, now=NOW + HOUR) is None, "nothing changed"
+    assert to_keep({1: NOW}, first, by="a", epoch=1, now=NOW + SECOND) is None, "nothing changed"
     taken_over = to_keep({1: NOW}, first, by="b", epoch=2, now=NOW)
     assert taken_over is not None
     assert taken_over.epoch == 2
