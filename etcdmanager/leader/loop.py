@@ -292,7 +292,8 @@ class LeaderLoop:
             self._tell_error(term.lease, error)
             return WAITING
         if isinstance(decision.action, _CHANGES_THE_LIST) and not have_majority(view.members or (), alone):
-            log.info("membership waits until a majority of managers is promised to no former leader")
+            if view.now == self.news.since:
+                log.info("membership waits until a majority of managers is promised to no former leader")
             return WAITING
         return await self._execute(term, decision, Order(action=decision.action, view=view, authority=term.authority, memory=term.memory))
 
