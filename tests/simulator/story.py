@@ -367,6 +367,8 @@ def befall(world: World, event: Event) -> None:  # noqa: C901, PLR0912, PLR0915 
             world.bucket.keeps_all = True
         case "refuses" if machine is not None:
             machine.refuses = world.random.choice(_REQUESTS)
+        case "returns" if world.store_trouble or world.store_away & world.gone:
+            return  # Only the store tells such a machine that it was given up; see docs/restores.md.
         case "returns":
             for name in sorted(world.gone):
                 world.gone.discard(name)
