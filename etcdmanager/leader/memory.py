@@ -178,5 +178,7 @@ class Memory:
         self.backups_seen = None
 
     def backups_are_fresh(self, now: datetime) -> bool:
-        """Return whether the last listing still counts."""
-        return self.backups_seen is not None and now - self.backups_seen < BACKUPS_FRESH
+        """Return whether the last listing still counts; not once a backup of ours that it lacks should be there."""
+        listed = {backup.name for backup in self.backups}
+        is_overdue = any(name not in listed and now - at >= LISTED_WITHIN for name, at in self.taken.items())
+        return self.backups_seen is not None and now - self.backups_seen < BACKUPS_FRESH and not is_overdue

@@ -13,6 +13,16 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a backup that somebody deleted seconds after it was taken counts for a minute, and not for two": Story(
+        seed=1092851,
+        machines="abc",
+        is_busy=False,
+        is_old=True,
+        events=(
+            *(Event(40, "store-empty"), Event(13, "wipe", "etcd-c"), Event(0.3, "store-full"), Event(0.3, "store-empty")),
+            *(Event(20, "alone", begun=3), Event(1, "members", "5", cut=2)),
+        ),
+    ),
     "a removal is made to last where nobody writes": Story(seed=0, machines="abc", is_busy=False, events=(Event(5, "members", "1"),)),
     "backups go on beside what fails for good": Story(
         seed=1008212, machines="abc", is_busy=False, events=(Event(400, "fire"), Event(400, "store-empty"), Event(5, "keeps"))
