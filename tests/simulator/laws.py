@@ -68,6 +68,8 @@ class Laws:
         self._following: tuple[int, list[int]] | None = None
         #: The epoch of the last leader that changed the list of members.
         self._lists = 0
+        #: The epoch under which each manager last began something; its request may arrive when it leads no more.
+        self._began_under: dict[str, int] = {}
         #: The restores that passed their point of no return.
         self._committed: set[str] = set()
         #: Who had data in place, and could be asked by the leader, when a restore began to swap its own in; by the restored cluster's token.
@@ -116,7 +118,8 @@ class Laws:
 
     def begins(self, me: str, action: a.Action) -> None:
         """A leader begins something: only while it leads, and during a pause nothing new."""
-        world, (_, lock) = self._world, self._world.leaders[me]
+        world, (loop, lock) = self._world, self._world.leaders[me]
+        self._began_under[me] = loop.news.epoch
         if not lock.is_held and lock.orphaned is None:
             self.breaks(f"{me} acts, and its leadership is over: {a.describe(action)}")
         since, is_right = self.paused_since, not world.machines[me].clock.ahead
@@ -137,7 +140,7 @@ class Laws:
 
     def lists(self, me: str) -> None:
         """A leader changes the list of members: never after a later one did."""
-        epoch = self._world.leaders[me][0].news.epoch if me in self._world.leaders else self._lists
+        epoch = self._began_under[me] if me in self._world.leaders else self._lists
         if epoch < self._lists:
             self.breaks(f"a former leader changes the list of members: that of epoch {epoch} after that of {self._lists}")
         self._lists = max(self._lists, epoch)

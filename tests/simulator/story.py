@@ -343,6 +343,8 @@ def befall(world: World, event: Event) -> None:  # noqa: C901, PLR0912, PLR0915 
             world.loop.threads_take = 2.0
         case "store-cut" if machine is not None:
             world.store_away.add(machine.id)
+        case "store-empty" if _is_all_data_hidden(world):
+            return  # Real managers notice twins; here nothing at all would tell of the cluster.
         case "store-empty" if not world.control.observe().commands and not _has_replaced_data(world):
             world.empties_store()
         case "store-empty":
@@ -410,6 +412,12 @@ def _has_replaced_data(world: World) -> bool:
     """Return whether a machine that was away still has in place what a restore replaced."""
     replaced = world.control.observe().replaced
     return any(machine.disk.token in replaced for machine in world.machines.values())
+
+
+def _is_all_data_hidden(world: World) -> bool:
+    """Return whether an empty twin answers for each machine that has data."""
+    holders = [machine for machine in world.machines.values() if machine.disk.token]
+    return bool(holders) and all(machine.twin is not None for machine in holders)
 
 
 def _may_lose(world: World, name: str) -> bool:
