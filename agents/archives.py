@@ -32,9 +32,9 @@ def opened_tar(path: Path) -> Iterator[tarfile.TarFile]:
                 yield tar
             return
         try:
-            with igzip.IGzipFile(fileobj=file) as plain, tarfile.open(fileobj=plain, mode="r:") as tar:
+            with igzip.IGzipFile(fileobj=file) as plain, tarfile.open(fileobj=plain, mode="r:") as tar:  # type: ignore[no-untyped-call]
                 yield tar
-        except isal_zlib.error as error:
+        except isal_zlib.IsalError as error:
             raise tarfile.ReadError(str(error)) from error
 
 
