@@ -43,6 +43,8 @@ _ROOM_BYTES = 64 << 20
 #: What etcd gets to start: it reads its whole database first, from a small disk that others use too.
 _BOOT = timedelta(seconds=60)
 _READ_BYTES_PER_SECOND = 30 << 20
+#: bolt's first two pages, of the largest size that machines have.
+_META_PAGES_BYTES = 2 * (64 << 10)
 
 
 def last_written(data_dir: Path) -> datetime | None:
@@ -74,13 +76,22 @@ class Salvager:
         NotFoundError where it is no data directory, or no such etcd is here; VerificationError where etcd does not start from it;
         RefusedError where an etcd runs there, and S10 where there is no room for a copy.
         """
+        _require_unused(data_dir)
+        return await self.save_silent(data_dir, order, report=report)
+
+    async def save_silent(self, data_dir: Path, order: BackupOrder, *, report: Report | None = None) -> TakenBackup:
+        """Do the same where an etcd may run that does not answer: one that was started without a quorum waits for it, and writes no key.
+
+        TransientError where it wrote to its database all the same, while that was copied.
+        """
         if order.taken_at is None:
             raise NotFoundError(f"{data_dir} is no data directory of etcd: it has no log and no database", code="no-etcd-data")
-        _require_unused(data_dir)
         async with scratch_directory(self._scratch) as room:
             await asyncio.to_thread(_require_room_for, data_dir, room)
-            copy = room / "data"
+            copy, before = room / "data", await asyncio.to_thread(_head_of_database, data_dir)
             await _copy([data_dir], copy)
+            if await asyncio.to_thread(_head_of_database, data_dir) != before:
+                raise TransientError(f"etcd wrote to {data_dir} while that was copied", code="salvage-copy")
             return await self._back_up(copy, order, report)
 
     async def save_survivor(self, client: EtcdClient, data_dir: Path, order: BackupOrder, *, report: Report | None = None) -> TakenBackup:
@@ -122,6 +133,13 @@ def _require_unused(data_dir: Path) -> None:
                 code="etcd-runs",
                 hint="etcd-manager backup-now --member NAME backs up what a member has, quorum or not",
             ) from error
+
+
+def _head_of_database(data_dir: Path) -> bytes:
+    """Return what each transaction of bolt changes last; until then it overwrites no page of the one before. Empty without a database."""
+    with suppress(OSError), (data_dir / "member/snap/db").open("rb") as file:
+        return file.read(_META_PAGES_BYTES)
+    return b""
 
 
 def _require_room_for(data_dir: Path, scratch: Path) -> None:

@@ -73,7 +73,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     report, now = nearest_report(target), datetime.now(UTC)
     found = copies(report, BackupStore(target.store), now)
     needless = _why_not_now(target, report)
-    advice = _advice(target, found, needless)
+    advice = _advice(target, found, needless, on_disk=_on_disk(report))
     if not name:
         items = [picked(copy, "source", "revision", "says", "is_member") for copy in found]
         refused = {"code": needless.code, "reason": str(needless)} if needless is not None else None
@@ -84,7 +84,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     row = row_of(report, name)
     name = row.name
     able = [c.source for c in found if c.is_member and c.revision]
-    if name not in able:
+    if name not in able and name not in _on_disk(report):
         raise NotFoundError(
             f"the etcd of {name} {'does not answer' if row.holds in _LIVING else 'has no data of this cluster'}, "
             f"so there is nothing to begin from; {_who(able)}",
@@ -98,7 +98,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     # While the plan was read, a machine may have come back, and with it the quorum.
     if (needless := _why_not_now(target, nearest_report(target))) is not None:
         raise needless
-    return _recover(arguments, target, report, name, gone)
+    # Of a member whose etcd does not answer, nobody knew yet how much it has.
+    return _recover(arguments, target, report, name, gone, rivals=() if name in able else found)
 
 
 def copies(report: ClusterReport, backups: BackupStore, now: datetime) -> tuple[Copy, ...]:
@@ -165,7 +166,7 @@ def why_not(report: ClusterReport, restores: Sequence[QueuedCommand], now: datet
     return None
 
 
-def _advice(target: Target, found: tuple[Copy, ...], needless: AgentError | None) -> str:
+def _advice(target: Target, found: tuple[Copy, ...], needless: AgentError | None, *, on_disk: Sequence[str]) -> str:
     if not found:
         return "no member's etcd answers, and there is no backup: bring a member's volume back"
     if needless is not None:
@@ -186,6 +187,9 @@ def _advice(target: Target, found: tuple[Copy, ...], needless: AgentError | None
     unheard = [c.source for c in found if c.is_member and not c.revision]
     if unheard:
         lines.append(f"First have {', '.join(unheard)} answer, which may have more than all of these: etcd-manager status {target.etcd}")
+        if on_disk:
+            command = f"etcd-manager recover-from-member {target.etcd} {on_disk[0]} {target.options}"
+            lines.append(f"An etcd that was started without a quorum never answers; its disk will do: {command}")
         return "\n".join(lines)
     verb = "recover-from-member" if found[0].is_member else "restore-backup"
     lines.append(f"Else: etcd-manager {verb} {target.etcd} {found[0].source} {target.options}")
@@ -223,7 +227,9 @@ def _plan(target: Target, report: ClusterReport, name: str, gone: tuple[str, ...
     )
 
 
-def _recover(arguments: argparse.Namespace, target: Target, report: ClusterReport, name: str, gone: tuple[str, ...]) -> ExitCode:
+def _recover(
+    arguments: argparse.Namespace, target: Target, report: ClusterReport, name: str, gone: tuple[str, ...], *, rivals: Sequence[Copy]
+) -> ExitCode:
     timeout, now = parse_human_duration(arguments.timeout), target.now()
     control = target.control
     label = "recover-from-member"
@@ -233,6 +239,7 @@ def _recover(arguments: argparse.Namespace, target: Target, report: ClusterRepor
     except KeyboardInterrupt:
         print(f"nothing was restored; {name} is backed up all the same", file=sys.stderr)
         raise
+    _refuse_if_behind(target, name, backup, rivals)
     target.note(label, f"recovering from {name} by backup {backup}; gone: {', '.join(gone) or 'nobody'}", arguments.reason)
     queued_at = target.now()
     wish = RestoreRequest(
@@ -254,6 +261,26 @@ def _recover(arguments: argparse.Namespace, target: Target, report: ClusterRepor
     content = {"member": name, "backup": backup, **picked(receipt, "command", "members", "keys")}
     emit(common(arguments), "RecoveryResult", content, said)
     return ExitCode.OK
+
+
+def _refuse_if_behind(target: Target, name: str, backup: str, rivals: Sequence[Copy]) -> None:
+    """Raise RefusedError where another copy of the same cluster has more than a member's turned out to have."""
+    own = BackupStore(target.store).manifest(backup) if rivals else None
+    if own is None:
+        return
+    best = max((c for c in rivals if c.cluster_id in {0, own.cluster_id}), key=lambda c: c.revision, default=None)
+    if best is not None and best.revision > own.revision:
+        verb = "recover-from-member" if best.is_member else "restore-backup"
+        raise RefusedError(
+            f"S3-newer-data: {name} has revision {own.revision}, and {best.source} has {best.revision}; nothing was restored",
+            code="S3-newer-data",
+            hint=f"etcd-manager {verb} {target.etcd} {best.source} loses less; what {name} has is backup {backup}",
+        )
+
+
+def _on_disk(report: ClusterReport) -> list[str]:
+    """Return the members whose etcds do not answer, and whose managers can back up what is on their disks."""
+    return [name for name in silent_holders(report) if name in _sound(report)]
 
 
 def _sound(report: ClusterReport) -> list[str]:

@@ -140,9 +140,10 @@ class MemberCalls:
         began = order.view.now - order.memory.clock_set_by
         for peer in peers if replaced is None else await self._furthest_first(tuple(peers), replaced.token):
             connection, header = self.connection(peer), order.authority.header
+            from_disk = replaced is None and order.peer(peer).etcd is None
             try:
                 if order.peer(peer).is_ours:
-                    taken = await connection.take_backup(request, header, deadline=BACKUP)
+                    taken = await connection.take_backup(replace(request, from_disk=from_disk), header, deadline=BACKUP)
                 else:
                     taken = m.TakenBackup(name=await connection.do_backup(request.storage, info, header, deadline=BACKUP))
             except AgentError as error:
@@ -152,7 +153,7 @@ class MemberCalls:
                 if not isinstance(worst, TransientError | DeadlineError):
                     worst = error
                 continue
-            if replaced is None:
+            if replaced is None and not from_disk:
                 order.memory.backup_taken(taken.name, began + order.memory.clock_set_by)
             order.memory.backups_changed()
             log.info("backup %s from %s: revision %d, %d ms (%s)", taken.name, peer, taken.revision, taken.duration_ms, reason)

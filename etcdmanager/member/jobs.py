@@ -24,6 +24,7 @@ from etcdmanager.backups.store import BackupStore
 from etcdmanager.backups.take import BackupOrder, BackupTaker
 from etcdmanager.backups.wal import end_of_log
 from etcdmanager.config.spec import ClusterSpec, kops_cluster_in
+from etcdmanager.control.backup_name import ADDED
 from etcdmanager.control.backup_request import REQUEST
 from etcdmanager.copies.spool import Uploads
 from etcdmanager.etcd.client import EtcdClient
@@ -73,6 +74,8 @@ class MemberJobs:
         with self._busy_with(WorkKind.BACKUP):
             if request.replaced_token:
                 return await self._noting(self._back_up_replaced(request, order, report))
+            if request.from_disk:
+                return await self._noting(self._back_up_disk(request.storage, order, report))
             address = await self._address()
             if address is None:
                 raise RefusedError("etcd not running", code="etcd-not-running")
@@ -83,18 +86,31 @@ class MemberJobs:
 
     async def _back_up_survivor(self, client: EtcdClient, storage: str, order: BackupOrder, report: Report) -> m.TakenBackup:
         """Back up our etcd, which has no quorum, with all that its log holds; where there is no room for that, as it serves."""
-        setup, state = self._member.setup, (await self._member.stored()).state
-        if state is None or state.cluster is None:
-            raise RefusedError("etcd not running", code="etcd-not-running")
-        data = Path(setup.host.local_path(setup.layout.data_of(state.cluster.token)))
+        data, runs = await self._own_data(order)
         backups = await self._store(storage)
-        runs = replace(order.spec, etcd_version=state.etcd_version)
         try:
             return await self._salvager(backups).save_survivor(client, data, replace(order, spec=runs), report=report)
         except (DeadlineError, RefusedError, VerificationError) as error:
             log.warning("the end of the log is not in the backup: %s", error)
             label = f"{order.label}; without the end of the log: {error}"
             return await self._taker.take(client, backups, replace(order, label=label), report=report)
+
+    async def _back_up_disk(self, storage: str, order: BackupOrder, report: Report) -> m.TakenBackup:
+        """Back up the data directory of our etcd, which does not answer; RefusedError S10 where there is no room for a copy of it.
+
+        The machine may have been off for long, so this is never the `latest` backup.
+        """
+        data, runs = await self._own_data(order)
+        written_at = await asyncio.to_thread(last_written, data)
+        salvager = self._salvager(await self._store(storage))
+        return await salvager.save_silent(data, replace(order, spec=runs, taken_at=written_at, suffix=ADDED), report=report)
+
+    async def _own_data(self, order: BackupOrder) -> tuple[Path, ClusterSpec]:
+        """Return our etcd's data directory, and the order's spec with the version that reads it."""
+        setup, state = self._member.setup, (await self._member.stored()).state
+        if state is None or state.cluster is None:
+            raise RefusedError("etcd not running", code="etcd-not-running")
+        return Path(setup.host.local_path(setup.layout.data_of(state.cluster.token))), replace(order.spec, etcd_version=state.etcd_version)
 
     async def _back_up_replaced(self, request: m.TakeBackupRequest, order: BackupOrder, report: Report) -> m.TakenBackup:
         """Back up what a restore replaced, from the trash; RefusedError S10 where there is no room for a copy of it."""

@@ -338,6 +338,7 @@ class TakeBackupRequest:
     """A backup of the local member into a store. `reason`: schedule, request, pre-restore, pre-upgrade, membership.
 
     With `replaced_token` it is of the data of that incarnation, which lies in the member's trash, and `info` says which etcd reads it.
+    With `from_disk` it is of the data directory, because its etcd does not answer; earlier releases ask etcd all the same.
     """
 
     storage: str
@@ -345,6 +346,7 @@ class TakeBackupRequest:
     reason: str
     label: str = ""
     replaced_token: str = ""
+    from_disk: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

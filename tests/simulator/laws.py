@@ -72,7 +72,7 @@ class Laws:
         self._began_under: dict[str, int] = {}
         #: The restores that passed their point of no return.
         self._committed: set[str] = set()
-        #: Who had data in place, and could be asked by the leader, when a restore began to swap its own in; by the restored cluster's token.
+        #: Whom the leader could ask, and who had data in place, when a restore began to swap its own in; by the restored cluster's token.
         self._replaced_at: dict[str, set[str]] = {}
         #: When somebody emptied the store, and what it had; a leader takes a listing without its last backup for late, at first.
         self._emptied, self._had = 0.0, dict[int, float]()

@@ -363,10 +363,10 @@ class Machine:
                 if request.replaced_token not in self.disk.kept:
                     raise NotFoundError("the trash holds no such data", code="replaced-data-gone")
                 life, (revision, keys) = self.world.etcds[request.replaced_token], self.disk.kept[request.replaced_token]
-            elif self.etcd is None:
+            elif self.disk.token not in self.world.etcds or (self.etcd is None and not request.from_disk):
                 raise RefusedError("etcd not running", code="etcd-not-running")
             else:
-                life, revision = self.etcd, self.disk.revision
+                life, revision = self.world.etcds[self.disk.token], self.disk.revision
                 keys = life.keys - (life.revision - revision)
             if self.is_full:
                 raise RefusedError("there is no room for a copy", code="S10-no-room")

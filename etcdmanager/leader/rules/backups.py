@@ -79,8 +79,10 @@ def keeps(peer: Peer, token: str) -> bool:
 def backup_of_member(view: Running) -> Answer:
     """Back a certain member up, quorum or not: what it has may be all that is left (recover-from-member).
 
-    Who does not answer, or whose etcd is about to start, is waited for; who is no member is not.
+    Who does not answer, or whose etcd is about to start, is waited for; who is no member is not. Without a quorum no etcd ever ends its
+    start: then it is the member's data directory that is backed up, after all that can be had from etcds.
     """
+    from_disk = None
     for request in view.seen.requests:
         if not request.member:
             continue
@@ -90,9 +92,12 @@ def backup_of_member(view: Running) -> Answer:
         if peer is None or peer not in view.peers:
             reason = f"{request.member} is no member of this cluster, and there is nothing of it to back up"
             return RefuseBackup(request=request, code="member-does-not-serve", reason=reason)
+        backup = TakeBackup(peers=(peer.id,), why=request.label or "request", requests=(request,))
         if peer.etcd is not None:
-            return TakeBackup(peers=(peer.id,), why=request.label or "request", requests=(request,))
-    return None
+            return backup
+        if peer.is_ours and not view.etcd_has_quorum:
+            from_disk = from_disk or backup
+    return from_disk
 
 
 def backup_after_restore(view: Running) -> Answer:

@@ -132,7 +132,8 @@ def _next_best(view: Running) -> str:
     copies = [(p.etcd.revision, p.id) for p in view.peers if p.etcd is not None]
     restore = "etcd-manager restore-backup latest"
     if not copies:
-        return restore
+        silent = min((p.id for p in view.peers if p.is_ours), default="")
+        return f"etcd-manager recover-from-member {silent}; {restore} may lose more" if silent else restore
     revision, peer = max(copies)
     return f"etcd-manager recover-from-member {peer} (its copy is at revision {revision}); {restore} loses more"
 

@@ -250,20 +250,22 @@ class AbortRestoreResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class TakeBackupRequest(_message.Message):
-    __slots__ = ("header", "storage", "info", "reason", "label", "replaced_token")
+    __slots__ = ("header", "storage", "info", "reason", "label", "replaced_token", "from_disk")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     STORAGE_FIELD_NUMBER: _ClassVar[int]
     INFO_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LABEL_FIELD_NUMBER: _ClassVar[int]
     REPLACED_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    FROM_DISK_FIELD_NUMBER: _ClassVar[int]
     header: _manager_pb2.CommonRequestHeader
     storage: str
     info: _manager_pb2.BackupInfo
     reason: str
     label: str
     replaced_token: str
-    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., storage: _Optional[str] = ..., info: _Optional[_Union[_manager_pb2.BackupInfo, _Mapping]] = ..., reason: _Optional[str] = ..., label: _Optional[str] = ..., replaced_token: _Optional[str] = ...) -> None: ...
+    from_disk: bool
+    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., storage: _Optional[str] = ..., info: _Optional[_Union[_manager_pb2.BackupInfo, _Mapping]] = ..., reason: _Optional[str] = ..., label: _Optional[str] = ..., replaced_token: _Optional[str] = ..., from_disk: _Optional[bool] = ...) -> None: ...
 
 class BackupProgress(_message.Message):
     __slots__ = ("stage", "done_bytes", "total_bytes", "result")

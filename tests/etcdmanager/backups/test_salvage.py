@@ -77,6 +77,19 @@ def test_no_copy_is_made_of_a_database_that_an_etcd_goes_on_writing_to(tmp_path:
         salvaged_keys(etcd, "3.5.16", tmp_path)
 
 
+@pytest.mark.etcd
+def test_a_copy_of_a_silent_etcds_data_is_given_up_where_that_writes_meanwhile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with running_etcd(tmp_path) as etcd:
+        # A cp during which it does: it stores a transaction within 100 ms.
+        (tmp_path / "bin").mkdir()
+        put = f"{etcd.binaries}/etcdctl --endpoints {etcd.url} put key value"
+        (tmp_path / "bin/cp").write_text(f'#!/bin/sh\n{put} && {put} && {put} && sleep 1 && exec /bin/cp "$@"\n')
+        (tmp_path / "bin/cp").chmod(0o755)
+        monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
+        with pytest.raises(TransientError, match="while that was copied"):
+            asyncio.run(salvager(etcd, tmp_path).save_silent(etcd.data_dir, order(etcd, "3.5.16")))
+
+
 def test_data_on_a_file_system_without_locks_is_used_by_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def flock(*_: object) -> None:
         raise OSError(errno.ENOLCK, "No locks available")

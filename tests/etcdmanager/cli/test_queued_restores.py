@@ -427,9 +427,16 @@ def test_advice_leads_to_no_backup_while_a_member_that_has_data_is_only_silent(r
 
     assert "First have etcd-a answer" in out
     assert "restore-backup" not in out
+    assert "its disk will do: etcd-manager recover-from-member main etcd-a" in out
+
+
+def test_nothing_is_recovered_from_a_member_that_cannot_say_what_it_has(run: Run, control: ControlStore, store: LocalStore) -> None:
+    tell_of(store, {"name": "etcd-a", "answers": True, "serves": False, "holds": "damaged", "problem": "its state is torn"})
+
+    assert "its disk will do" not in run("recover-from-member")[1]
     code, _, err = run("recover-from-member", "main", "etcd-a", *YES)
     assert code == ExitCode.NOT_FOUND
-    assert "the etcd of etcd-a does not answer" in err
+    assert "etcd-a" in err
 
 
 def test_what_a_restore_replaced_is_no_copy_to_begin_from(

@@ -144,6 +144,61 @@ def test_machines_that_were_given_up_come_back_with_their_old_data_and_join_the_
         asyncio.run(scenario(group))
 
 
+def test_the_last_of_three_machines_is_recovered_from_though_it_lost_its_power_too(tmp_path: Path) -> None:
+    """An etcd that is started without a quorum answers nobody."""
+
+    async def scenario(group: ManagerGroup) -> None:
+        group.start_all()
+        await group.until_healthy()
+        await backed_up(group, "r1")
+        await group.until_written("etcd-a", b"key", b"in no backup")
+        for name in group.names:
+            group.kill(name, etcd=True)
+        group.start("etcd-a")
+        await group.until(lambda: bool(group.waits_for("no-quorum", "etcd-a")), within=90)
+        await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
+        await until_advised(group, "etcd-a")
+        assert "recover-from-member etcd-a" in (await etcd_manager(group, "status")).stdout
+
+        recovered = await etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
+
+        assert recovered.returncode == ExitCode.OK, recovered.stderr + group.logs()
+        assert await value(group, "etcd-a") == b"in no backup"
+
+    with manager_group(tmp_path, 3) as group:
+        asyncio.run(scenario(group))
+
+
+@pytest.mark.slow
+def test_a_machine_that_was_off_for_long_is_not_recovered_from_where_a_backup_has_more(tmp_path: Path) -> None:
+    async def scenario(group: ManagerGroup) -> None:
+        group.start_all()
+        await group.until_healthy()
+        await group.until_written("etcd-a", b"key", b"old")
+        group.kill("etcd-a", etcd=True)
+        await group.until_written("etcd-b", b"key", b"new")
+        backup = await backed_up(group, "r1")
+        for name in ("etcd-b", "etcd-c"):
+            group.kill(name, etcd=True)
+        group.start("etcd-a")
+        await group.until(lambda: bool(group.waits_for("no-quorum", "etcd-a")), within=90)
+        await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
+        await until_advised(group, "etcd-a")
+
+        refused = await etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
+
+        assert refused.returncode == ExitCode.REFUSED, refused.stderr + group.logs()
+        assert group.control.observe().open_commands == ()
+        assert "loses less" in refused.stderr
+        latest, wanted = (group.backups.manifest(name) for name in (group.backups.latest(group.backups.list()).text, backup))
+        assert latest is not None
+        assert wanted is not None
+        assert latest.revision == wanted.revision, "what it had does not pass for the newest"
+
+    with manager_group(tmp_path, 3) as group:
+        asyncio.run(scenario(group))
+
+
 async def lead_raft(group: ManagerGroup, name: str) -> None:
     """Have one member lead raft."""
     target = next(member.id for member in await group.members(name) if member.name == name)
