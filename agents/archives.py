@@ -34,7 +34,7 @@ def opened_tar(path: Path) -> Iterator[tarfile.TarFile]:
         try:
             with igzip.IGzipFile(fileobj=file) as plain, tarfile.open(fileobj=plain, mode="r:") as tar:  # type: ignore[no-untyped-call]
                 yield tar
-        except isal_zlib.IsalError as error:
+        except isal_zlib.error as error:  # type: ignore[misc]  # its stubs take the class for an instance
             raise tarfile.ReadError(str(error)) from error
 
 
