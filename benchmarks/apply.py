@@ -64,7 +64,8 @@ def main() -> int:
     if kops := os.environ.get("KOPS_NODEUP"):
         with tempfile.TemporaryDirectory() as directory:
             theirs = measured(packed(Path(kops), Path(directory)), runs)
-    print(table(("seconds (of the processors)", "ours", "kops'", "target"), rows(ours, theirs), right=("ours", "kops'", "target")))
+    figures = ("ours", "kops'", "ratio", "target")
+    print(table(("seconds (of the processors)", *figures), rows(ours, theirs), right=figures))
     return sum(median(ours[name]).seconds > limit(name, theirs) for name in FIGURES)
 
 
@@ -76,10 +77,11 @@ def limit(name: str, theirs: Mapping[str, list[Run]] | None) -> float:
 
 def rows(ours: Mapping[str, list[Run]], theirs: Mapping[str, list[Run]] | None) -> list[tuple[str, ...]]:
     """Return the table's lines."""
-    return [
-        (name, shown(ours[name]), "" if theirs is None else shown(theirs[name]), "" if target is None else f"{target:.0f}")
-        for name, target in FIGURES.items()
-    ]
+
+    def beside(name: str) -> tuple[str, str]:
+        return ("", "") if theirs is None else (shown(theirs[name]), f"{median(ours[name]).seconds / median(theirs[name]).seconds:.2f}")
+
+    return [(name, shown(ours[name]), *beside(name), "" if target is None else f"{target:.0f}") for name, target in FIGURES.items()]
 
 
 def shown(runs: list[Run]) -> str:

@@ -1,6 +1,7 @@
 """How fast managers form a cluster, how fast they recover, and what they cost while nothing happens.
 
     python benchmarks/formation.py [--members 3] [--idle 60] [--kills 6]
+    GO_ETCD_MANAGER=… python benchmarks/formation.py          # beside kops' own, which takes five minutes more
 
 Real processes with real etcd over TLS on 127.0.0.1-3; needs packaging/fetch-etcd. Prints a table and exits non-zero where a
 figure misses its target (first write under 15 s, idle RSS under 80 MB, CPU under 1 % of a core; another leader within 8 s,
@@ -11,10 +12,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,7 +28,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from agents.cli import table
 from etcdmanager.control.store import CONTROL, LOCK_KEY
 from etcdmanager.leadership.claim import RENEW_EVERY
-from tests.support.managers import ManagerGroup, manager_group
+from tests.support.go_program import MANAGER, MixedGroup, mixed_group
+from tests.support.managers import NAMES, ManagerGroup, manager_group
+
+WRITES_AGAIN = "leader and its etcd killed: writes again after"
+LEADS_AGAIN = "leader and its etcd killed: another manager leads after"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,33 +52,59 @@ class Figure:
 
 
 async def measure(group: ManagerGroup, *, idle: float, kills: int) -> list[Figure]:
-    """Return all figures of one group from its start on."""
-    began = time.monotonic()
-    group.start_all()
-    await group.until_written("etcd-a", b"first", b"write")
-    figures = [Figure(what="start to first write", value=time.monotonic() - began, unit="s", target=15)]
-    await group.until_healthy()
-    figures.append(Figure(what="start to all members serving", value=time.monotonic() - began, unit="s", target=15))
-    await asyncio.sleep(10)
-    figures += await at_rest(group, idle)
+    """Return all figures of one group of ours from its start on."""
+    figures = await forming(group, group.start_all)
+    figures += await at_rest(group, idle, leader=group.leader())
     figures += await after_kills(group)
     if len(group.names) > 1 and kills:
         figures += await successions(group, kills)
     return figures
 
 
-async def at_rest(group: ManagerGroup, seconds: float) -> list[Figure]:
-    """Return CPU and memory of the managers (not of etcd) over `seconds` in which nothing is asked of them."""
-    found = []
+async def measure_gos(mixed: MixedGroup, *, idle: float) -> list[Figure]:
+    """Return the same of Go's program, as far as it has them. It has no lock: the lowest id leads, and its log says so."""
+    group, (first, *others) = mixed.group, mixed.group.names
+    mixed.backup_interval = 15 * 60
+    figures = await forming(group, mixed.start)
+    figures += await at_rest(group, idle, leader=first)
+    if others:
+        known = len(group.managers[others[0]].log())
+        mixed.kill(first)
+        began = time.monotonic()
+        await group.until_written(others[0], b"again", b"write")
+        figures.append(Figure(what=WRITES_AGAIN, value=time.monotonic() - began, unit="s"))
+        await group.until(lambda: "I am leader" in group.managers[others[0]].log()[known:], within=300)
+        figures.append(Figure(what=LEADS_AGAIN, value=time.monotonic() - began, unit="s"))
+    return figures
+
+
+async def forming(group: ManagerGroup, start: Callable[[], object]) -> list[Figure]:
+    """Return how long a group needs from its start until it serves; afterwards it has come to rest."""
+    began = time.monotonic()
+    start()
+    await group.until_written("etcd-a", b"first", b"write", within=300)
+    figures = [Figure(what="start to first write", value=time.monotonic() - began, unit="s", target=15)]
+    await group.until_healthy()
+    figures.append(Figure(what="start to all members serving", value=time.monotonic() - began, unit="s", target=15))
+    await asyncio.sleep(10)
+    return figures
+
+
+async def at_rest(group: ManagerGroup, seconds: float, *, leader: str) -> list[Figure]:
+    """Return CPU and memory of the managers (not of etcd) over `seconds` in which nothing is asked of them; of followers the most."""
     processes = {name: psutil.Process(m.process.pid) for name, m in group.managers.items()}
     before = {name: sum(p.cpu_times()[:2]) for name, p in processes.items()}
     await asyncio.sleep(seconds)
-    leader = group.leader()
-    for name, process in processes.items():
-        role = "leader" if name == leader else "follower"
-        used = sum(process.cpu_times()[:2]) - before[name]
-        found.append(Figure(what=f"idle CPU, {name} ({role})", value=100 * used / seconds, unit="% of a core", target=1))
-        found.append(Figure(what=f"idle RSS, {name} ({role})", value=process.memory_info().rss / 2**20, unit="MiB", target=80))
+    found = []
+    for role, names in {"leader": {leader}, "follower": processes.keys() - {leader}}.items():
+        if names:
+            used = max(sum(processes[name].cpu_times()[:2]) - before[name] for name in names)
+            memory = [processes[name].memory_full_info() for name in names]
+            found += [
+                Figure(what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core", target=1),
+                Figure(what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB", target=80),
+                Figure(what=f"idle {role}, what it shares with nobody", value=max(one.uss for one in memory) / 2**20, unit="MiB"),
+            ]
     return found
 
 
@@ -86,10 +119,10 @@ async def after_kills(group: ManagerGroup) -> list[Figure]:
         return [Figure(what="manager and etcd killed: writes again after", value=time.monotonic() - began, unit="s")]
     other = next(name for name in group.names if name != first)
     await group.until_written(other, b"again", b"write")
-    written = Figure(what="leader and its etcd killed: writes again after", value=time.monotonic() - began, unit="s")
+    written = Figure(what=WRITES_AGAIN, value=time.monotonic() - began, unit="s")
     while group.leader() in {"", first}:  # noqa: ASYNC110  another process's doing
         await asyncio.sleep(0.1)
-    led = Figure(what="leader and its etcd killed: another manager leads after", value=time.monotonic() - began, unit="s", target=15)
+    led = Figure(what=LEADS_AGAIN, value=time.monotonic() - began, unit="s", target=15)
     group.start(first)
     return [written, led]
 
@@ -126,6 +159,13 @@ def lock_of(group: ManagerGroup) -> bytes:
     return group.store.child(CONTROL).read(LOCK_KEY)
 
 
+def row(ours: Figure, gos: float | None) -> tuple[str, ...]:
+    """Return a line of the table; `gos` is None where Go's program was not measured."""
+    beside = ("" if gos is None else f"{gos:.2f}", f"{ours.value / gos:.2f}" if gos else "")
+    target = "" if ours.target is None else f"< {ours.target:g}"
+    return ours.what, f"{ours.value:.2f}", *beside, ours.unit, target, "MISSED" if ours.missed else ""
+
+
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -135,10 +175,13 @@ def main() -> int:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, manager_group(Path(directory), arguments.members) as group:
         figures = asyncio.run(measure(group, idle=arguments.idle, kills=arguments.kills))
-    rows = [
-        (f.what, f"{f.value:.2f}", f.unit, "" if f.target is None else f"< {f.target:g}", "MISSED" if f.missed else "") for f in figures
-    ]
-    print(table(("FIGURE", "VALUE", "UNIT", "TARGET", ""), rows, right={"VALUE"}))
+    gos: list[Figure] = []
+    if os.environ.get(MANAGER):
+        all_of_them = frozenset(NAMES[: arguments.members])
+        with tempfile.TemporaryDirectory() as directory, mixed_group(Path(directory), arguments.members, go=all_of_them) as mixed:
+            gos = asyncio.run(measure_gos(mixed, idle=arguments.idle))
+    rows = [row(ours, next((one.value for one in gos if one.what == ours.what), None)) for ours in figures]
+    print(table(("FIGURE", "OURS", "GO'S", "RATIO", "UNIT", "TARGET", ""), rows, right={"OURS", "GO'S", "RATIO"}))
     return 1 if any(f.missed for f in figures) else 0
 
 

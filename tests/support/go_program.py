@@ -54,6 +54,8 @@ class MixedGroup:
     program: str
     #: Whose next start is the Go program's.
     go: frozenset[str]
+    #: Seconds between the backups of those that are started from now on as Go's.
+    backup_interval: int = BACKUP_INTERVAL
 
     @property
     def ours(self) -> frozenset[str]:
@@ -77,7 +79,7 @@ class MixedGroup:
             self.program,
             f"--cluster-name={CLUSTER}",
             f"--backup-store={group.store_url}",
-            f"--backup-interval={BACKUP_INTERVAL}s",
+            f"--backup-interval={self.backup_interval}s",
             f"--discovery-poll-interval={DISCOVERY_INTERVAL}s",
             f"--data-dir={data}",
             f"--address={address}",
