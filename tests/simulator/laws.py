@@ -58,6 +58,8 @@ class Laws:
         self._world = world
         self.broken: list[str] = []
         self._two_since = 0.0
+        #: When requests were last being lost.
+        self._noisy_at = 0.0
         self._backups: list[float] = []
         #: When each life of the cluster was last backed up, by etcd's id of it, and when members' keys were last compared.
         self._backed_up: dict[int, float] = {}
@@ -104,6 +106,8 @@ class Laws:
             names = [name for etcd in serving for name in world.raft(etcd)[1]]
             self._following = world.changes, [world.machines[name].disk.member_id for name in names]
         self._followed.update(dict.fromkeys(self._following[1], self._now))
+        if world.noisy:
+            self._noisy_at = self._now
         if len(serving) < 2:
             self._two_since = self._now
         elif self._now - self._two_since > FENCED_WITHIN:
@@ -163,7 +167,8 @@ class Laws:
         if len(etcd.rows) > wanted or row.name in world.given_up:
             return
         away = self._now - self._followed.get(row.id, 0.0)
-        if away < _KEEPS_ITS_PLACE:
+        # While its answers were lost, it seemed to be away.
+        if away < _KEEPS_ITS_PLACE and self._now - self._noisy_at > _KEEPS_ITS_PLACE:
             self.breaks(f"a member loses its place that was away for a moment: {row.name}, for {away:.0f} s")
         lost = [r.name for r in (row, *others) if self._came_back_empty(r, seen_by=me)]
         if row.name in lost and len(lost) > 1:
@@ -275,7 +280,9 @@ class Laws:
         for old in world.etcds.values():
             voters = [row for row in old.rows.values() if not row.is_learner]
             left = [r.name for r in voters if r.name not in claim.members and r.name not in gone and self._has(r.name, old)]
-            if len(left) >= quorum(len(voters)) and old.token not in world.control.observe().replaced:
+            # Where twins answer for all members, nothing tells of that cluster.
+            is_hidden = all(world.machines[row.name].twin is not None for row in voters)
+            if len(left) >= quorum(len(voters)) and not is_hidden and old.token not in world.control.observe().replaced:
                 self.breaks(f"a restore leaves enough members behind to serve the old data: {', '.join(left)}")
 
     def _has(self, name: str, etcd: Etcd) -> bool:
