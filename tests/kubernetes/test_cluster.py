@@ -14,13 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.kubernetes import addons
+from tests.kubernetes import addons, canaries
 from tests.kubernetes.assets import kubernetes_version
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.control_plane import COMPONENTS, memory, process, what_went_wrong
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
+from tests.machines.harness.site import S3_ENVIRONMENT
 from tests.machines.test_first_light import certificates, nodeup
 
 #: What the bed lacks, and doctor rightly says: a time server, a kernel of the machine's own, quick disks and free ones.
@@ -118,3 +119,17 @@ def test_a_manifest_that_was_deleted_comes_back_with_its_pod(cluster: Cluster) -
 
     eventually(lambda: process(machine, "kube-scheduler"), within=90, what="kube-scheduler", every=0.5)
     nodeup(machine, "verify")
+
+
+def test_after_all_that_no_secret_was_said_or_shown_and_keys_are_their_owners_alone(cluster: Cluster) -> None:
+    value = "valueCanary-of-a-Kubernetes-secret"
+    cluster.control_plane.kubectl(f"create secret generic canary --from-literal=word={value}")
+    keys = set[str]().union(*map(canaries.pieces_of_keys, cluster.machines))
+    secrets = canaries.in_all_forms({value, S3_ENVIRONMENT["S3_SECRET_ACCESS_KEY"], *keys})
+    assert len(keys) > 20
+    assert any(secret in cluster.control_plane.kubectl("get secret canary -o json") for secret in secrets), "one that is shown is found"
+
+    for machine in cluster.machines:
+        said = canaries.all_that_is_said(machine, is_control_plane=machine is cluster.control_plane.machine)
+        assert [command for command, text in said.items() if any(secret in text for secret in secrets)] == []
+        assert {path: oct(mode) for path, mode in canaries.key_files(machine).items() if mode & 0o077} == {}

@@ -1,0 +1,63 @@
+"""The secrets of a booted machine, and all that our agents say or show on it, where none of them may be."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Mapping
+
+from tests.machines.harness.machine import Machine
+
+#: Where nodeup, etcd-manager and the kubelet keep keys. Pods' volumes and etcd's own files are Kubernetes' business.
+_PLACES = "/srv/kubernetes /etc/kubernetes /var/lib/node-agents /var/lib/kube* /var/lib/kops /root/.kube /mnt/*/pki"
+_OF_EVERY_NODE = (
+    "journalctl --no-pager -o cat",
+    "find /run/node-agents -type f -exec cat {} +",
+    "cat /var/log/cloud-init-output.log",
+    "ps -eww -o args",
+    "nodeup status --json",
+    "nodeup plan -v -v",
+    "nodeup doctor -v -v",
+    "nodeup certs",
+    "protokube status --json",
+    "nodeup support --out /root/node.tar.gz && tar -xzOf /root/node.tar.gz",
+)
+_OF_A_CONTROL_PLANE = (
+    "cat /var/log/etcd*.log",
+    "protokube addons --json",
+    "etcd-manager backup-now -v -v",
+    "etcd-manager status --json",
+    "etcd-manager history --json",
+    "etcd-manager support --out /root/etcd.tar.gz && tar -xzOf /root/etcd.tar.gz",
+)
+
+
+def key_files(machine: Machine) -> dict[str, int]:
+    """Return the mode of each file that holds a private key, by its path."""
+    found = f"grep -rlsZ --exclude-dir=pods -e 'PRIVATE KEY-----' -e client-key-data {_PLACES} | xargs -0 stat -c '%a %n'"
+    return {path: int(mode, 8) for mode, path in (line.split(" ", 1) for line in machine.run(found).stdout.splitlines())}
+
+
+def pieces_of_keys(machine: Machine) -> set[str]:
+    """Return a line of each private key, and each kubeconfig's key as it stands there; the first line says little more than its kind."""
+    lines = machine.run(f"cat {' '.join(key_files(machine))}").stdout.splitlines()
+    as_pem = {lines[at + 2] for at, line in enumerate(lines) if line.startswith("-----BEGIN") and "PRIVATE KEY" in line}
+    return as_pem | {line.split()[-1][128:192] for line in lines if "client-key-data: " in line}
+
+
+def in_all_forms(words: Iterable[str]) -> set[str]:
+    """Return these as they are, and as base64 has them at each of the three places that they may begin at."""
+    return {
+        form for word in words for form in (word, *(base64.b64encode(bytes(ahead) + word.encode())[4:-4].decode() for ahead in range(3)))
+    }
+
+
+def all_that_is_said(machine: Machine, *, is_control_plane: bool) -> Mapping[str, str]:
+    """Return what each command prints; one that does not know its words, or prints nothing, has shown nothing and fails."""
+    said = {}
+    for command in (*_OF_EVERY_NODE, *(_OF_A_CONTROL_PLANE if is_control_plane else ())):
+        done = machine.run(f"bash -lc '{command}' 2>&1 | tr -d '\\200-\\377'; exit $PIPESTATUS", check=False, timeout=240)
+        # 2: findings, of which this bed has some.
+        assert done.returncode in {0, 2}, f"{command}: {done.stdout[-2000:]}"
+        assert done.stdout, command
+        said[command] = done.stdout
+    return said
