@@ -13,6 +13,16 @@ from tests.simulator.cluster import founded
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a slow backup that a wrong clock named is not fresh for longer than others": Story(
+        seed=1181636,
+        machines="abcde",
+        spare="x",
+        is_new=True,
+        events=(
+            *(Event(0, "slow"), Event(2, "blackout"), Event(1, "noisy", "etcd-a"), Event(5, "ahead", LEADER)),
+            *(Event(1, "members", "5", cut=2), Event(40, "deaf", LEADER), Event(400, "wipe", LEADER)),
+        ),
+    ),
     "a backup that somebody deleted seconds after it was taken counts for a minute, and not for two": Story(
         seed=1092851,
         machines="abc",

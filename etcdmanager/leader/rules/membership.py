@@ -313,7 +313,9 @@ def _after_recent_backup(view: Running, action: a.Answer) -> a.Answer:
     if view.seen.store_away:
         return action
     newest = view.seen.backed_up_for_sure_at
-    if newest is not None and view.seen.now - newest <= RECENT_BACKUP + view.seen.backup_takes:
+    # Of one that a wrong clock named, it is the end that is known, and not the beginning.
+    is_its_end = any(backup.dated_ahead and backup.taken_at == newest for backup in view.seen.backups)
+    if newest is not None and view.seen.now - newest <= RECENT_BACKUP + (timedelta() if is_its_end else view.seen.backup_takes):
         return action
     return a.TakeBackup(peers=healthy_sources(view), why="before-membership-change")
 
