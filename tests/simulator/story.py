@@ -440,6 +440,8 @@ def _end_faults(world: World) -> None:
     world.ambush = None
     ask(world, "resume", "")
     for name, machine in world.machines.items():
+        if machine.twin is not None:
+            world.fault_at = world.loop.time()  # What it had prepared goes with it.
         machine.clock.ahead, machine.twin = timedelta(), None
         machine.stands_still_until = 0.0
         was_damaged = bool(machine.damaged)
