@@ -132,8 +132,9 @@ def _next_best(view: Running) -> str:
     copies = [(p.etcd.revision, p.id) for p in view.peers if p.etcd is not None]
     restore = "etcd-manager restore-backup latest"
     if not copies:
-        silent = min((p.id for p in view.peers if p.is_ours), default="")
-        return f"etcd-manager recover-from-member {silent}; {restore} may lose more" if silent else restore
+        # One whose etcd waits for a quorum goes before one whose etcd ends.
+        silent = sorted((bool(p.problem), p.id) for p in view.peers if p.is_ours)
+        return f"etcd-manager recover-from-member {silent[0][1]}; {restore} may lose more" if silent else restore
     revision, peer = max(copies)
     return f"etcd-manager recover-from-member {peer} (its copy is at revision {revision}); {restore} loses more"
 
