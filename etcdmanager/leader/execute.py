@@ -194,9 +194,13 @@ class Executor:
             log.warning("the removal of member %x may not outlast a power cut until something is written: %s", action.member_id, error)
 
     async def _stop_removed(self, order: Order, peer: Peer) -> None:
-        """Have a peer put its data aside; the leader that removed its member may have ended before it made that last."""
-        others = [p for p in order.view.configured if p is not peer and p.cluster_token == peer.cluster_token]
-        await self._make_removal_last(order, others)
+        """Have a peer put its data aside; the leader that removed its member may have ended before it made that last.
+
+        A restore stops members, too, and does not wait for the cluster that it replaces.
+        """
+        if all(queued.claim is None for queued in order.view.queue):
+            others = [p for p in order.view.configured if p is not peer and p.cluster_token == peer.cluster_token]
+            await self._make_removal_last(order, others)
         await self._calls.connection(peer.id).stop_etcd(order.authority.header, deadline=order.authority.within(SHORT))
 
     async def _make_removal_last(self, order: Order, staying: Sequence[Peer]) -> None:
