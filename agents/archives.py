@@ -18,7 +18,7 @@ _GZIP = b"\x1f\x8b"
 def opened_tar(path: Path) -> Iterator[tarfile.TarFile]:
     """Open a tar archive (plain, gzip, xz, bzip2) as `tarfile` does, errors included; gzip is read with isal where that is installed.
 
-    That takes a third of the time, and nearly all that a node unpacks is gzip.
+    That saves nearly half of the time of unpacking, and nearly all that a node unpacks is gzip.
     """
     with path.open("rb") as file:
         try:
