@@ -58,7 +58,7 @@ class DeltaKeeper:
         if view is None:
             return None
         long_ago = self._clock.monotonic() - _LEFT_FOR.total_seconds()
-        peer = to_watch(view.peers, me=self._around.me, left={peer for peer, at in self._left.items() if at > long_ago})
+        peer = to_watch(view.serving, me=self._around.me, left={peer for peer, at in self._left.items() if at > long_ago})
         self._watched = peer.id if peer is not None else ""
         try:
             return None if peer is None else self._around.etcds.client(peer.node, quarantined=False)

@@ -189,7 +189,7 @@ class Executor:
             known = order.memory.maintenance
             order.memory.maintenance = replace(known, removed_for=known.removed_for | {action.request})
         try:
-            await self._make_removal_last(order, [p for p in order.view.peers if p is not removed])
+            await self._make_removal_last(order, [p for p in order.view.serving if p is not removed])
         except AgentError as error:
             log.warning("the removal of member %x may not outlast a power cut until something is written: %s", action.member_id, error)
 

@@ -54,7 +54,7 @@ class Order:
 
     def serving(self) -> Peer:
         """Return a serving member to ask; the raft leader where it is known, for it needs no forwarding. TransientError without any."""
-        serving = [p for p in self.view.peers if p.serves and p.etcd is not None]
+        serving = self.view.serving
         if not serving:
             raise TransientError("no member serves", code="no-quorum")
         return next((p for p in serving if is_raft_leader(p)), serving[0])

@@ -167,7 +167,7 @@ class Observer:
         )
         version, known = await self._cluster_version(view), memory.maintenance
         known = replace(known, policy=self._maintenance, cluster_version=version, since=known.since or now)
-        maintenance = known.with_revision(now, max((p.etcd.revision for p in peers if p.serves and p.etcd is not None), default=0))
+        maintenance = known.with_revision(now, max((p.etcd.revision for p in view.serving if p.etcd is not None), default=0))
         corrupt = any(raised.alarm is Alarm.CORRUPT for raised in view.alarms)
         memory.maintenance = maintenance if members is None else maintenance.without_former([m.id for m in members], corrupt=corrupt)
         return replace(view, maintenance=memory.maintenance)

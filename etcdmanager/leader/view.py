@@ -308,12 +308,23 @@ class ClusterView:
     @cached_property
     def alarms(self) -> tuple[RaisedAlarm, ...]:
         """Return etcd's own alarms, as any member that answers tells them."""
-        return alarms_in(text for p in self.peers if p.etcd is not None for text in p.etcd.errors)
+        return alarms_in(text for p in self._of_most if p.etcd is not None for text in p.etcd.errors)
 
     @cached_property
     def configured(self) -> tuple[Peer, ...]:
         """Return the peers whose state names a cluster."""
         return tuple(p for p in self.peers if p.holds is Holding.CLUSTER)
+
+    @property
+    def serving(self) -> tuple[Peer, ...]:
+        """Return the peers that serve our cluster."""
+        return tuple(p for p in self._of_most if p.serves)
+
+    @cached_property
+    def _of_most(self) -> tuple[Peer, ...]:
+        """Return the peers of the cluster that most hold. Another one may run beside it: a stranger's, or one that a restore replaced."""
+        token = majority_token(self.configured) if self.configured else ""
+        return tuple(p for p in self.configured if p.cluster_token == token)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ from etcdmanager.leader import decide
 from etcdmanager.leader.actions import Remark, Wait
 from tests.simulator import laws
 from tests.simulator.cluster import founded
+from tests.simulator.machines import Disk, Etcd, Row, node_of
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
@@ -298,6 +299,19 @@ def test_a_member_that_was_back_while_all_looks_failed_keeps_its_place_when_it_i
         assert world.broken == []
 
     world.loop.run(story())
+
+
+def test_members_are_changed_in_our_cluster_and_not_in_a_strangers_that_serves_beside_it() -> None:
+    world = founded("bcd", wanted=1, spare="a")
+    stranger = world.machines["etcd-a"]
+    row = Row(world.number(), stranger.id, node_of(stranger.id).peer_urls, has_run=True)
+    world.etcds["other"] = Etcd("other", world.number(), {row.id: row})
+    stranger.disk = Disk(token="other", member_id=row.id, version="3.5.16", revision=1, quarantined=True)
+
+    world.loop.run(world.live(6))
+
+    assert len(world.etcds["token-1"].rows) < 3
+    assert list(world.etcds["other"].rows) == [row.id]
 
 
 def test_where_two_members_come_back_empty_an_operator_need_replace_only_one() -> None:
