@@ -272,8 +272,8 @@ class Laws:
         if claim is None or claim.committing_at is None or claim.given_up is not None:
             self.breaks("a restore is carried out that was given up, or not yet decided on")
             return
-        # A damaged member cannot say what it has; the plan of the restore says that it may be newer.
-        sound = [one for one in world.machines.values() if one.disk.token and not one.damaged]
+        # A damaged member cannot say what it has; the plan of the restore says that it may be newer. A twin hides one.
+        sound = [one for one in world.machines.values() if one.disk.token and not one.damaged and one.twin is None]
         self._replaced_at[prepared.token] = {one.id for one in sound if world.links(by, one.id)}
         request = world.control.request(claim.command)
         gone = request.gone if request is not None else ()
