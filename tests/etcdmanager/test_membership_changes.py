@@ -43,6 +43,17 @@ async def until_members(group: ManagerGroup, asked: str, *names: str, within: fl
         raise AssertionError(f"{await group.members(asked)}\n{group.logs()}") from None
 
 
+async def until_voters(group: ManagerGroup, count: int) -> list[str]:
+    """Wait until etcd lists so many members, all voters, and return them: where adding one fails, the leader tries another."""
+    async with asyncio.timeout(120):
+        while True:
+            for asked in group.names:
+                found = await group.members(asked)
+                if len(found) == count and not any(m.is_learner for m in found):
+                    return sorted(m.name for m in found)
+            await asyncio.sleep(0.3)
+
+
 async def value(group: ManagerGroup, name: str) -> bytes | None:
     async with group.client(name) as client:
         found = await client.get(b"key")
@@ -58,10 +69,10 @@ def test_a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_and_to_o
             await group.until_written("etcd-a", b"key", b"value")
             for count in (3, 5, 3, 1):
                 want(group, count)
-                await until_members(group, "etcd-a", *NAMES[:count])
-                await group.until_written("etcd-a", b"key", b"%d" % count)
-                assert await value(group, NAMES[count - 1]) == b"%d" % count
-            await group.until(lambda: all(not (group.managers[n].data_dir / "data").exists() or not _data(group, n) for n in NAMES[1:]))
+                voters = await until_voters(group, count)
+                await group.until_written(voters[0], b"key", b"%d" % count)
+                assert await value(group, voters[-1]) == b"%d" % count
+            await group.until(lambda: [name for name in NAMES if _data(group, name)] == voters)
 
         asyncio.run(scenario())
 
