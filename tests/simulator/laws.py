@@ -175,10 +175,10 @@ class Laws:
             self.breaks(f"a member is replaced though several came back empty: {', '.join(lost)}")
 
     def _came_back_empty(self, row: Row, *, seen_by: str) -> bool:
-        """Return whether a member's machine lost its disk, so long ago that a leader who hears of it knows."""
+        """Return whether a member's machine lost its disk, so long ago that a leader who can ask it knows."""
         machine = self._world.machines.get(row.name)
         is_empty = machine is not None and machine.up and not machine.disk.token and not machine.damaged
-        return is_empty and self._is_calm() and self._world.in_contact(seen_by, row.name)
+        return is_empty and self._is_calm() and self._world.links(seen_by, row.name)
 
     def _is_backed_up(self, me: str, what: str) -> None:
         """Rule S5; without a store no backup can be had, and that it is back nobody knows at once."""
