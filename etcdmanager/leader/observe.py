@@ -124,9 +124,11 @@ class Observer:
             serving = [p.etcd.member_id for p in peers if p.serves and p.etcd is not None]
             memory.note_health(serving, [m.id for m in members], now)
         # What a restore replaces is to be known before it begins.
-        after = timedelta(0) if any(queued.claim is None and not queued.ended for queued in control.commands) else PROBE_AFTER
-        probes = await self._probes(members or (), peers, memory, now, after=after)
+        is_to_restore = any(queued.claim is None and not queued.ended for queued in control.commands)
+        probes = await self._probes(members or (), peers, memory, now, after=timedelta(0) if is_to_restore else PROBE_AFTER)
         memory.note_answers((probe.member_id for probe in probes if probe.answers_at), now)
+        if members is None and is_to_restore:
+            probes = await self._probes_without_list(peers)
         # Where something is to be formed or restored, only a fresh listing will do. A restore that was begun needs none: a large store
         # takes a while to list, and clients may be waiting.
         calm = documents.marker and not control.commands and not control.requests and not control.member_requests
@@ -198,11 +200,18 @@ class Observer:
         silent = [m for m in members if m.id in since and (now - since[m.id] >= after or m.name in displaced)]
         return tuple(await asyncio.gather(*(self._probe(member, peers) for member in silent))) if silent else ()
 
+    async def _probes_without_list(self, peers: Sequence[Peer]) -> tuple[Probe, ...]:
+        """Look for an etcd under the name of each blank peer: the quorum may be lost to us only because twins hide its members."""
+        supposed = [
+            Member(id=0, name=p.node.name, peer_urls=p.node.peer_urls, client_urls=(), is_learner=False) for p in peers if p.is_blank
+        ]
+        return tuple(await asyncio.gather(*(self._probe(member, ()) for member in supposed)))
+
     async def _probe(self, member: Member, peers: Sequence[Peer]) -> Probe:
         node = next((p.node for p in peers if p.node.name == member.name), None)
         addresses = self._around.group.addresses(member.name)
         found = await self._around.etcds.answers_at(member, node, addresses, deadline=PROBE_WITHIN)
-        return Probe(member_id=member.id, answers_at=found)
+        return Probe(member_id=member.id, name=member.name, answers_at=found)
 
     async def _describe_all(self, memory: Memory, now: datetime) -> tuple[tuple[Peer, ...], tuple[Absent, ...]]:
         ids = self._around.group.known()

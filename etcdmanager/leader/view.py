@@ -87,6 +87,11 @@ class Peer:
     work: tuple[Work, ...] | None = None
 
     @property
+    def is_blank(self) -> bool:
+        """Return whether its state names no cluster. It can become a learner then: an earlier cluster's data in its trash does no harm."""
+        return self.holds in {Holding.EMPTY, Holding.REMAINS}
+
+    @property
     def serves(self) -> bool:
         """Return whether its etcd is a voting member that follows a raft leader."""
         return self.etcd is not None and self.etcd.leader_id != 0 and not self.etcd.is_learner
@@ -155,9 +160,11 @@ class Trouble:
 class Probe:
     """That a listed member whose manager does not show it serving was asked itself: its etcd, at the URLs that etcd lists for it."""
 
+    #: 0 where nobody could tell etcd's list, and it was looked for where its manager has it listen.
     member_id: int
     #: The URL at which its etcd answers; "" where nothing of it does.
     answers_at: str
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

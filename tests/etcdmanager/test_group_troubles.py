@@ -7,7 +7,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -63,6 +63,31 @@ def test_a_blank_twin_never_costs_the_living_member_its_place_and_both_are_named
             group.start(twin_of)
             await group.until(lambda: not group.waits_for("twins", leader), within=90)
             assert rows(await group.members(twin_of)) == rows(before)
+
+        asyncio.run(scenario())
+
+
+def test_without_a_quorum_no_restore_begins_while_a_twin_hides_a_living_member(tmp_path: Path) -> None:
+    with manager_group(tmp_path, 3) as group:
+
+        async def scenario() -> None:
+            group.start_all()
+            await group.until_healthy()
+            await group.until(lambda: len(group.backups.list()) > 0)
+            leader = group.leader()
+            hidden, dead = (name for name in group.names if name != leader)
+            group.kill(dead, etcd=True)
+            group.kill(hidden)
+            os.kill(group.managers[hidden].etcd_pid(), signal.SIGSTOP)
+            group.start("etcd-e", identity=hidden)
+            await group.until(lambda: group.waits_for("no-quorum", leader) != "", within=60)
+            alone = ClusterSpec(member_count=1, etcd_version=VERSION)
+            group.control.queue_restore(backup=group.backups.list()[-1].text, spec=alone, queued_at=datetime.now(UTC))
+            await group.until(lambda: "has no data" in group.waits_for("twins", leader), within=60)
+            assert group.address(hidden) in group.waits_for("twins", leader)
+            assert [queued.claim for queued in group.control.observe().open_commands] == [None]
+            os.kill(group.managers[hidden].etcd_pid(), signal.SIGKILL)
+            await group.until(lambda: len(group.control.receipts()) == 1, within=90)
 
         asyncio.run(scenario())
 

@@ -145,7 +145,8 @@ class _Etcds(EtcdConnections):
 
     async def answers_at(self, member: Any, node: Any, addresses: Any, *, deadline: timedelta) -> str:
         for one in self._world.machines.values():
-            if one.disk.member_id == member.id and one.etcd is not None and self._world.links(self._me, one.id):
+            is_meant = one.disk.member_id == member.id if member.id else one.id == member.name
+            if is_meant and one.etcd is not None and self._world.links(self._me, one.id):
                 return f"https://{one.id}:4001"
         return ""
 

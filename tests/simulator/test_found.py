@@ -139,6 +139,17 @@ STORIES = {
         is_busy=False,
         events=(Event(0.3, "twin", "etcd-b"), Event(0, "restore"), Event(13, "write")),
     ),
+    "no restore begins where the quorum is lost only because a twin hides a member": Story(
+        seed=1275249,
+        machines="abc",
+        events=(
+            Event(0.3, "die", LEADER),
+            Event(90, "alone"),
+            Event(0.3, "twin", "etcd-c"),
+            Event(1, "deaf", "etcd-b"),
+            Event(90, "write"),
+        ),
+    ),
     "members that come back empty some seconds apart are not replaced one after the other": Story(
         seed=0, machines="abcde", events=(Event(1, "wipe", "etcd-b"), Event(10, "wipe", "etcd-d"), Event(90, "write"))
     ),

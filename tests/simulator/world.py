@@ -246,7 +246,8 @@ class World:
         """Return what the members themselves answer that were not seen serving for a while."""
         silent = {i for i, since in self.memory.unhealthy.items() if self.now - since >= timedelta(seconds=20)}
         alive = {d.member_id: f"https://{d.id}:4001" for d in self.disks.values() if d.up and d.token and not d.starting}
-        return tuple(Probe(member_id=i, answers_at=alive.get(i, "")) for i in sorted(silent))
+        names = {d.member_id: d.id for d in self.disks.values()}
+        return tuple(Probe(member_id=i, name=names.get(i, ""), answers_at=alive.get(i, "")) for i in sorted(silent))
 
     def _peer(self, disk: Disk, *, serves: bool) -> Peer:
         if disk.shadowed:

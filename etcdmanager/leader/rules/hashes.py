@@ -15,7 +15,7 @@ from etcdmanager.etcd.answers import Alarm, RaisedAlarm
 from etcdmanager.leader.actions import Answer, CompareHashes, Disarm, Remark
 from etcdmanager.leader.maintenance import HashComparison
 from etcdmanager.leader.rules.membership import free_peers
-from etcdmanager.leader.view import Holding, Running
+from etcdmanager.leader.view import Running
 
 #: After a change of leader: it costs each member a read of its database, so not at each flap of the lock.
 _FIRST_AFTER = timedelta(minutes=5)
@@ -51,7 +51,7 @@ def report_difference(view: Running) -> Answer:
 def way_to_replace(view: Running, name: str) -> str:
     """Return how a member gets new data: from an empty peer that stands by, else by emptying its own disk."""
     peer = view.seen.peer(name)
-    if peer is not None and peer.holds in {Holding.EMPTY, Holding.REMAINS}:
+    if peer is not None and peer.is_blank:
         return f"wait: {name} has an empty disk, and is replaced a minute after it last served"
     if free_peers(view):
         return f"etcd-manager replace-member {name}"

@@ -33,10 +33,6 @@ RECENT_BACKUP = timedelta(minutes=5)
 _SPEC_IS_GONE = "kops update cluster writes it again; if older backups are gone, too, another disk or bucket is in the store's place"
 
 
-#: Peers that can become a learner. It is sent all data, so it needs none; an earlier cluster's data in its trash does no harm.
-_WITHOUT_CLUSTER = (Holding.EMPTY, Holding.REMAINS)
-
-
 def report_strangers(view: Running) -> a.Answer:
     """Tell of peers that hold another incarnation's data; they are left alone."""
     return a.listing(
@@ -182,7 +178,7 @@ def join_learner(view: Running) -> a.Answer:
     """Finish an interrupted addition: a learner that is listed, and its peer still empty."""
     for member in learners(view):
         peer = _peer_of(view, member)
-        if peer is not None and peer.holds in _WITHOUT_CLUSTER and not member.name:
+        if peer is not None and peer.is_blank and not member.name:
             return a.JoinLearner(peer=peer.id, member_id=member.id)
     return None
 
@@ -213,7 +209,7 @@ def remove_stuck_learner(view: Running) -> a.Answer:
     failing = view.seen.trouble("join_learner")
     for member in learners(view):
         peer = _peer_of(view, member)
-        cannot_join = peer is not None and peer.holds in _WITHOUT_CLUSTER and failing is not None and failing.count >= JOIN_ATTEMPTS
+        cannot_join = peer is not None and peer.is_blank and failing is not None and failing.count >= JOIN_ATTEMPTS
         if (peer is None or cannot_join) and _is_silent(view, member, REPLACE_AFTER) and free_peers(view):
             why = "nobody answers for this learner" if peer is None else f"{peer.id} cannot join"
             return a.RemoveMember(member_id=member.id, name=member.name, why=f"{why}, and another peer is free")
@@ -323,7 +319,7 @@ def _after_recent_backup(view: Running, action: a.Answer) -> a.Answer:
 
 def free_peers(view: Running) -> tuple[Peer, ...]:
     """Return the answering peers that belong to no cluster and are not listed."""
-    without = (p for p in view.seen.peers if p.holds in _WITHOUT_CLUSTER)
+    without = (p for p in view.seen.peers if p.is_blank)
     return tuple(p for p in without if not _is_listed(view, p) and not view.seen.has_twin(p.id))
 
 
@@ -363,7 +359,7 @@ def _came_back_empty(view: Running, member: Member) -> bool:
     A voter without a name is one that kops' etcd-manager listed, and never started. Such a learner is ours, and is had to join.
     """
     peer, probe = _peer_of(view, member), view.seen.probe(member.id)
-    if peer is None or peer.holds not in _WITHOUT_CLUSTER or (member.is_learner and not member.name):
+    if peer is None or not peer.is_blank or (member.is_learner and not member.name):
         return False
     return not view.seen.has_twin(peer.id) and (probe is None or not probe.answers_at)
 

@@ -94,10 +94,9 @@ def claim_nothing_with_twins(view: Restoring) -> a.Answer:
     if view.claim is not None:
         return None
     elsewhere = (
-        f"the manager that says it is {member.name} has no data, and etcd member {member.id:x} answers at {probe.answers_at}"
-        for member in view.seen.members or ()
-        if (probe := view.seen.probe(member.id)) is not None and probe.answers_at
-        if any(p.node.name == member.name and p.holds in {Holding.EMPTY, Holding.REMAINS} for p in view.seen.peers)
+        f"the manager that says it is {probe.name} has no data, and an etcd of that name answers at {probe.answers_at}"
+        for probe in view.seen.probes
+        if probe.answers_at and any(p.node.name == probe.name and p.is_blank for p in view.seen.peers)
     )
     hint = "stop the manager that has the wrong disk; the restore begins then"
     return wait_for_one_of_twins(view.seen) or a.listing(a.Wait, "twins", elsewhere, hint=hint)

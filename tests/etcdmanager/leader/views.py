@@ -141,7 +141,9 @@ def views(draw: st.DrawFn) -> ClusterView:
         troubles=tuple(draw(st.lists(troubles, max_size=2, unique_by=lambda t: t.rule))),
         unhealthy_since=tuple((m.id, draw(times)) for m in members if draw(st.booleans())),
         not_serving_since=tuple((m.id, draw(times)) for m in members if draw(st.booleans())),
-        probes=tuple(Probe(member_id=m.id, answers_at=draw(st.sampled_from(("", "https://x")))) for m in members if draw(st.booleans())),
+        probes=tuple(
+            Probe(member_id=m.id, name=m.name, answers_at=draw(st.sampled_from(("", "https://x")))) for m in members if draw(st.booleans())
+        ),
         twins=draw(st.sampled_from(((), (), (Twins(id=IDS[1], endpoints=("x:1", "y:1")),)))),
     )
 
