@@ -17,7 +17,6 @@ import lzma
 import math
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
@@ -27,12 +26,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli import table
+from benchmarks.single_file import built
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.rootfs import CACHE
 from tests.machines.test_first_light import Light
 
-ROOT = Path(__file__).resolve().parents[1]
 UNIT = "kops-configuration.service"
 
 
@@ -139,13 +137,6 @@ def last_run(machine: Machine) -> Run:
     found = {name: int(value) for name, _, value in (line.partition("=") for line in said.split())}
     started, ended, processor = (found[name] for name in properties)
     return Run(seconds=(ended - started) / 1e6, processor=processor / 1e9)
-
-
-def built() -> Path:
-    """Return the directory of the executable for nodes, built from this checkout."""
-    out = CACHE / "executables" / "benchmark"
-    subprocess.run([sys.executable, ROOT / "packaging/bundle.py", "--out", out], check=True, capture_output=True)
-    return out
 
 
 def packed(program: Path, directory: Path) -> Path:

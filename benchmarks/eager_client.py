@@ -8,40 +8,48 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from datetime import timedelta
 
 from agents.errors import AgentError
 from etcdmanager.etcd.client import EtcdClient
 
 _AGAIN = 0.02
-#: Between two writes that succeed.
+#: Between two writes that succeed, through whichever member: an outage is measured so exactly.
 _PAUSE = 0.05
 
 
 async def until_written(dials: Iterable[Callable[[], EtcdClient]], *, above: int = 0) -> tuple[float, float]:
     """Write through every member until a revision is above that one; return when the last one below and the first one above came."""
-    writers = [asyncio.create_task(_write_through(dial, above)) for dial in dials]
+    ways, below = list(dials), [time.monotonic()]
+    writers = [
+        asyncio.create_task(_write_through(dial, above, below, pause=_PAUSE * len(ways), first=_PAUSE * n)) for n, dial in enumerate(ways)
+    ]
     await asyncio.wait(writers, return_when=asyncio.FIRST_COMPLETED)
-    finished = [writer.result() for writer in writers if writer.done()]
+    first_above = min(writer.result() for writer in writers if writer.done())
     for writer in writers:
         writer.cancel()
     await asyncio.gather(*writers, return_exceptions=True)
-    return min(finished, key=lambda times: times[1])
+    return below[-1], first_above
 
 
-async def _write_through(dial: Callable[[], EtcdClient], above: int) -> tuple[float, float]:
-    last_below = time.monotonic()
+async def _write_through(dial: Callable[[], EtcdClient], above: int, below: list[float], *, pause: float, first: float) -> float:
+    """Return when a write was above; `below` gets the times of the others."""
+    await asyncio.sleep(first)
     while True:
         async with dial() as client:
-            while await _listens(client):
-                with suppress(AgentError):
+            while True:
+                try:
                     revision = await client.put(b"alive", b"yes", deadline=timedelta(milliseconds=500))
-                    if revision > above:
-                        return last_below, time.monotonic()
-                    last_below = time.monotonic()
-                    await asyncio.sleep(_PAUSE - _AGAIN)
-                await asyncio.sleep(_AGAIN)
+                except AgentError:
+                    # Asked only now: etcd logs each connection that says nothing, which takes as long as a write.
+                    if not await _listens(client):
+                        break
+                    await asyncio.sleep(_AGAIN)
+                    continue
+                if revision > above:
+                    return time.monotonic()
+                below.append(time.monotonic())
+                await asyncio.sleep(pause)
         await _until_listening(client)
 
 

@@ -5,7 +5,7 @@
 
 It fills a real cluster, has a backup taken, spoils the data, runs `etcd-manager restore-backup main latest` as an operator's script on a
 control-plane node would, and writes all the while as a client would. The first write at a raised revision is the end. Then every key is
-compared.
+compared. Managers and command are the single file that nodes run.
 
 Then the same snapshot is restored bare (`bare_restore.py`), for as many members on the same machine, to compare with. With `--times` both
 are done in turn as often, and the medians are what counts: other work on the machine then hits both alike.
@@ -36,12 +36,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.bare_restore import Bare, bare_restore
 from benchmarks.eager_client import until_written
+from benchmarks.single_file import installed
 from etcdmanager.control.receipt import Receipt
 from tests.support.managers import ManagerGroup, manager_group
 
 #: By so much a restore raises the revision.
 RAISED = 1_000_000_000
 TARGET_TIMES_BARE = 1.5
+SETTLES_SECONDS = 8
 #: What objects are mostly made of.
 WORDS = [
     f'"{section}":{{"apiVersion":"apps/v1","name":"{name}","namespace":"kube-system","uid":"'.encode()
@@ -82,12 +84,13 @@ def main() -> int:
     parser.add_argument(
         "--key-kind", default="ec", choices=("rsa", "ec"), help="of etcd's certificates; rsa is what managers do by default"
     )
-    parser.add_argument("--times", type=int, default=1, help="how many restores, each followed by a bare one")
+    parser.add_argument("--times", type=int, default=3, help="how many restores, each followed by a bare one")
     parser.add_argument("--logs", type=Path, help="a file for what the managers wrote, to see where the time goes")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     room = tempfile.TemporaryDirectory(prefix="restore-", dir=os.environ.get("BENCH_DIR"))
     with room as directory, manager_group(Path(directory), options.members, extra=(f"--key-kind={options.key_kind}",)) as group:
+        group.program = (str(installed("etcd-manager", group.directory / "opt")),)
         found = asyncio.run(measure(group, options.keys, options.value_bytes, options.times))
         if options.logs:
             options.logs.write_text("".join(f"--- {manager.name}\n{manager.log()}" for manager in group.managers.values()))
@@ -137,12 +140,22 @@ async def until_calm(group: ManagerGroup) -> None:
             await asyncio.sleep(1)
 
 
+async def settled() -> None:
+    """Return when neither side would pay for what came before, or gain by it.
+
+    A virtual machine gives free memory back to its host within seconds; who begins before that finds its pages ready.
+    """
+    await asyncio.to_thread(os.sync)
+    await asyncio.sleep(SETTLES_SECONDS)
+
+
 async def measure_once(group: ManagerGroup, backup: str, digest: str, took: tuple[float, float]) -> Figures:
     """Restore once, and bare."""
     async with group.client(group.names[0]) as client:
         size = (await client.status()).db_size_bytes
         await client.delete(b"key/0000", range_end=b"key/0001", deadline=timedelta(seconds=20))
         before = await client.put(b"spoiled", b"yes")
+    await settled()
     load = os.getloadavg()[0]
     enter = time.monotonic()
     dials = [partial(group.client, name) for name in group.names]
@@ -180,6 +193,7 @@ async def restore_bare(group: ManagerGroup, backup: str) -> Bare:
     packed = group.directory / "store/backups/etcd/main" / backup / "etcd.backup.gz"
     with gzip.open(packed) as file, snapshot.open("wb") as plain:
         shutil.copyfileobj(file, plain, 1 << 20)
+    await settled()
     with tempfile.TemporaryDirectory(prefix="bare-", dir=group.directory) as room:
         return await bare_restore(snapshot, Path(room), members=len(group.names), version="3.5.16")
 
@@ -238,7 +252,7 @@ def node_configuration(group: ManagerGroup) -> Path:
 
 async def run(group: ManagerGroup, *words: str) -> None:
     """Run a command as an operator's script would; end here where it fails."""
-    argv = [sys.executable, "-m", "etcdmanager.cli", *words, "--backup-store", group.store_url]
+    argv = [*group.program, *words, "--backup-store", group.store_url]
     done = await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
     sys.stderr.write(done.stderr + done.stdout)
     if done.returncode:

@@ -15,9 +15,11 @@ from agents.errors import VerificationError
 
 #: zlib's way to say "with a gzip header".
 _GZIP = 31
-#: What one step of decompression may yield: a small file must not become gigabytes of memory. With pieces of 4 MiB the kernel has to
-#: make new memory for each, which takes half as long again as the rest.
+#: What one step of decompression may yield: a small file must not become gigabytes of memory.
 _STEP = 1 << 20
+#: What one step is given. What it leaves over is copied for the next; with 1 MiB, that and the new memory for it took twice as long
+#: as the rest.
+_FED = 64 << 10
 
 
 class Deflater(Protocol):
@@ -55,8 +57,8 @@ def inflate(pieces: Iterable[bytes]) -> Iterator[bytes]:
     library = _zlib()
     inflater = library.decompressobj(wbits=_GZIP)
     started = False
-    for piece in pieces:
-        rest = piece
+    for fed in (piece[at : at + _FED] for piece in pieces for at in range(0, len(piece), _FED)):
+        rest = fed
         while rest:
             if inflater.eof:
                 inflater = library.decompressobj(wbits=_GZIP)

@@ -25,6 +25,7 @@ from pathlib import Path
 from agents.documents import as_int, as_mapping, load_json
 from agents.errors import DeadlineError, RefusedError, SpecError, TransientError, VerificationError
 from agents.host.child import run_child
+from agents.host.os_errors import os_errors
 from agents.versions import Version
 from etcdmanager.backups.bolt import Summary, read_summary
 from etcdmanager.backups.progress import Report, paced
@@ -40,9 +41,10 @@ _ROOM_FACTOR = 2.5
 #: Two preallocated WAL files.
 _WAL_BYTES = 128 << 20
 #: How often the growing database is looked at.
-_LOOK_SECONDS = 0.1
-#: etcdctl 3.4 speaks to etcd 2 otherwise; the others do not mind.
-_API = {"ETCDCTL_API": "3"}
+_LOOK_SECONDS = 0.05
+#: etcdctl 3.4 speaks to etcd 2 otherwise; the others do not mind. The tool keeps little in memory, so that Go would look for garbage all
+#: the time: a quarter of its work.
+_ENVIRONMENT = {"ETCDCTL_API": "3", "GOGC": "400"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,16 +147,19 @@ async def _run_tool(tool: RestoreTool, order: RestoreOrder, work: Path, verified
         token=order.token,
         bump_revision=order.bump_revision,
     )
-    running = asyncio.create_task(run_child(command_line(tool, arguments), environment=_API))
-    total = verified.snapshot.db_size_bytes
+    running = asyncio.create_task(run_child(command_line(tool, arguments), environment=_ENVIRONMENT))
+    total, database, flushed = verified.snapshot.db_size_bytes, work / "data/member/snap/db", 0
     try:
         while not (await asyncio.wait({running}, timeout=_LOOK_SECONDS))[0]:
-            written = _size(work / "data/member/snap/db")
+            written = _size(database)
             if written:
                 # The tool has opened the snapshot. Without a name it is gone once it is copied, and what of it is in memory only is never
                 # written to the disk, which is busy with the copy.
                 await asyncio.to_thread(snapshot.unlink, missing_ok=True)
             report(Progress(stage="restore", done_bytes=min(written, total), total_bytes=total))
+            if written > flushed:
+                await asyncio.to_thread(_flush, database)
+                flushed = written
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
@@ -164,9 +169,18 @@ async def _run_tool(tool: RestoreTool, order: RestoreOrder, work: Path, verified
     report(Progress(stage="restore", done_bytes=total, total_bytes=total))
 
 
+def _flush(database: Path) -> None:
+    """Have the disk write what the tool has copied so far; it would be idle until the tool is done with copying and reading.
+
+    An error must end the preparation: the kernel tells of it once, so the tool may never hear of it.
+    """
+    with os_errors("write", str(database)), database.open("rb") as file:
+        os.fdatasync(file.fileno())
+
+
 async def _hash(tool: RestoreTool, database: Path) -> int:
     """Have the tool check every page of what it restored, and return its hash of it: that of all members must be the same."""
-    ended = await run_child([str(tool.path), "snapshot", "status", str(database), "--write-out=json"], environment=_API)
+    ended = await run_child([str(tool.path), "snapshot", "status", str(database), "--write-out=json"], environment=_ENVIRONMENT)
     if ended.code < 0:
         raise TransientError(f"{tool} was killed while it checked what it restored: {ended.said}", code="restore-tool")
     if ended.code != 0:

@@ -16,6 +16,7 @@ Readers (an operator's cp, a backup program) lock nothing, and are none.
 from __future__ import annotations
 
 import os
+import socket
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,9 +29,6 @@ from etcdmanager.member.proc import FoundProcess
 
 _PROGRAM = "etcd-manager"
 _LONGEST_COMMAND = 120
-#: Each row has the local address in hexadecimal, the remote one, and the state of the socket. Source: proc(5).
-_SOCKETS = ("/proc/net/tcp", "/proc/net/tcp6")
-_LISTENS = ":0000 0A "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +118,7 @@ def holders_of(data_root: str, *, but: Collection[int] = ()) -> tuple[Holder, ..
 def listeners_at(urls: Collection[str]) -> tuple[Holder, ...]:
     """Return who listens already where a process that is given these URLs would."""
     wanted = [(parts.hostname or "", parts.port) for parts in map(urlsplit, urls)]
-    if not _are_taken({port for _, port in wanted}):
+    if all(_is_free(host, port or 0) for host, port in wanted):
         return ()
     import psutil
 
@@ -138,14 +136,24 @@ def listeners_at(urls: Collection[str]) -> tuple[Holder, ...]:
     return tuple(found)
 
 
-def _are_taken(ports: Collection[int | None]) -> bool:
-    """Return whether anybody may listen at one of these ports. To tell who, the files of all processes are looked at."""
+def _is_free(host: str, port: int) -> bool:
+    """Return whether surely nobody listens there. To tell who does, all sockets and the files of all processes are looked at.
+
+    A socket that may share its address and does not listen is in nobody's way; it is refused only beside one that listens.
+    """
+    address = ip_in(host)
+    if address is None:
+        return False
+    is_ipv6 = address.version == 6 or (address.is_unspecified and socket.has_dualstack_ipv6())
     try:
-        rows = [row.split() for family in _SOCKETS for row in Path(family).read_text(encoding="ascii").splitlines() if _LISTENS in row]
+        with socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET) as trial:
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if is_ipv6:
+                trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            trial.bind(("" if address.is_unspecified else host, port))
     except OSError:
-        # A kernel without IPv6, or one that does not say.
-        return True
-    return any(int(row[1].rpartition(":")[2], 16) in ports for row in rows)
+        return False
+    return True
 
 
 def is_anothers(etcd: FoundProcess) -> bool:

@@ -88,6 +88,8 @@ class ManagerGroup:
     through: dict[str, tuple[str, ...]] = field(default_factory=dict)
     #: Where protokube tells a manager who the others are; without it, flags name them all.
     peers_files: dict[str, Path] = field(default_factory=dict)
+    #: What `etcd-manager` is.
+    program: tuple[str, ...] = (sys.executable, "-m", "etcdmanager.cli")
     #: Starts a manager's process, as `Popen` does.
     popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
@@ -113,9 +115,7 @@ class ManagerGroup:
         seeds = ",".join(f"{n}={self.address(n)}:{self.grpc_port}" for n in self.names)
         argv = [
             *self.through.get(name, ()),
-            sys.executable,
-            "-m",
-            "etcdmanager.cli",
+            *self.program,
             "run",
             f"--cluster-name={CLUSTER}",
             f"--backup-store={self.store_url}",

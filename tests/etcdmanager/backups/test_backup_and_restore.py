@@ -2,8 +2,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import errno
 import io
 import json
+import os
 import random
 import shutil
 import subprocess
@@ -293,6 +295,25 @@ def test_an_unpacked_snapshot_is_gone_once_the_tool_copies_it(etcd: RunningEtcd,
     slow.chmod(0o755)
 
     assert restore(backups, taken.name, tmp_path / "data", programs=slow.parent).keys == taken.keys
+
+
+def test_a_disk_that_fails_while_the_tool_copies_ends_the_preparation(
+    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel tells of a failed write once; the tool, which opens the file again, would find it well."""
+    taken = take(etcd, backups, tmp_path / "scratch")
+    slow = tmp_path / VERSION / "etcdutl"
+    slow.parent.mkdir()
+    slow.write_text(f'#!/bin/sh\n{etcd.binaries}/etcdutl "$@" && exec sleep 30\n')
+    slow.chmod(0o755)
+
+    def fails(_: int) -> None:
+        raise OSError(errno.EIO, "")
+
+    monkeypatch.setattr(os, "fdatasync", fails)
+    with pytest.raises(TransientError, match="Input/output error"):
+        restore(backups, taken.name, tmp_path / "data", programs=slow.parent)
+    assert not list(tmp_path.glob("*data*"))
 
 
 def test_it_is_served_wherever_it_lies(etcd: RunningEtcd, backups: BackupStore, tmp_path: Path) -> None:

@@ -39,6 +39,16 @@ def test_several_members_are_one_file(library: Iterator[str]) -> None:
     assert b"".join(inflate([gzip.compress(b"one"), gzip.compress(b"two")])) == b"onetwo"
 
 
+@pytest.mark.parametrize("short", range(-2, 22))
+def test_a_member_may_end_anywhere_in_what_one_step_is_given(library: Iterator[str], short: int) -> None:
+    first = bytes(65536 - 23 - short)
+    stored = gzip.compress(first, 0)
+    second = bytes(3 << 20)
+
+    assert abs(len(stored) - 65536) < 32
+    assert b"".join(inflate([stored + gzip.compress(second)])) == first + second
+
+
 @shared
 @given(content=st.binary(min_size=1, max_size=3000), short=st.integers(1, 20))
 def test_a_cut_file_is_never_taken_for_whole(library: Iterator[str], content: bytes, short: int) -> None:
