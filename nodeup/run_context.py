@@ -174,6 +174,10 @@ class EngineContext:
         """Share a reload."""
         self.reloads.reload(host, is_needed=is_needed)
 
+    def reload_units_later(self) -> None:
+        """Leave a reload to the end of the run (`nodeup.run.lasting`)."""
+        self.reloads.put_off()
+
     def show_unit(self, host: Host, name: str) -> Mapping[str, str] | None:
         """Share a question."""
         return self.questions.show(host, name)

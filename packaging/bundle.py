@@ -53,6 +53,7 @@ NEXT_STREAM = b"YZ\xfd7zXZ\0"
 
 START = '''\
 """The first lines that run: fixed paths, then the program that the file's name chooses."""
+import gc
 import os
 import sys
 
@@ -86,7 +87,9 @@ elif name == "etcd-dump":
     from etcdmanager.go_programs.etcd_dump import main
 else:
     from nodeup.cli import main
-sys.exit(main())
+code = main()
+gc.freeze()  # or Python ends with a search for garbage among all that was loaded
+sys.exit(code)
 '''
 
 

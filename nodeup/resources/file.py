@@ -86,7 +86,11 @@ class File:
             self._write(host, context)
         else:
             host.set_attributes(self.path, mode=self.mode, owner=self.owner, group=self.group)
-        run_on_change(self.on_change, self.path, host, context)
+        if actual is None and self.on_change == (RELOAD,) and self.path.endswith("@.service"):
+            # A template that is new: nothing has been loaded from it.
+            context.reload_units_later()
+        else:
+            run_on_change(self.on_change, self.path, host, context)
         if self.on_change:
             context.end(self.id)
 

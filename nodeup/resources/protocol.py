@@ -141,6 +141,10 @@ class RunContext(Protocol):
         """Have systemd read its unit files again, if that `is_needed` still; who ask at the same time share one reload. Only for apply."""
         ...
 
+    def reload_units_later(self) -> None:
+        """Have systemd read its unit files again before the run ends. A crash forgets it: not for what anything depends on."""
+        ...
+
     def show_unit(self, host: Host, name: str) -> Mapping[str, str] | None:
         """Return how systemd shows a unit now; several who ask at the same time share one question. None where it cannot be asked."""
         ...

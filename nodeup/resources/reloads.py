@@ -19,6 +19,16 @@ class Reloads:
         self._turn = Lock()
         #: Numbers of the last reload that began, and of the last one that went well.
         self._begun = self._done = 0
+        #: The number of the first reload that does for all who could wait.
+        self._owed = 0
+
+    def put_off(self) -> None:
+        """Want a reload that no step waits for: the next one does, or else `catch_up`."""
+        self._owed = self._begun + 1
+
+    def catch_up(self, host: Host) -> None:
+        """Do what was put off, if anything; TransientError where that fails."""
+        self.reload(host, is_needed=lambda: self._done < self._owed)
 
     def reload(self, host: Host, *, is_needed: Callable[[], bool] | None = None) -> None:
         """Return when systemd knows every unit file as it was at the call, or a later state of it; TransientError when it does not.

@@ -14,12 +14,15 @@ QUERY_DEADLINE = timedelta(seconds=20)
 
 #: The one whose value tells that a oneshot ran since boot.
 STARTED = "ExecMainStartTimestampMonotonic"
+#: Since when it is active: for one that tells systemd itself that it works, since it did.
+ACTIVE_SINCE = "ActiveEnterTimestampMonotonic"
 #: How often systemd itself restarted a service since somebody started it, and what its present or last process' log lines are found by.
 RESTARTS, INVOCATION = "NRestarts", "InvocationID"
 #: Whether a start was skipped because a Condition…= of the unit did not hold, and when that was looked at.
 _CONDITION = ("ConditionResult", "ConditionTimestampMonotonic")
 _PROPERTIES = (
     STARTED,
+    ACTIVE_SINCE,
     RESTARTS,
     INVOCATION,
     "LoadState",

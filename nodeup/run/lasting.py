@@ -5,6 +5,7 @@ A unit that answers once may end a moment later, and systemd starts it again: fo
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -14,9 +15,11 @@ from agents.host.protocol import Host
 from nodeup.engine.converge import Result, Status
 from nodeup.engine.graph import Graph
 from nodeup.resources.readiness import endpoint_of, last_endpoint_of
-from nodeup.resources.systemctl import INVOCATION, STARTED, show_all
+from nodeup.resources.systemctl import ACTIVE_SINCE, INVOCATION, STARTED, show_all
 from nodeup.resources.unit import Unit, is_running, restarts_at_start, restarts_of
 from nodeup.run_context import EngineContext
+
+log = logging.getLogger(__name__)
 
 #: A unit that cannot say when its start is over stays up when it runs, and was not restarted, for so long.
 LASTING = timedelta(seconds=3)
@@ -56,11 +59,13 @@ def seen_to_last(result: Result, graph: Graph, host: Host, context: EngineContex
     """
     began = context.clock.monotonic()
     watched = tuple(_watched(result, graph, host, context))
+    _catch_up(host, context)
     if not watched:
         return result
     names = ", ".join(one.unit.full_name for one in watched)
     hint = watched[0].unit.journal_hint
     try:
+        _sit_out(watched, context)
         context.wait(lambda: _look(watched, host, context), reason=f"{names} to stay up", hint=hint, limit=GIVE_UP)
         errors: dict[str, AgentError] = {
             one.unit.id: one.unit.does_not_stay_up(one.restarts - one.restarts_at_start, one.wrong, host, invocation=one.ended)
@@ -78,6 +83,21 @@ def seen_to_last(result: Result, graph: Graph, host: Host, context: EngineContex
         replace(outcome, status=Status.FAILED, error=errors[outcome.id]) if outcome.id in errors else outcome for outcome in result.outcomes
     )
     return Result(outcomes=outcomes, duration=result.duration + took)
+
+
+def _catch_up(host: Host, context: EngineContext) -> None:
+    """Have systemd do the reload that no step waited for, while there is nothing to do but to wait."""
+    try:
+        context.reloads.catch_up(host)
+    except AgentError as error:
+        log.warning("systemd may show units as they were before this run: %s", error)
+
+
+def _sit_out(watched: Sequence[_Watched], context: EngineContext) -> None:
+    """Let the time pass that units must last which have told systemd that they work: it is too short to look again and again."""
+    ends = [one.since + one.wanted.total_seconds() for one in watched if one.wanted == TOLD_LASTING]
+    if ends and (left := max(ends) - context.clock.monotonic()) > 0:
+        context.clock.sleep(timedelta(seconds=left))
 
 
 def _watched(result: Result, graph: Graph, host: Host, context: EngineContext) -> Iterator[_Watched]:
@@ -100,7 +120,16 @@ def _watched(result: Result, graph: Graph, host: Host, context: EngineContext) -
             up = result.duration - outcome.started - outcome.duration if outcome.status is Status.CHANGED else timedelta()
             restarts = restarts_at_start(host, unit.full_name)
             wanted = TOLD_LASTING if state.get("Type") == "notify" else LASTING
-            yield _Watched(unit, since=now - up.total_seconds(), wanted=wanted, restarts_at_start=restarts, restarts=restarts)
+            since = now - up.total_seconds()
+            if outcome.status is Status.CHANGED and wanted == TOLD_LASTING:
+                since = min(since, _active_since(state) or since)
+            yield _Watched(unit, since=since, wanted=wanted, restarts_at_start=restarts, restarts=restarts)
+
+
+def _active_since(shown: Mapping[str, str]) -> float:
+    """Return since when a unit is active, in seconds of the monotonic clock; 0 where it is not, or that is not said."""
+    said = shown.get(ACTIVE_SINCE, "")
+    return int(said) / 1e6 if said.isdigit() and shown.get("ActiveState") == "active" else 0
 
 
 def _is_to_stay(shown: Mapping[str, str]) -> bool:

@@ -35,7 +35,7 @@ def of_a_unit(host: FakeHost, context: EngineContext, _number: int) -> None:
 
 
 def of_a_file(host: FakeHost, context: EngineContext, number: int) -> None:
-    File(path=f"/etc/systemd/system/{number}@.service", content=Literal(b""), on_change=(RELOAD,)).apply(host, context, None)
+    File(path=f"/etc/systemd/system/{number}.service", content=Literal(b""), on_change=(RELOAD,)).apply(host, context, None)
 
 
 class Turn:
@@ -114,3 +114,29 @@ def test_a_reload_that_failed_serves_nobody() -> None:
     reloads.reload(host)
 
     assert len(host.commands) == 2
+
+
+def test_a_reload_that_was_put_off_is_done_once_unless_another_came_first() -> None:
+    host, reloads = FakeHost(), Reloads()
+    host.answer(RELOAD)
+    counts = []
+    for steps in ((), (reloads.put_off, reloads.put_off), (), (reloads.put_off, lambda: reloads.reload(host))):
+        for step in steps:
+            step()
+        reloads.catch_up(host)
+        counts.append(len(host.commands))
+
+    assert counts == [0, 1, 1, 2]
+
+
+def test_a_template_that_is_replaced_is_read_again_at_once_and_a_new_one_later() -> None:
+    host = FakeHost()
+    host.answer(RELOAD)
+    context = run_context(host)
+    counts = []
+    for text in (b"one", b"two"):
+        template = File(path="/etc/systemd/system/drill@.service", content=Literal(text), on_change=(RELOAD,))
+        template.apply(host, context, template.read(host, context))
+        counts.append(len(host.commands))
+
+    assert counts == [0, 1]

@@ -110,7 +110,7 @@ def test_a_unit_that_says_itself_when_it_works_is_believed_sooner(tmp_path: Path
 
     assert world.apply().is_complete
 
-    assert TOLD_LASTING <= world.waited < LASTING / 2
+    assert TOLD_LASTING / 2 < world.waited < 1.2 * TOLD_LASTING
 
 
 def test_a_kubelet_that_is_past_all_that_could_end_it_is_believed_at_once(tmp_path: Path) -> None:
