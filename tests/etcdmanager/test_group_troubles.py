@@ -78,7 +78,9 @@ def test_without_a_quorum_no_restore_begins_while_a_twin_hides_a_living_member(t
             hidden, dead = (name for name in group.names if name != leader)
             group.kill(dead, etcd=True)
             group.kill(hidden)
-            os.kill(group.managers[hidden].etcd_pid(), signal.SIGSTOP)
+            paused = group.managers[hidden].etcd_pid()
+            assert paused is not None
+            os.kill(paused, signal.SIGSTOP)
             group.start("etcd-e", identity=hidden)
             await group.until(lambda: group.waits_for("no-quorum", leader) != "", within=60)
             alone = ClusterSpec(member_count=1, etcd_version=VERSION)
@@ -86,7 +88,7 @@ def test_without_a_quorum_no_restore_begins_while_a_twin_hides_a_living_member(t
             await group.until(lambda: "has no data" in group.waits_for("twins", leader), within=60)
             assert group.address(hidden) in group.waits_for("twins", leader)
             assert [queued.claim for queued in group.control.observe().open_commands] == [None]
-            os.kill(group.managers[hidden].etcd_pid(), signal.SIGKILL)
+            os.kill(paused, signal.SIGKILL)
             await group.until(lambda: len(group.control.receipts()) == 1, within=90)
 
         asyncio.run(scenario())
