@@ -71,6 +71,7 @@ class Executor:
             case a.SealFormation(formation=formation):
                 if order.view.spec is None:
                     await asyncio.to_thread(control.write_spec, formation.spec)
+                await asyncio.to_thread(control.note_incarnation, formation.token)
                 await self._mark_created()
             case a.WriteMarker():
                 await self._mark_created()

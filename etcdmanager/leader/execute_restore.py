@@ -209,6 +209,8 @@ class RestoreExecutor:
         claim, control = action.claim, self._around.control
         await self._enter("done", claim)
         await asyncio.to_thread(control.note_replaced, claim.all_replaced)
+        # Now: another restore may be queued already, and must know what it replaces though none of these members is left.
+        await asyncio.to_thread(control.note_incarnation, claim.token)
         await asyncio.to_thread(control.write_created, self._now())
         if order.view.spec is None and action.command.spec is not None:
             await asyncio.to_thread(control.write_spec, action.command.spec)

@@ -150,6 +150,29 @@ STORIES = {
             Event(90, "write"),
         ),
     ),
+    "of restores that follow each other at once, the later ones know what the first one made": Story(
+        seed=1400765,
+        machines="a",
+        spare="x",
+        is_busy=False,
+        events=(
+            Event(5, "expire", cut=3),
+            Event(0.3, "store-empty"),
+            Event(13, "upgrade", "3.5.16"),
+            Event(5, "restore"),
+            Event(20, "still", LEADER, begun=5),
+            Event(0.3, "gone", LEADER),
+            Event(1, "kops"),
+        ),
+    ),
+    "a learner under kops' manager whose etcd never answers is told of": Story(
+        seed=1348868,
+        machines="abc",
+        spare="x",
+        go="c",
+        is_busy=False,
+        events=(Event(0.3, "crash", "etcd-c"), Event(40, "twin", "etcd-c"), Event(90, "write")),
+    ),
     "members that come back empty some seconds apart are not replaced one after the other": Story(
         seed=0, machines="abcde", events=(Event(1, "wipe", "etcd-b"), Event(10, "wipe", "etcd-d"), Event(90, "write"))
     ),

@@ -170,8 +170,16 @@ def promote_learner(view: Running) -> a.Answer:
 def report_failing_learner(view: Running) -> a.Answer:
     """Tell of learners whose etcd does not start; they do not vote, so nothing is lost but time."""
     found = ((member, _peer_of(view, member)) for member in learners(view))
-    problems = (f"{member.name or peer.id}: {peer.problem}" for member, peer in found if peer is not None and peer.problem)
+    problems = (
+        f"{member.name or peer.id}: {why}" for member, peer in found if peer is not None and (why := _why_not_started(view, member, peer))
+    )
     return a.listing(a.Remark, "learner-does-not-start", problems, hint="where its data is at fault, give that machine an empty member")
+
+
+def _why_not_started(view: Running, member: Member, peer: Peer) -> str:
+    """Return why a learner's etcd does not run; "" where it does, or may in a moment. kops' manager says nothing of its etcd."""
+    is_silent = not peer.is_blank and peer.etcd is None and _is_silent(view, member, REPLACE_AFTER)
+    return peer.problem or ("its etcd does not answer, and its manager does not say why" if is_silent else "")
 
 
 def join_learner(view: Running) -> a.Answer:
