@@ -303,12 +303,14 @@ class Laws:
     def _commits(self, claim: Claim) -> None:
         """A restore passes its point of no return: all members are ready, with the same data."""
         machines = [self._world.machines[name] for name in claim.members]
-        ready = {one.id: one.disk.prepared or (one.twin.disk.prepared if one.twin is not None else None) for one in machines}
-        missing = [name for name, found in ready.items() if found is None or found.token != claim.token or not found.is_ready]
+        # A machine that a twin hides may still have what it prepared for an earlier restore.
+        both = {one.id: [each.disk.prepared for each in (one, one.twin) if each is not None] for one in machines}
+        ready = {name: next((one for one in found if one is not None and one.token == claim.token), None) for name, found in both.items()}
+        missing = [name for name, found in ready.items() if found is None or not found.is_ready]
         missing += [one.id for one in machines if not one.up]
         if missing and self._is_calm():
             self.breaks(f"a restore passes its point of no return before all are ready: {', '.join(missing)}")
-        if len({found.lies for found in ready.values() if found is not None and found.token == claim.token}) > 1:
+        if len({found.lies for found in ready.values() if found is not None}) > 1:
             self.breaks("a restore passes its point of no return with data that differs from member to member")
 
     def writes(self, key: str) -> None:
