@@ -173,6 +173,12 @@ STORIES = {
         is_busy=False,
         events=(Event(0.3, "crash", "etcd-c"), Event(40, "twin", "etcd-c"), Event(90, "write")),
     ),
+    "a restore onto a learner waits for the one voter, which could serve alone": Story(
+        seed=1606809,
+        machines="a",
+        spare="x",
+        events=(Event(90, "members", "5"), Event(20, "die", LEADER, begun=1), Event(20, "alone", begun=1), Event(90, "write")),
+    ),
     "members that come back empty some seconds apart are not replaced one after the other": Story(
         seed=0, machines="abcde", events=(Event(1, "wipe", "etcd-b"), Event(10, "wipe", "etcd-d"), Event(90, "write"))
     ),

@@ -133,7 +133,8 @@ def wait_for_restore_peers(view: Restoring) -> a.Answer:
     # Members of Go's managers run the old data until the restored one is in place.
     theirs = sum(1 for peer in view.seen.configured if not peer.is_ours)
     # One whose etcd does not run may have left the cluster without having heard of it: then the others were fewer than they seem.
-    able = sum(1 for peer in view.seen.configured if peer.etcd is not None or not peer.is_ours)
+    # Nor do they need a learner.
+    able = sum(1 for peer in view.seen.configured if (not peer.is_ours if peer.etcd is None else not peer.etcd.is_learner))
     if away and away + theirs >= quorum(away + able):
         return a.Wait(
             code="absent-peers-could-serve",
