@@ -179,6 +179,21 @@ STORIES = {
         spare="x",
         events=(Event(90, "members", "5"), Event(20, "die", LEADER, begun=1), Event(20, "alone", begun=1), Event(90, "write")),
     ),
+    "a member of kops' manager that comes back with replaced data is stopped though the restored cluster is down": Story(
+        seed=1638214,
+        machines="abc",
+        go="c",
+        is_busy=False,
+        events=(
+            Event(90, "blackout"),
+            Event(0.3, "tear", "etcd-a"),
+            Event(5, "blackout"),
+            Event(2, "kops", cut=2),
+            Event(13, "alone"),
+            Event(20, "crash", LEADER, begun=8),
+            Event(90, "discard"),
+        ),
+    ),
     "members that come back empty some seconds apart are not replaced one after the other": Story(
         seed=0, machines="abcde", events=(Event(1, "wipe", "etcd-b"), Event(10, "wipe", "etcd-d"), Event(90, "write"))
     ),

@@ -52,15 +52,17 @@ def swap_in_late(view: Running) -> a.Answer:
 def retire_replaced(view: Running) -> a.Answer:
     """Stop the etcd of a peer that comes back with what a restore replaced; its data goes to the trash, and it joins again, empty.
 
-    Two such machines would be a quorum of the old cluster, and serve it beside the restored one.
+    Two such machines would be a quorum of the old cluster, and serve it beside the restored one. Ours keep clients out by themselves;
+    kops' managers do not, and are stopped though the restored cluster has no quorum.
     """
     replaced = sorted(p.id for p in view.seen.peers if p.holds is Holding.REPLACED)
     if not replaced:
         return None
-    if not view.has_quorum:
+    theirs = sorted(p.id for p in view.seen.peers if p.holds is Holding.REPLACED and not p.is_ours)
+    if not view.has_quorum and not theirs:
         reason = f"{', '.join(replaced)} came back with data that a restore replaced"
         return a.Remark(code="replaced-member", reason=reason, hint="it is put aside once the restored cluster has a quorum")
-    return a.StopRemoved(peer=view.seen.in_turn("retire_replaced", replaced))
+    return a.StopRemoved(peer=view.seen.in_turn("retire_replaced", replaced if view.has_quorum else theirs))
 
 
 def report_twins(view: Running) -> a.Answer:
