@@ -19,6 +19,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import lzma
+import os
 import shutil
 import subprocess
 import sys
@@ -117,7 +118,7 @@ def build(out: Path, architecture: str = "", *, source: Path = ROOT, exact: bool
     half = payload.index(NEXT_STREAM) + 2
     whole = (STUB % {"digest": digest, "lines": STUB.count("\n") + 1, "half": half, "rest": half + 1}).encode() + payload
     target = out / "nodeup"
-    part = out / ".nodeup.part"
+    part = out / f".nodeup.{os.getpid()}.part"  # two builds may have one directory
     part.write_bytes(whole)
     part.chmod(0o755)
     part.rename(target)
