@@ -1,6 +1,6 @@
 """How long nodeup takes on a booted machine: with nothing to do, and on a blank one with and without the assets in its cache.
 
-    sudo python benchmarks/apply.py [--runs 5]
+    sudo python benchmarks/apply.py [--runs 5] [--rounds 3]
     sudo KOPS_NODEUP=… python benchmarks/apply.py        # beside kops' own, on the same machines with the same specification
 
 Boots the control-plane machine of tests/machines/test_first_light.py (systemd in a container; kubelet and containerd are stand-ins, etcd is
@@ -54,14 +54,17 @@ def main() -> int:
     """Measure, print, and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=5, help="how often nodeup runs with nothing to do (default 5)")
-    runs = parser.parse_args().runs
+    parser.add_argument("--rounds", type=int, default=3, help="how often all is measured, ours and kops' in turn (default 3)")
+    options = parser.parse_args()
     if os.geteuid() != 0:
         print("machines need root: nothing was measured")
         return 0
-    ours, theirs = measured(built(), runs), None
-    if kops := os.environ.get("KOPS_NODEUP"):
-        with tempfile.TemporaryDirectory() as directory:
-            theirs = measured(packed(Path(kops), Path(directory)), runs)
+    with tempfile.TemporaryDirectory() as directory:
+        kops = os.environ.get("KOPS_NODEUP")
+        executables = [built(), *([packed(Path(kops), Path(directory))] if kops else [])]
+        rounds = [[measured(executable, options.runs) for executable in executables] for _ in range(options.rounds)]
+    sides = [{name: [run for one in side for run in one[name]] for name in FIGURES} for side in zip(*rounds, strict=True)]
+    ours, theirs = sides[0], sides[1] if kops else None
     figures = ("ours", "kops'", "ratio", "target")
     print(table(("seconds (of the processors)", *figures), rows(ours, theirs), right=figures))
     return sum(median(ours[name]).seconds > limit(name, theirs) for name in FIGURES)
