@@ -254,6 +254,8 @@ def _done(receipt: Receipt, saved: BackupAnswer | None, undo: str) -> str:
         lines.append("The revision could not be raised by this etcd: restart the API servers, their watches are of the old data.")
     if undo:
         lines.append(f"Undo: {undo}")
+        if saved is not None and saved.doubt:
+            lines.append(f"That backup {saved.doubt} (`etcd-manager trash` there).")
     elif saved is not None:
         lines.append(f"What was replaced could not be backed up ({saved.code}): {saved.error}")
         lines.append("It is in data-trashcan/ on each member: `etcd-manager trash` there makes a backup of it, which is the undo.")
@@ -267,5 +269,6 @@ def _result(receipt: Receipt, saved: BackupAnswer | None, undo: str) -> dict[str
         **picked(receipt, "command", "backup", "finished_at", "members", "revision", "keys", "bumped"),
         "preRestoreBackup": saved.backup if saved is not None else "",
         "undo": undo,
+        "undoDoubt": saved.doubt if saved is not None else "",
         "took": receipt.took,
     }

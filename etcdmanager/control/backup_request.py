@@ -44,6 +44,8 @@ class BackupAnswer:
     backup: str = ""
     code: str = ""
     error: str = ""
+    #: What the backup may lack of what was asked for.
+    doubt: str = ""
 
 
 def longest_pin(requests: Collection[BackupRequest]) -> datetime | None:

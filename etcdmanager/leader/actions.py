@@ -196,6 +196,8 @@ class AbandonRestore:
     command: RestoreCommand
     #: The command that takes its place.
     successor: str
+    #: Whether clients may have written to what it restored: what it replaced must never serve again then, whatever becomes of the other.
+    has_served: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -228,6 +230,8 @@ class TakeBackup:
     peers: tuple[str, ...]
     why: str
     requests: tuple[BackupRequest, ...] = ()
+    #: Whether a copy of replaced data will do that may lack the last writes.
+    is_last_attempt: bool = False
 
     @property
     def kind(self) -> str:

@@ -49,6 +49,7 @@ NO_CLUSTER_RULES: tuple[Callable[[NoCluster], Answer], ...] = (
 RESTORING_RULES: tuple[Callable[[Restoring], Answer], ...] = (
     restore.forget_finished,
     restore.take_over_claim,
+    restore.stop_outdated_go_members,
     restore.abandon_superseded,
     restore_refusals.reject_expired,
     restore_refusals.reject_unknown_backup,

@@ -152,9 +152,12 @@ class Executor:
     async def _back_up(self, order: Order, action: a.TakeBackup) -> None:
         label = next((r.label for r in action.requests if r.label), "")
         replaced = next((r.replaced for r in action.requests if r.replaced is not None), None)
-        taken = await self._calls.take_backup(order, action.peers, reason=action.kind, label=label, replaced=replaced)
+        if replaced is None:
+            taken, doubt = await self._calls.take_backup(order, action.peers, reason=action.kind, label=label), ""
+        else:
+            taken, doubt = await self._calls.take_undo(order, action, replaced, label=label)
         around, now = self._around, self._now()
-        await asyncio.to_thread(answer_requests, around.backups, around.control, action.requests, taken.name, now=now)
+        await asyncio.to_thread(answer_requests, around.backups, around.control, action.requests, taken.name, now=now, doubt=doubt)
         order.memory.answered.update(request.id for request in action.requests)
 
     async def _delete_backups(self, order: Order, action: a.DeleteBackups) -> None:

@@ -82,6 +82,8 @@ class RestoreExecutor:
             case a.AbandonRestore(claim=claim, command=command, successor=successor):
                 # The restore is given up, but it did replace data: that gets its backup all the same.
                 await asyncio.to_thread(self._ask_for_undo, claim)
+                if action.has_served:
+                    await asyncio.to_thread(self._around.control.note_replaced, claim.all_replaced)
                 reason = f"given up after its point of no return, for {successor}"
                 await self._give_up(order, claim, self._failure(command, "restore-superseded", reason))
             case a.DropPreparation(peer=peer, token=token):

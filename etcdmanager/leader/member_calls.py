@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 
 from agents.errors import AgentError, ConflictError, DeadlineError, InvariantError, TransientError
 from agents.stores.protocol import STORE_FULL
@@ -17,11 +18,12 @@ from etcdmanager.control.backup_request import BackupAnswer, BackupRequest, long
 from etcdmanager.control.replaced_data import ReplacedData
 from etcdmanager.control.store import ControlStore
 from etcdmanager.etcd.client import EtcdClient
-from etcdmanager.leader.actions import Action
+from etcdmanager.leader.actions import Action, TakeBackup
 from etcdmanager.leader.authority import Authority
 from etcdmanager.leader.group import Surroundings
 from etcdmanager.leader.memory import Memory
 from etcdmanager.leader.rules.quarantine import is_raft_leader
+from etcdmanager.leader.undo_copies import copies_of
 from etcdmanager.leader.view import ClusterView, Peer
 from etcdmanager.peering import messages as m
 from etcdmanager.peering.client import Peer as PeerConnection
@@ -34,6 +36,8 @@ SHORT = timedelta(seconds=10)
 BACKUP = timedelta(minutes=15)
 #: Reading one file of etcd's log, 64 MiB, takes seconds where its entries are small.
 REPLACED = timedelta(seconds=30)
+
+_PASSING = (TransientError, DeadlineError)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +142,7 @@ class MemberCalls:
         request = m.TakeBackupRequest(storage=self._around.backups.url, info=info, reason=reason, label=label, replaced_token=token)
         worst: AgentError = InvariantError("a backup was decided with nobody to take it from")
         began = order.view.now - order.memory.clock_set_by
-        for peer in peers if replaced is None else await self._furthest_first(tuple(peers), replaced.token):
+        for peer in peers:
             connection, header = self.connection(peer), order.authority.header
             from_disk = replaced is None and order.peer(peer).etcd is None
             try:
@@ -150,7 +154,7 @@ class MemberCalls:
                 log.warning("no backup from %s: %s", peer, error)
                 if error.code == STORE_FULL:
                     raise  # Another member would read its whole database for nothing.
-                if not isinstance(worst, TransientError | DeadlineError):
+                if not isinstance(worst, _PASSING):
                     worst = error
                 continue
             if replaced is None and not from_disk:
@@ -160,21 +164,33 @@ class MemberCalls:
             return taken
         raise worst
 
-    async def _furthest_first(self, peers: Sequence[str], token: str) -> list[str]:
-        """Return who keeps replaced data, whoever has most of it first. What each was seen to have while it ran may be long out of date.
+    async def take_undo(self, order: Order, action: TakeBackup, replaced: ReplacedData, *, label: str) -> tuple[m.TakenBackup, str]:
+        """Return a backup of what a restore replaced, and what it may lack, "" for nothing.
 
-        Those that do not answer, or whose release cannot say, follow in the order in which they were given.
+        A copy that may lack something is taken only where no better one can be hoped for, or at the last attempt.
         """
-
-        async def end(peer: str) -> m.LogEnd:
+        told = dict(zip(action.peers, await asyncio.gather(*(self._log_end(p, replaced.token) for p in action.peers)), strict=True))
+        copies = copies_of(replaced, action.peers, {peer: end for peer, end in told.items() if isinstance(end, m.LogEnd)})
+        take = partial(self.take_backup, order, reason=action.kind, replaced=replaced)
+        if copies.whole:
             try:
-                return await self.connection(peer).describe_replaced(token, deadline=REPLACED)
+                return await take(copies.whole, label=label), ""
             except AgentError as error:
-                log.info("how much %s keeps of cluster %s is not known: %s", peer, token, error)
-                return m.LogEnd()
+                if not copies.lesser or error.code == STORE_FULL or (isinstance(error, _PASSING) and not action.is_last_attempt):
+                    raise
+        elif not action.is_last_attempt:
+            ran_it = (replaced.member, *replaced.others)
+            if away := [p for p in ran_it if isinstance(told.get(p), _PASSING) or order.view.absence(p) is not None]:
+                raise TransientError(f"the last writes before the restore may lie at {', '.join(away)}", code="replaced-data-away")
+        return await take(copies.lesser, label=f"{label}; {copies.doubt}"), copies.doubt
 
-        ends = dict(zip(peers, await asyncio.gather(*map(end, peers)), strict=True))
-        return sorted(peers, key=ends.__getitem__, reverse=True)
+    async def _log_end(self, peer: str, token: str) -> m.LogEnd | AgentError:
+        """Return how much a peer keeps of replaced data, or why it does not say. What it was seen to have while it ran may be long past."""
+        try:
+            return await self.connection(peer).describe_replaced(token, deadline=REPLACED)
+        except AgentError as error:
+            log.info("how much %s keeps of cluster %s is not known: %s", peer, token, error)
+            return error
 
     async def _move_raft_leader_away(self, order: Order, peer: Peer) -> None:
         """Move raft's lead to the follower that is furthest ahead; an election costs a second, so failing to is not an error."""
@@ -204,12 +220,14 @@ def new_token() -> str:
     return secrets.token_urlsafe(16)
 
 
-def answer_requests(backups: BackupStore, control: ControlStore, requests: Sequence[BackupRequest], name: str, *, now: datetime) -> None:
+def answer_requests(
+    backups: BackupStore, control: ControlStore, requests: Sequence[BackupRequest], name: str, *, now: datetime, doubt: str = ""
+) -> None:
     """Pin a backup as long as the longest of its requests asks for, if one does, then answer them: an answer finds what it asked for."""
     if any(request.keep for request in requests):
         backups.pin(name, until=longest_pin(requests))
     for request in requests:
-        control.answer_backup(BackupAnswer(id=request.id, answered_at=now, backup=name))
+        control.answer_backup(BackupAnswer(id=request.id, answered_at=now, backup=name, doubt=doubt))
 
 
 #: Its former name.

@@ -14,6 +14,38 @@ from tests.simulator.machines import Disk, Etcd, Row, node_of
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a member of kops' manager is stopped that comes back while one restore takes another's place": Story(
+        seed=1981931,
+        machines="abc",
+        go="c",
+        is_busy=False,
+        is_old=True,
+        events=(
+            *(Event(13, "tear", "etcd-c"), Event(1, "restore"), Event(0.3, "die", "etcd-a")),
+            *(Event(20, "store-cut", LEADER, begun=5), Event(90, "supersede")),
+        ),
+    ),
+    "the undo is not of a member that was cut off, where a better one cannot be had for a moment": Story(
+        seed=1824670,
+        machines="abc",
+        is_old=True,
+        events=(
+            *(Event(5, "discard"), Event(0.3, "mute", "etcd-c"), Event(90, "restore", cut=1)),
+            *(Event(5, "still", "etcd-a"), Event(13, "full", LEADER)),
+        ),
+    ),
+    "nor of one whose etcd ended long before, where the others' answers are lost": Story(
+        seed=1874605,
+        machines="abc",
+        spare="x",
+        events=(Event(20, "crash", LEADER, begun=2), Event(13, "noisy", LEADER), Event(90, "kops"), Event(400, "upgrade", "3.5.16", cut=3)),
+    ),
+    "no leader knows of an empty disk whose manager's answer was lost a second ago": Story(
+        seed=1915990,
+        machines="abcde",
+        go="e",
+        events=(Event(0.3, "wipe", LEADER), Event(20, "noisy", "etcd-b", begun=8), Event(40, "wipe", "etcd-b")),
+    ),
     "a slow backup that a wrong clock named is not fresh for longer than others": Story(
         seed=1181636,
         machines="abcde",

@@ -475,8 +475,9 @@ class World:
                 yield lambda: setattr(self, "marker", True)
                 yield lambda: self._receipt(command, claim)
                 yield lambda: self._dequeue(command)
-            case a.AbandonRestore(claim=claim, command=command):
+            case a.AbandonRestore(claim=claim, command=command, has_served=has_served):
                 yield lambda: self._ask_for_undo(claim)
+                yield lambda: self.replaced.update(claim.all_replaced if has_served else ())
                 yield lambda: self._fail(command, "restore-superseded")
                 yield lambda: self._dequeue(command)
             case a.DropPreparation(peer=peer, token=token):

@@ -67,7 +67,8 @@ def _backup_of_replaced(view: Running, request: BackupRequest, replaced: Replace
             hint="start them; or see what other nodes keep of it: etcd-manager trash",
         )
     if keepers:
-        return TakeBackup(peers=whole or tuple(keepers), why=PRE_RESTORE, requests=(request,))
+        is_last = view.seen.failures("back_up_replaced_data") == REPLACED_ATTEMPTS - 1
+        return TakeBackup(peers=whole or tuple(keepers), why=PRE_RESTORE, requests=(request,), is_last_attempt=is_last)
     return RefuseBackup(request=request, code="replaced-data-gone", reason=f"no member keeps data of cluster {replaced.token} any more")
 
 

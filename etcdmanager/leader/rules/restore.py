@@ -62,6 +62,19 @@ def take_over_claim(view: Restoring) -> a.Answer:
     return a.TakeOverClaim(claim=view.claim)
 
 
+def stop_outdated_go_members(view: Restoring) -> a.Answer:
+    """Stop Go's members that come back with what was replaced, before all else: they let clients in, and restores take minutes.
+
+    One that cannot be stopped holds no restore up for long.
+    """
+    claim = view.claim
+    replaced = claim.all_replaced if claim is not None and claim.is_committed and _has_served(view, claim) else ()
+    old = sorted(p.id for p in view.seen.peers if not p.is_ours and (p.holds is Holding.REPLACED or p.cluster_token in replaced))
+    if not old or view.seen.failures("stop_outdated_go_members") >= ATTEMPTS:
+        return None
+    return a.StopRemoved(peer=view.seen.in_turn("stop_outdated_go_members", old))
+
+
 def abandon_superseded(view: Restoring) -> a.Answer:
     """Give up what is past its point of no return and goes nowhere, where an operator asked for another restore in its place.
 
@@ -76,7 +89,7 @@ def abandon_superseded(view: Restoring) -> a.Answer:
         return refused
     if unknown := sorted({claim.token, *claim.outdated} - view.seen.incarnations):
         return a.NoteIncarnation(token=unknown[0])
-    return a.AbandonRestore(claim=claim, command=view.command, successor=successor.command.name)
+    return a.AbandonRestore(claim=claim, command=view.command, successor=successor.command.name, has_served=_has_served(view, claim))
 
 
 def abort_newer_data(view: Restoring) -> a.Answer:
@@ -395,6 +408,11 @@ def _is_ready(peer: Peer, claim: Claim) -> bool:
 def _serving(view: Restoring, claim: Claim) -> tuple[Peer, ...]:
     """Return the members that serve the restored data."""
     return tuple(p for p in view.targets if p.serves and _is_swapped(p, claim))
+
+
+def _has_served(view: Restoring, claim: Claim) -> bool:
+    """Return whether the restored cluster is known to have had a quorum."""
+    return claim.verified_at is not None or bool(_serving(view, claim))
 
 
 def _to_swap(view: Restoring, claim: Claim) -> tuple[str, ...]:

@@ -337,6 +337,16 @@ def test_while_the_undo_is_made_it_is_said_that_clients_are_served(
     assert err.count("restored, and clients are served") == 1
 
 
+def test_an_undo_that_may_lack_writes_is_said_to(run: Run, control: ControlStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    del control
+    answer, doubt = ControlStore.answer_backup, "may lack the last writes: see the trash of etcd-b"
+    monkeypatch.setattr(ControlStore, "answer_backup", lambda self, told: answer(self, replace(told, doubt=doubt)))
+    with leading(BackupStore(LocalStore(tmp_path / STORE))):
+        code, out, _ = run("restore-backup", "latest", *YES)
+    assert code == ExitCode.OK
+    assert out.endswith(f"That backup {doubt} (`etcd-manager trash` there).\n")
+
+
 def test_recovering_waits_for_no_queued_restore_and_says_so(run: Run, control: ControlStore, store: LocalStore) -> None:
     tell(store, answering=("etcd-a",), silent=("etcd-b", "etcd-c"))
     run("restore-backup", "latest", *YES, "--no-wait")

@@ -11,7 +11,7 @@ from agents.errors import TransientError
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.decide import decide
 from etcdmanager.leader.observe import peer_from_description
-from etcdmanager.leader.view import ClusterView, Probe
+from etcdmanager.leader.view import ClusterView, Holding, Probe, Trouble
 from etcdmanager.peering import messages as m
 from tests.etcdmanager.leader.test_observe import SERVING
 from tests.simulator.world import Disk, World, fresh_world, queue_restore, running_world
@@ -177,6 +177,31 @@ def test_machines_that_come_back_with_a_restore_that_was_superseded_serve_nobody
         world.round()
     assert world.open_to_clients() == ["token-3"]
     assert len(world.serving("token-3")) == 3
+
+
+@pytest.mark.parametrize("has_served", [True, False])
+def test_what_a_superseded_restore_replaced_is_over_for_good_only_if_that_restore_served(has_served: bool) -> None:
+    """Else it is all that is left to serve, should the next restore turn back."""
+    world = running_world()
+    first = queue_restore(world)
+    restoring_until = "commit_restore" if has_served else "pass_point_of_no_return"
+    while restoring_until not in world.history:
+        world.round()
+    world.now += timedelta(seconds=1)
+    queue_restore(world)
+    world.queue[-1] = replace(world.queue[-1], supersedes=first.name)
+    while first.name not in world.failed:
+        world.round()
+    assert world.replaced == ({"token-1"} if has_served else set())
+
+
+@pytest.mark.parametrize(("failures", "rule"), [(0, "stop_outdated_go_members"), (4, "prepare_restore")])
+def test_a_member_of_kops_manager_with_replaced_data_is_stopped_before_a_restore_goes_on(failures: int, rule: str) -> None:
+    view = restoring(running_world(), "claim_restore")
+    late = replace(view.peers[0], id="etcd-x", is_ours=False, holds=Holding.REPLACED, cluster_token="token-0")
+    then = view.now - timedelta(minutes=1)
+    trouble = Trouble(rule="stop_outdated_go_members", code="x", message="x", permanent=False, since=then, last=then, count=failures)
+    assert decide(replace(view, peers=(*view.peers, late), troubles=(trouble,) if failures else ())).rule == rule
 
 
 def test_a_restore_is_not_given_up_for_one_that_would_be_refused() -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import cast
 
 import pytest
 
-from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError
+from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import STORE_FULL
 from etcdmanager.backups.store import BackupStore
@@ -47,11 +48,17 @@ class Machines(Nobody):
         return cast("PeerClient", self._machines[peer_id])
 
 
-def taken(group: Nobody, replaced: ReplacedData | None = None) -> str:
-    around = replace(alone_with(BackupStore(MemoryStore())), group=group)
+def calls_to(group: Nobody) -> MemberCalls:
+    return MemberCalls(replace(alone_with(BackupStore(MemoryStore())), group=group))
+
+
+def an_order() -> Order:
     authority = Authority(m.Header(leadership_token="t", cluster_name="etcd"), lambda: timedelta(seconds=9))
-    order = Order(action=a.Rest(), view=running_world().view(), authority=authority, memory=Memory())
-    return asyncio.run(MemberCalls(around).take_backup(order, ("etcd-a", "etcd-b"), reason="schedule", replaced=replaced)).name
+    return Order(action=a.Rest(), view=running_world().view(), authority=authority, memory=Memory())
+
+
+def taken(group: Nobody) -> str:
+    return asyncio.run(calls_to(group).take_backup(an_order(), ("etcd-a", "etcd-b"), reason="schedule")).name
 
 
 @pytest.mark.parametrize(
@@ -66,37 +73,69 @@ def test_a_member_that_the_store_refuses_is_passed_over(error: AgentError) -> No
     assert taken(Machines(error)) == "taken"
 
 
-@pytest.mark.parametrize(
-    ("ends", "expected"),
-    [
-        ({"etcd-a": m.LogEnd(term=2, index=9), "etcd-b": m.LogEnd(term=3, index=8)}, "etcd-b"),
-        ({"etcd-a": m.LogEnd(term=2, index=9), "etcd-b": m.LogEnd(term=2, index=9)}, "etcd-a"),
-        ({"etcd-b": m.LogEnd(term=1, index=1)}, "etcd-b"),
-        ({}, "etcd-a"),
-    ],
-    ids=["the later term", "equal", "a release that cannot say", "two of those"],
-)
-def test_of_replaced_data_the_copy_that_goes_furthest_is_backed_up(ends: dict[str, m.LogEnd], expected: str) -> None:
+ALL, LESS = m.LogEnd(term=2, index=9), m.LogEnd(term=2, index=4)
+AWAY, FULL = TransientError("it does not answer"), RefusedError("no room", code="S10-no-room")
+CANNOT_SAY = NotFoundError("method not found", code="unimplemented")
+
+
+def undo(ends: Sequence[m.LogEnd | AgentError], errors: Sequence[AgentError | None], *, is_last_attempt: bool = False) -> str:
+    """Return who of three makes the undo, and under which label: each tells its end, and fails with its error."""
+    names = ("etcd-a", "etcd-b", "etcd-c")
+
     class Keeper(Machine):
         def __init__(self, peer_id: str) -> None:
-            super().__init__(None)
-            self._id = peer_id
+            super().__init__(errors[names.index(peer_id)])
+            self._id, self._end = peer_id, ends[names.index(peer_id)]
 
         async def describe_replaced(self, token: str, *, deadline: timedelta) -> m.LogEnd:
-            del deadline
-            if self._id not in ends or token != "old":
-                raise NotFoundError("method not found", code="unimplemented")
-            return ends[self._id]
+            del token, deadline
+            if isinstance(self._end, AgentError):
+                raise self._end
+            return self._end
 
         async def take_backup(self, request: m.TakeBackupRequest, header: m.Header, *, deadline: timedelta) -> m.TakenBackup:
-            return replace(await super().take_backup(request, header, deadline=deadline), name=self._id)
+            return replace(await super().take_backup(request, header, deadline=deadline), name=f"{self._id}: {request.label}")
 
     class Keepers(Nobody):
         def connection(self, peer_id: str) -> PeerClient:
             return cast("PeerClient", Keeper(peer_id))
 
-    replaced = ReplacedData(token="old", member="etcd-a", etcd_version="3.5.16", others=("etcd-b",))
-    assert taken(Keepers(), replaced) == expected
+    replaced = ReplacedData(token="old", member="etcd-a", etcd_version="3.5.16", others=names[1:])
+    action = a.TakeBackup(peers=names, why="pre-restore", is_last_attempt=is_last_attempt)
+    backup, doubt = asyncio.run(calls_to(Keepers()).take_undo(an_order(), action, replaced, label="undo"))
+    assert doubt == backup.name.partition("; ")[2]
+    return backup.name
+
+
+@pytest.mark.parametrize(
+    ("ends", "errors", "expected"),
+    [
+        ((ALL, m.LogEnd(term=3, index=8), ALL), (None, None, None), "etcd-b: undo"),
+        ((ALL, ALL, ALL), (None, None, None), "etcd-a: undo"),
+        ((ALL, LESS, ALL), (AWAY, None, None), "etcd-c: undo"),
+        ((AWAY, LESS, ALL), (None, None, None), "etcd-c: undo"),
+        ((ALL, ALL, LESS), (FULL, FULL, None), "etcd-c: undo; may lack the last writes: see the trash of etcd-a, etcd-b"),
+        ((CANNOT_SAY, LESS, CANNOT_SAY), (None, None, None), "etcd-b: undo; may lack the last writes: see the trash of etcd-a, etcd-c"),
+    ],
+    ids=["the later term", "equal", "another that is equal", "a quorum says", "no better one can", "releases that cannot say"],
+)
+def test_of_replaced_data_the_copy_that_goes_furthest_is_backed_up(
+    ends: Sequence[m.LogEnd | AgentError], errors: Sequence[AgentError | None], expected: str
+) -> None:
+    assert undo(ends, errors) == expected
+
+
+@pytest.mark.parametrize(
+    ("ends", "errors"),
+    [((ALL, ALL, LESS), (AWAY, FULL, None)), ((AWAY, AWAY, LESS), (AWAY, AWAY, None))],
+    ids=["a better one fails", "no quorum says"],
+)
+def test_a_copy_that_may_lack_writes_is_the_undo_only_at_the_last_attempt(
+    ends: Sequence[m.LogEnd | AgentError], errors: Sequence[AgentError | None]
+) -> None:
+    with pytest.raises(TransientError):
+        undo(ends, errors)
+    assert undo(ends, errors, is_last_attempt=True) == "etcd-c: undo; may lack the last writes: see the trash of etcd-a, etcd-b"
 
 
 def test_a_full_store_is_full_for_all() -> None:
