@@ -317,6 +317,8 @@ class World:
     async def _distort(self, act: Callable[[Machine], Awaitable[object]], one: Machine, deadline: float) -> None:
         """Lose a request, or its answer, or have it arrive late or twice; return where it arrives as it should."""
         fate = self.random.random()
+        if fate < 0.25:
+            self.laws.is_late(by=deadline)
         if fate < 0.15:
             await asyncio.sleep(deadline)
             raise DeadlineError(f"{one.id} did not answer", code="deadline")
@@ -330,6 +332,7 @@ class World:
     async def _late(self, act: Callable[[Machine], Awaitable[object]], one: Machine, pause: float) -> None:
         manager = one.leadership
         await asyncio.sleep(pause)
+        self.laws.is_late(by=0)
         if one.up and one.leadership is manager:  # A request ends with its connection.
             await self._unheard(act(one))
 

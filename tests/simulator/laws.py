@@ -60,6 +60,8 @@ class Laws:
         self._two_since = 0.0
         #: When requests were last being lost.
         self._noisy_at = 0.0
+        #: When the last request that was lost or delayed is given up, or arrives.
+        self._late_at = -_BLIND
         self._backups: list[float] = []
         #: When each life of the cluster was last backed up, by etcd's id of it, and when members' keys were last compared.
         self._backed_up: dict[int, float] = {}
@@ -90,8 +92,12 @@ class Laws:
         return self._world.loop.time()
 
     def _is_calm(self) -> bool:
-        """Return whether a leader can know how things are."""
-        return self._now - self._world.fault_at > _BLIND and not self._world.noisy
+        """Return whether a leader can know how things are: not while requests are lost or late, of which some outlast their cause."""
+        return self._now - max(self._world.fault_at, self._late_at) > _BLIND and not self._world.noisy
+
+    def is_late(self, *, by: float) -> None:
+        """A request, or its answer, is held up for so many seconds more."""
+        self._late_at = max(self._late_at, self._now + by)
 
     def breaks(self, law: str) -> None:
         """Note that a law is broken."""
@@ -345,6 +351,6 @@ class Laws:
             had_it = [self._world.machines[name] for name in self._replaced_at.get(claim.document.token, ())]
             kept = max((one.disk.kept.get(replaced.token, (0, 0))[1] for one in had_it), default=0)
             manifest = Backups(self._world.store).manifest(answer.backup)
-            if manifest is not None and manifest.keys < kept:
-                return f"the backup of what a restore replaced lacks {kept - manifest.keys} keys"
+            if manifest is not None and manifest.keys < kept and not answer.doubt:
+                return f"the backup of what a restore replaced lacks {kept - manifest.keys} keys, and does not say so"
         return ""
