@@ -182,8 +182,9 @@ def _units_after_other_units(step: Step, everything: _All) -> Iterator[str]:
         if step.full_name.endswith(".service"):
             # What a service is started with may be on it.
             yield from (name for name in everything.ids(Unit) if name.endswith(".mount"))
-            # systemd knows what triggers a service once that is loaded; it decides whether the service may end.
-            yield f"unit:{step.full_name.removesuffix('.service')}.timer"
+        if step.triggers:
+            # systemd refuses to start a timer before it has what that is to start.
+            yield f"unit:{step.triggers}"
 
 
 def _readers_after_their_files(step: Step, everything: _All) -> Iterator[str]:  # noqa: ARG001

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal, running_unit
@@ -32,7 +33,8 @@ _FLATCAR_DATE_FORMAT = "-%Y%m%d-%s"
 def plan_logrotate(context: PlanContext) -> Iterator[AnyResource]:
     """Plan the rules and an hourly run; Container-Optimized OS rotates by itself.
 
-    kops' timer has no [Install] section, so that it never starts at boot before nodeup has run; ours is enabled.
+    kops' timer has no [Install] section, so that it never starts at boot before nodeup has run; ours is enabled. kops also runs the
+    service at once, as it does every unit; we leave that to the timer.
     """
     if context.is_container_os:
         return
@@ -42,7 +44,8 @@ def plan_logrotate(context: PlanContext) -> Iterator[AnyResource]:
         rule = render_logrotate_rule(f"/var/log/{log}.log", date_format=_FLATCAR_DATE_FORMAT if context.is_flatcar else None)
         yield File(path=f"/etc/logrotate.d/{log}", content=literal(rule), mode=0o644)
     if not context.is_flatcar:
-        yield running_unit("logrotate.service", _service())
+        service = running_unit("logrotate.service", _service())
+        yield service if context.profile is Profile.KOPS else replace(service, running=None)
     yield running_unit("logrotate.timer", _timer(installed=context.profile is not Profile.KOPS))
 
 

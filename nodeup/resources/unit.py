@@ -84,6 +84,15 @@ class Unit:
         kind, again = (re.findall(rf"^{key}\s*=\s*(\S*)", self.definition, re.MULTILINE) for key in ("Type", "Restart"))
         return kind[-1:] == ["oneshot"] or again[-1:] not in (["always"], ["on-success"])
 
+    @property
+    def triggers(self) -> str:
+        """The service that a timer or a path unit starts; "" for other kinds."""
+        stem, kind = self.full_name.rsplit(".", 1)
+        if kind not in {"timer", "path"}:
+            return ""
+        named: list[str] = re.findall(r"^\s*Unit\s*=\s*(\S+\.service)\s*$", self.definition or "", re.MULTILINE)
+        return named[0] if named else f"{stem}.service"
+
     def has_ended_well(self, shown: Mapping[str, str]) -> bool:
         """Whether its work is done, by what systemd shows."""
         return self.may_end and (shown.get("ActiveState"), shown.get("Result")) == ("inactive", "success")
@@ -140,7 +149,10 @@ class Unit:
             systemctl(host, "enable" if self.enabled else "disable", "--no-reload", self.full_name)
         is_outdated = partial(self._is_outdated, host, context)
         if is_outdated():
-            context.reload_units(host, is_needed=is_outdated)
+            if self.is_managed and self.running is None and actual is not None and not switched:
+                context.reload_units_later()  # systemd knows it, and nothing of it is started now.
+            else:
+                context.reload_units(host, is_needed=is_outdated)
         if self.is_managed:
             self._set_running(host, context, actual)
 

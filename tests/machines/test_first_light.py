@@ -131,6 +131,13 @@ def see_the_drill_of_the_week(machine: Machine) -> None:
         assert says in journal
 
 
+def see_a_timer_come_with_its_service(machine: Machine) -> None:
+    """As hooks bring them, and where logrotate's package has neither: systemd starts no timer whose service it does not have."""
+    machine.run("systemctl stop logrotate.timer && rm /lib/systemd/system/logrotate.{service,timer} && systemctl daemon-reload")
+    assert "attempt 2" not in nodeup(machine, "apply")
+    machine.run("systemctl is-active logrotate.timer && systemctl start logrotate.service")
+
+
 @pytest.fixture
 def light(executable: Path) -> Iterator[Light]:
     with Bed("light") as bed:
@@ -165,6 +172,7 @@ def test_a_control_plane_machine_comes_up_from_user_data_and_again_after_a_reboo
     nodeup(machine, "verify")
     assert "0 changes" in nodeup(machine, "apply")
     see_the_drill_of_the_week(machine)
+    see_a_timer_come_with_its_service(machine)
 
     before = certificates(machine)
     assert len(before) > 20

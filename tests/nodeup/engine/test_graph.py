@@ -127,10 +127,20 @@ def test_etcd_manager_comes_after_protokube() -> None:
     assert [step.id for step in graph.steps] == ["unit:protokube.service", "unit:etcd-manager@main.service"]
 
 
-def test_a_service_comes_after_the_timer_that_starts_it() -> None:
-    graph = build_graph([Unit(name="logrotate.service", running=True), Unit(name="logrotate.timer", running=True)])
+@pytest.mark.parametrize(
+    ("name", "definition", "expected"),
+    [
+        ("tidy.timer", None, {"unit:tidy.service"}),
+        ("tidy.path", "[Path]\nPathExists=/x\n", {"unit:tidy.service"}),
+        ("nightly.timer", "[Timer]\r\n  Unit = tidy.service \r\n", {"unit:tidy.service"}),
+        ("nightly.timer", "[Timer]\nUnit=nightly.timer\n", set()),
+    ],
+)
+def test_a_timer_comes_after_the_service_that_it_starts(name: str, definition: str | None, expected: set[str]) -> None:
+    graph = build_graph([Unit(name=name, definition=definition, running=True), Unit(name="tidy.service", running=True)])
 
-    assert [step.id for step in graph.steps] == ["unit:logrotate.timer", "unit:logrotate.service"]
+    assert waits_for(graph, f"unit:{name}") == expected
+    assert waits_for(graph, "unit:tidy.service") == set()
 
 
 def test_the_first_call_to_kops_controller_comes_after_etc_hosts() -> None:

@@ -240,6 +240,17 @@ def test_a_unit_whose_state_is_not_managed_is_only_written(host: FakeHost, syste
     assert systemd.verbs() == ["daemon-reload"]
 
 
+def test_no_step_waits_for_the_reload_of_a_unit_that_is_not_started(host: FakeHost, systemd: FakeSystemd) -> None:
+    unit, context = Unit(name="logrotate.service", definition="[Service]\nExecStart=/bin/new\n"), run_context(host)
+    host.write(unit.path(context), b"[Service]\nExecStart=/bin/old\n", mode=0o644)
+
+    unit.apply(host, context, unit.read(host, context))
+    assert systemd.verbs() == []
+
+    context.reloads.catch_up(host)
+    assert systemd.verbs() == ["daemon-reload"]
+
+
 def test_a_damaged_stamp_means_a_restart(host: FakeHost, systemd: FakeSystemd) -> None:
     converged(KUBELET, host)
     host.write(f"{STAMPS}/kubelet.service.json", b"{")
