@@ -134,6 +134,8 @@ class ManagerGroup:
             "--key-kind=ec",
             *self.extra,
         ]
+        # What a former life last wrote would pass for this one's word, until it has started.
+        (self.directory / f"{name}.status.json").unlink(missing_ok=True)
         with (self.directory / f"{name}.log").open("ab") as log:
             process = self.popen(
                 argv, stdout=log, stderr=subprocess.STDOUT, env=dict(os.environ) | self.environment, cwd=ROOT, start_new_session=True
