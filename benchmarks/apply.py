@@ -47,6 +47,7 @@ FIGURES: Mapping[str, float | None] = {
     "first apply, packages present, assets from the network": None,
     "nothing to do": 3.0,
     "first apply, packages present, assets cached": 10.0,
+    "of that, until the kubelet is started": None,
 }
 
 
@@ -87,7 +88,8 @@ def rows(ours: Mapping[str, list[Run]], theirs: Mapping[str, list[Run]] | None) 
 
 def shown(runs: list[Run]) -> str:
     """Return the median of runs as a cell."""
-    return f"{median(runs).seconds:.2f} ({median(runs).processor:.2f})"
+    middle = median(runs)
+    return f"{middle.seconds:.2f}{f' ({middle.processor:.2f})' if middle.processor else ''}"
 
 
 def median(runs: list[Run]) -> Run:
@@ -97,7 +99,7 @@ def median(runs: list[Run]) -> Run:
 
 def measured(executable: Path, runs: int) -> dict[str, list[Run]]:
     """Return the runs of each figure, with the nodeup in this directory."""
-    network, nothing, cached = FIGURES
+    network, nothing, cached, kubelet = FIGURES
     with Bed("bench") as bed:
         machine = booted(bed, executable)
         found = {network: [last_run(machine)]}
@@ -107,7 +109,7 @@ def measured(executable: Path, runs: int) -> dict[str, list[Run]]:
         cache = files_of_the_cache(machine)
     with Bed("bench") as bed:
         machine = booted(bed, executable, cache)
-        found[cached] = [last_run(machine)]
+        found[cached], found[kubelet] = [last_run(machine)], [until_kubelet(machine)]
         # The assets of both clusters are the same files: nothing may have been downloaded anew.
         assert files_of_the_cache(machine).keys() == cache.keys()
     return found
@@ -140,6 +142,13 @@ def last_run(machine: Machine) -> Run:
     found = {name: int(value) for name, _, value in (line.partition("=") for line in said.split())}
     started, ended, processor = (found[name] for name in properties)
     return Run(seconds=(ended - started) / 1e6, processor=processor / 1e9)
+
+
+def until_kubelet(machine: Machine) -> Run:
+    """Return the part of the first run that both kinds have in common; systemd does not count the processors' time for it."""
+    said = machine.run(f"systemctl show --value -p ExecMainStartTimestampMonotonic {UNIT} kubelet.service").stdout
+    began, started = map(int, said.split())
+    return Run(seconds=(started - began) / 1e6, processor=0)
 
 
 def packed(program: Path, directory: Path) -> Path:
