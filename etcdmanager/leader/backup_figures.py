@@ -6,7 +6,7 @@ It is learnt from the store, so that a leader knows it from its election on, who
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcdmanager.backups.manifest import Manifest
@@ -34,6 +34,11 @@ class LastBackups:
 
     newest: BackupFigures | None = None
     verified: BackupFigures | None = None
+
+    def moved(self, by: timedelta) -> LastBackups:
+        """Return this for a clock that was set `by` so much: during a restore the figures are not read again."""
+        newest, verified = (one and replace(one, at=one.at + by) for one in (self.newest, self.verified))
+        return LastBackups(newest=newest, verified=verified)
 
 
 NO_BACKUPS = LastBackups()

@@ -138,6 +138,7 @@ class Maintenance:
             self,
             hashes=replace(self.hashes, at=self.hashes.at + by) if self.hashes is not None else None,
             defragmented=tuple((peer, at + by) for peer, at in self.defragmented),
+            backups=self.backups.moved(by),
             since=moved(self.since, by),
             revisions=tuple((at + by, revision) for at, revision in self.revisions),
             compacted_on=moved(self.compacted_on, by),

@@ -14,6 +14,16 @@ from tests.simulator.machines import Disk, Etcd, Row, node_of
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a backup is no younger for a clock that was set back during a restore that turned back": Story(
+        seed=2231909,
+        machines="abcde",
+        spare="x",
+        is_busy=False,
+        events=(
+            *(Event(0, "slow"), Event(400, "ahead", "etcd-a"), Event(2, "lies", "etcd-b"), Event(400, "remove", "etcd-d", cut=5)),
+            *(Event(90, "write"), Event(2, "upgrade", "3.5.17", cut=5), Event(0.3, "supersede")),
+        ),
+    ),
     "a member of kops' manager is stopped that comes back while one restore takes another's place": Story(
         seed=1981931,
         machines="abc",
