@@ -58,6 +58,7 @@ def test_an_operator_backs_up_is_kept_from_losing_data_restores_and_undoes(tmp_p
         assert restored.returncode == ExitCode.OK, restored.stderr
         assert await written(group) == b"good"
         undo = json.loads(restored.stdout)["preRestoreBackup"]
+        assert json.loads(restored.stdout)["undoDoubt"] == "", "all members say how far their logs go"
         again = await etcd_manager(group, "restore-backup", "main", undo, "--discard-newer", *yes)
         assert again.returncode == ExitCode.REFUSED
         assert "S7-restored-recently" in again.stderr
