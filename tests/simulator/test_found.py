@@ -14,6 +14,16 @@ from tests.simulator.machines import Disk, Etcd, Row, node_of
 from tests.simulator.story import LEADER, Event, Story, befall, play, what_is_wrong
 
 STORIES = {
+    "a restore that was verified is not called done once its members have lost their disks": Story(
+        seed=2255857,
+        machines="abc",
+        is_busy=False,
+        is_new=True,
+        events=(
+            *(Event(2, "supersede"), Event(20, "store-slow", begun=2), Event(13, "fire")),
+            *(Event(20, "store-cut", LEADER, begun=2), Event(5, "mute", "etcd-b"), Event(90, "refuses", "etcd-c")),
+        ),
+    ),
     "a backup is no younger for a clock that was set back during a restore that turned back": Story(
         seed=2231909,
         machines="abcde",

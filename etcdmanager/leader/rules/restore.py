@@ -314,12 +314,15 @@ def stop_go_members(view: Restoring) -> a.Answer:
 
 
 def verify_restored(view: Restoring) -> a.Answer:
-    """Compare the members' hashes once they serve; a straggler is waited for, but not for ever."""
+    """Compare the members' hashes once they serve; a straggler is waited for, but not for ever.
+
+    What was verified is not called done while no quorum serves it: members may have lost their disks since, and are to swap it in again.
+    """
     claim = view.claim
-    if claim is None or claim.verified_at is not None or claim.committing_at is None:
+    if claim is None or claim.committing_at is None:
         return None
     serving = _serving(view, claim)
-    patient = view.seen.now - claim.committing_at <= STRAGGLERS_GET
+    patient = claim.verified_at is None and view.seen.now - claim.committing_at <= STRAGGLERS_GET
     enough = len(claim.members) if patient else quorum(len(claim.members))
     if len(serving) < enough:
         away = sorted(set(claim.members) - {p.id for p in serving})
@@ -331,6 +334,8 @@ def verify_restored(view: Restoring) -> a.Answer:
             reason=f"restored members that do not serve yet: {', '.join(away)}{' (' + reasons + ')' if reasons else ''}",
             hint=start if patient else f"start them; for machines that are off for good: {_again(view)} --supersede --gone NAME",
         )
+    if claim.verified_at is not None:
+        return None
     peers, failing = tuple(p.id for p in serving), view.seen.trouble("verify_restored")
     if failing is not None and not failing.damage and not patient and len(peers) > quorum(len(claim.members)):
         # One that serves and cannot be compared is left out; all had prepared the same.
