@@ -444,9 +444,11 @@ def _end_faults(world: World) -> None:
             world.fault_at = world.loop.time()  # What it had prepared goes with it.
         machine.clock.ahead, machine.twin = timedelta(), None
         machine.stands_still_until = 0.0
+        if name in world.gone:
+            continue  # Nobody mends it.
         was_damaged = bool(machine.damaged)
         machine.damaged, machine.ends, machine.is_full, machine.lies = "", False, False, False
-        if not machine.up and name not in world.gone:
+        if not machine.up:
             _power(world, "boot", name)
         elif was_damaged:
             _power(world, "kill", name)  # as the hint says
