@@ -9,7 +9,7 @@ import re
 
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.net.ca_bundle import get_certificate_hint
-from agents.stores.protocol import STORE_ARCHIVED, STORE_FULL, STORE_KEY_UNAVAILABLE
+from agents.stores.protocol import STORE_ARCHIVED, STORE_FULL, STORE_KEY_UNAVAILABLE, ImmutableObjectError
 
 #: Error code for a listing that obstore aborted because an object has an invalid name.
 STORE_INVALID_NAME = "store-odd-name"
@@ -191,7 +191,7 @@ def _match_known_message(error_text: str, where: str) -> AgentError | None:
         )
     if _IMMUTABLE.search(_extract_response_text(error_text)):
         hint = "make sure that object locks and retention policies do not cover the objects that etcd-manager writes"
-        return AccessError(f"{where}: {_summarize_error(error_text)}", code="store-access", hint=hint)
+        return ImmutableObjectError(f"{where}: {_summarize_error(error_text)}", hint=hint)
     return None
 
 

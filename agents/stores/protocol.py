@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
+from agents.errors import AccessError
+
 #: Default timeout for a small request, for one part of an upload, and between two chunks of a download.
 REQUEST_TIMEOUT = timedelta(seconds=60)
 
@@ -29,6 +31,12 @@ STORE_KEY_UNAVAILABLE = "store-key-unavailable"
 
 #: Name prefix of the temporary blobs that test a store's behavior.
 PROBE_PREFIX = "_probe-"
+
+
+class ImmutableObjectError(AccessError):
+    """A retention or immutability policy forbids overwriting or deleting an object until it is old enough."""
+
+    code = "store-access"
 
 
 def generate_probe_name() -> str:

@@ -30,11 +30,13 @@ from agents.codec.documents import dump_json
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
-from agents.stores.protocol import STORE_FULL, Store, generate_probe_name
+from agents.stores.protocol import STORE_FULL, ImmutableObjectError, Store, generate_probe_name
 from etcdmanager.leadership.lock import boot_clock
 
 log = logging.getLogger(__name__)
 
+#: Code of the SpecError for a store that cannot hold the leader lock.
+STORE_UNFIT = "store-unfit"
 #: Number of concurrent create requests. More would detect a faulty store more reliably, but would overload a slow one.
 _CONCURRENT_CREATES = 4
 
@@ -88,14 +90,33 @@ class ConditionalWriteCheck:
         self._refusal: SpecError | None = None
         self._next_check_at = 0.0
 
+    def supports_lock(self) -> bool:
+        """Return True if the store enforces conditional writes and allows the lock object to be overwritten.
+
+        Return False if it ignores or rejects the conditions, or if a retention policy forbids overwriting. The result
+        is cached, so most calls send no request.
+
+        Raises:
+            TransientError: If the result is not known yet because the store is unavailable.
+            AgentError: If the check cannot run, for example because access is denied or the bucket does not exist.
+        """
+        try:
+            self.require_supported()
+        except SpecError as error:
+            if error.code != STORE_UNFIT:
+                raise
+            return False
+        return True
+
     def require_supported(self) -> None:
         """Raise an error unless the store enforces the conditional writes that the leader lock needs.
 
         See `check_conditional_writes` for the errors.
         """
         if not self._has_passed and self._elapsed() >= self._next_check_at:
-            self._refusal = None
             self._has_passed = read_text_if_exists(self._host, self._path) == self._success_record or self._run_check()
+            if self._has_passed:
+                self._refusal = None
         if self._refusal is not None:
             raise self._refusal
 
@@ -106,7 +127,10 @@ class ConditionalWriteCheck:
         except (SpecError, TransientError) as error:
             if isinstance(error, SpecError):
                 self._refusal = error
+            elif self._refusal is not None and self._refusal.code == STORE_UNFIT:
+                log.debug("cannot repeat the conditional-write check, so its last result stands: %s", error)
             elif error.code == STORE_FULL:
+                self._refusal = None
                 log.warning("skipped the check for conditional-write support because %s is full", self._store.url)
             else:
                 raise
@@ -153,6 +177,8 @@ def check_conditional_writes(store: Store) -> None:
             raise _build_unsupported_error(store, "cannot find an object that was just written") from error
         if content != b"3":
             raise _build_unsupported_error(store, "returns stale content")
+    except ImmutableObjectError as error:
+        raise _build_unsupported_error(store, "has a retention policy that forbids overwriting objects") from error
     finally:
         _delete_test_object(store, key)
 
@@ -215,6 +241,6 @@ def _build_unsupported_error(store: Store, fault: str) -> SpecError:
     scheme = store.url.partition("://")[0]
     return SpecError(
         f"{store.url} cannot hold the leader lock: it {fault}",
-        code="store-unfit",
+        code=STORE_UNFIT,
         hint=_HINTS_BY_SCHEME.get(scheme, _HINTS_BY_SCHEME[""]),
     )

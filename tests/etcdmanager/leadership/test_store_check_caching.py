@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from agents.clock import SystemClock
 from agents.errors import TransientError
 from agents.host.local import LocalHost
@@ -76,3 +78,15 @@ def test_conditional_write_check_is_postponed_without_blocking_lock_if_store_is_
     elapsed[0] += RECHECK_INTERVAL.total_seconds()
     asyncio.run(controller.step())
     assert path.exists()
+
+
+def test_supports_lock_is_unknown_during_outage_and_keeps_its_result_afterwards(tmp_path: Path) -> None:
+    outage, elapsed = Fault(method="create", error=TransientError("no response"), times=4), [1000.0]
+    store = FaultyStore(UnconditionalStore("replace"), outage)
+    check = ConditionalWriteCheck(store, {}, LocalHost(), f"{tmp_path}/trial", elapsed=lambda: elapsed[0])
+    with pytest.raises(TransientError):
+        check.supports_lock()
+    store.plan.clear()
+
+    assert not check.supports_lock()
+    assert ConditionalWriteCheck(MemoryStore(), {}, LocalHost(), f"{tmp_path}/other").supports_lock()
