@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,6 +32,18 @@ import os, sys
 held = []
 while os.path.exists(f"/proc/{sys.argv[1]}/exe"):
     held.append(b"x" * 2**20)
+"""
+
+#: Exits once the manager with the given ID has written part of a snapshot to its unnamed scratch file.
+SNAPSHOT_WATCHER = """\
+import contextlib, glob, os, sys, time
+for _ in range(6000):
+    for link in glob.glob(f"/proc/{sys.argv[1]}/fd/*"):
+        with contextlib.suppress(OSError):
+            if "/scratch/" in os.readlink(link) and os.stat(link).st_size:
+                sys.exit(0)
+    time.sleep(0.02)
+sys.exit(1)
 """
 
 
@@ -118,6 +131,29 @@ def test_manager_restarts_etcd_after_oom_kill(node: Node) -> None:
 
     assert main_pid(node, "etcd-manager@main") == manager
     assert not node.writer.missing()
+
+
+def test_power_cut_during_backup_loses_no_write(node: Node) -> None:
+    manager = main_pid(node, "etcd-manager@main")
+    before = node.site.list_objects("backups/etcd/main")
+    with node.writer.running():
+        node.cut_power_when(
+            f"python3 -c {shlex.quote(SNAPSHOT_WATCHER)} {manager}",
+            start="etcd-manager backup-now main --label interrupted",
+        )
+    added = set(node.site.list_objects("backups/etcd/main")) - set(before)
+    assert not [key for key in added if key.endswith("_etcd_backup.meta")], "the backup finished before the power cut"
+
+    node.vm.start()
+    node.wait_for_etcd()
+
+    assert not node.writer.missing()
+    eventually(
+        lambda: any(backup.get("label") == "interrupted" for backup in node.items("list-backups main")),
+        within=600,
+        what="the interrupted backup to be taken again",
+    )
+    node.command("etcd-manager verify-backup main latest")
 
 
 def test_power_cut_during_restore_loses_no_write(node: Node) -> None:
