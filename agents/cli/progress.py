@@ -1,9 +1,10 @@
 """Show a progress line with the command name and elapsed time while a command prints nothing.
 
     plan: 12 s
+    verify-backup: 12 s, download: 1.2G of 4.0G (30%), 28s left
 
 The next output erases the line. The line is never written to a pipe or a file, and it is not shown while the command is
-prompting for input or drawing the screen itself.
+prompting for input or drawing the screen itself. `StepReporter` adds the current step of a long command.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TextIO
 
 #: Seconds without output before the progress line appears. With a shorter delay, the line would flicker on fast
 #: commands.
 QUIET_SECONDS = 2.0
+#: Seconds between two progress messages if stderr is a pipe or a file.
+_LOG_INTERVAL_SECONDS = 15.0
+_DEFAULT_COLUMNS = 80
 _CLEAR, _HOME = "\r\x1b[K", "\x1b[H"
 
 
@@ -41,11 +45,28 @@ def show_progress_line(what: str, *, quiet_seconds: float = QUIET_SECONDS) -> It
         sys.stdout, sys.stderr = streams
 
 
+class StepReporter:
+    """Shows the current step of a long command on the progress line, or else as an occasional message on stderr."""
+
+    def __init__(self, *, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._monotonic = monotonic
+        self._logged_at = monotonic()
+
+    def show(self, text: str) -> None:
+        """Show `text` as the current step. An empty text clears the step."""
+        if isinstance(stream := sys.stderr, _ProgressAwareStream):
+            stream.set_step(text)
+        elif text and (now := self._monotonic()) - self._logged_at >= _LOG_INTERVAL_SECONDS:
+            self._logged_at = now
+            sys.stderr.write(f"{text}\n")
+
+
 class _ProgressLine:
     """A progress line that a background thread draws and that any other output erases."""
 
     def __init__(self, what: str, terminal: TextIO, quiet_seconds: float) -> None:
         self._label = what
+        self.step = ""
         self._terminal = terminal
         self._quiet = quiet_seconds
         self._started_at = self._last_output_at = time.monotonic()
@@ -66,7 +87,9 @@ class _ProgressLine:
                     not (self._is_mid_line or self._is_full_screen or self._stopped.is_set())
                     and now - self._last_output_at >= self._quiet
                 ):
-                    self._terminal.write(f"{_CLEAR}{self._label}: {now - self._started_at:.0f} s")
+                    text = f"{self._label}: {now - self._started_at:.0f} s" + (f", {self.step}" if self.step else "")
+                    # A line that wraps could not be erased.
+                    self._terminal.write(_CLEAR + text[: self._count_columns() - 1])
                     self._terminal.flush()
                     self._is_shown = True
 
@@ -95,6 +118,12 @@ class _ProgressLine:
         with self._lock:
             self._clear()
 
+    def _count_columns(self) -> int:
+        try:
+            return os.get_terminal_size(self._terminal.fileno()).columns or _DEFAULT_COLUMNS
+        except OSError:
+            return _DEFAULT_COLUMNS
+
     def _clear(self) -> None:
         if self._is_shown:
             self._terminal.write(_CLEAR)
@@ -111,6 +140,9 @@ class _ProgressAwareStream:
 
     def write(self, text: str) -> int:
         return self._line.write(self._stream, text)
+
+    def set_step(self, text: str) -> None:
+        self._line.step = text
 
     def writelines(self, lines: list[str]) -> None:
         self.write("".join(lines))
