@@ -738,7 +738,7 @@ NAMES: dict[str, dict[str, str]] = {
         "BoltReader.pairs": "iter_pairs",
         "Contents": "DatabaseContents",
         "Summary": "DatabaseSummary",
-        "first_field": "read_key_field",
+        "first_field": "etcdmanager.backups.bolt_leaves:read_key_field",
     },
     "etcdmanager.backups.compression": {"deflater": "create_deflater"},
     "etcdmanager.backups.copying": {"Copied": "BackupCopyResult", "missing_in": "find_missing_backups"},

@@ -20,21 +20,27 @@ from __future__ import annotations
 import mmap
 import os
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import IO
 
 from agents.codec.documents import parse_json
 from agents.errors import VerificationError
+from etcdmanager.backups.bolt_leaves import (
+    BRANCH_FLAG,
+    LEAF_ELEMENT,
+    LEAF_FLAG,
+    PAGE_HEADER,
+    corruption_error,
+    count_keys,
+    summarize_key_leaf,
+)
 
 _MAGIC = 0xED0CDAED
 _FORMAT = 2
-_BRANCH, _LEAF, _META = 0x01, 0x02, 0x04
 _BUCKET_FLAG = 0x01
-_PAGE = struct.Struct("<QHHI")
 _META_PAGE = struct.Struct("<IIIIQQQQQQ")
 _BRANCH_ELEMENT = struct.Struct("<IIQ")
-_LEAF_ELEMENT = struct.Struct("<IIII")
 _BUCKET = struct.Struct("<QQ")
 #: Candidate page sizes: the powers of two from 1 KiB to 128 KiB. bbolt uses the page size of the machine that created
 #: the file.
@@ -42,8 +48,13 @@ _PAGE_SIZES = tuple(1 << bits for bits in range(10, 18))
 #: Maximum depth of a valid B+ tree. With at least two children per branch page, a deeper tree would need more than 2^64
 #: pages.
 _MAX_DEPTH = 64
+#: Number of pages between two progress reports of a scan.
+_PAGES_PER_REPORT = 4096
 #: Encoding of a revision: 8 bytes, "_", 8 bytes. The revision of a tombstone has an additional "t" suffix.
 REVISION = struct.Struct(">QcQ")
+
+#: Returns the header of a page followed by its `bolt_leaves` summary, or b"" if the page was not summarized.
+LeafSummaries = Callable[[int], bytes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,11 +98,28 @@ def read_contents(file: IO[bytes], *, size_bytes: int | None = None) -> Database
     Raises:
         VerificationError: If the file is not a valid database.
     """
+    return scan_contents(file, size_bytes=size_bytes, on_progress=lambda _: None)
+
+
+def scan_contents(
+    file: IO[bytes],
+    *,
+    size_bytes: int | None,
+    on_progress: Callable[[int], None],
+    summaries: LeafSummaries = lambda _: b"",
+) -> DatabaseContents:
+    """Scan a database like `read_contents`, and pass the number of scanned bytes to `on_progress`.
+
+    Free pages are not scanned, so the last number can be less than the size. `on_progress` may raise to end the scan.
+    The pages that `summaries` knows are not read from the file.
+    """
     length = os.fstat(file.fileno()).st_size
     if length == 0:
         raise VerificationError("expected an etcd database, but the file is empty", code="bolt-empty")
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        return _count_contents(BoltReader(data, length if size_bytes is None else size_bytes))
+        return _count_contents(
+            BoltReader(data, length if size_bytes is None else size_bytes, on_progress=on_progress, summaries=summaries)
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,18 +165,30 @@ def is_etcd_database(file: IO[bytes]) -> bool:
 class BoltReader:
     """A reader for the pages of one memory-mapped bbolt file."""
 
-    def __init__(self, data: mmap.mmap, size: int) -> None:
+    def __init__(
+        self,
+        data: mmap.mmap,
+        size: int,
+        *,
+        on_progress: Callable[[int], None] = lambda _: None,
+        summaries: LeafSummaries = lambda _: b"",
+    ) -> None:
         self.data = data
+        self._summaries = summaries
         self.size = size
         if size > len(data):
-            raise _corruption_error(f"the file has {len(data)} bytes, expected {size}")
+            raise corruption_error(f"the file has {len(data)} bytes, expected {size}")
         self.page_size, self.root, self.high_water = _read_newest_meta_page(data, size)
         if self.high_water * self.page_size > size:
-            raise _corruption_error(
+            raise corruption_error(
                 f"the meta page declares {self.high_water} pages of {self.page_size} bytes, "
                 f"but the file has only {size} bytes"
             )
-        self._seen: set[int] = set()
+        #: One byte per page, which is 1 if the page was visited.
+        self._seen = bytearray(self.high_water)
+        self._on_progress = on_progress
+        self._visited_pages = 0
+        self._report_at = _PAGES_PER_REPORT
 
     def read_last_key(self, value_offset: int, value_size: int) -> bytes:
         """Return the last key of the bucket whose header is at `value_offset`, or b"" if the bucket is empty."""
@@ -157,17 +197,17 @@ class BoltReader:
             if not 1 < root < self.high_water:
                 break
             offset = root * self.page_size
-            _, flags, count, _ = _PAGE.unpack_from(self.data, offset)
-            if not flags & _BRANCH or count == 0:
+            _, flags, count, _ = PAGE_HEADER.unpack_from(self.data, offset)
+            if not flags & BRANCH_FLAG or count == 0:
                 break
-            last_at = offset + _PAGE.size + (count - 1) * _BRANCH_ELEMENT.size
+            last_at = offset + PAGE_HEADER.size + (count - 1) * _BRANCH_ELEMENT.size
             if last_at + _BRANCH_ELEMENT.size > self.size:
-                raise _corruption_error(
+                raise corruption_error(
                     f"the branch page at offset {offset} has an invalid number of children ({count})"
                 )
             _, _, root = _BRANCH_ELEMENT.unpack_from(self.data, last_at)
         else:
-            raise _corruption_error(f"the tree is deeper than {_MAX_DEPTH} pages")
+            raise corruption_error(f"the tree is deeper than {_MAX_DEPTH} pages")
         pairs = self.iter_pairs(root) if root else self.iter_bucket(value_offset, value_size)
         last = b""
         for _, key, _, _ in pairs:
@@ -177,28 +217,40 @@ class BoltReader:
     def iter_leaf_pages(self, root: int, depth: int = 0) -> Iterator[tuple[int, int]]:
         """Yield (offset, count) of the leaf pages below page `root`, in key order."""
         if depth > _MAX_DEPTH:
-            raise _corruption_error(f"the tree is deeper than {_MAX_DEPTH} pages")
-        if not 1 < root < self.high_water or root in self._seen:
-            raise _corruption_error(f"page {root} is referenced twice or does not exist")
-        self._seen.add(root)
+            raise corruption_error(f"the tree is deeper than {_MAX_DEPTH} pages")
+        if not 1 < root < self.high_water or self._seen[root]:
+            raise corruption_error(f"page {root} is referenced twice or does not exist")
+        self._seen[root] = 1
         offset = root * self.page_size
-        page_id, flags, count, overflow = _PAGE.unpack_from(self.data, offset)
+        summary = self._summaries(root)
+        page_id, flags, count, overflow = (
+            PAGE_HEADER.unpack_from(summary) if summary else PAGE_HEADER.unpack_from(self.data, offset)
+        )
         if page_id != root or root + overflow >= self.high_water:
-            raise _corruption_error(f"page {root} has an invalid header (page ID {page_id}, {overflow} overflow pages)")
-        if flags & _LEAF:
+            raise corruption_error(f"page {root} has an invalid header (page ID {page_id}, {overflow} overflow pages)")
+        self._visited_pages += 1 + overflow
+        if self._visited_pages >= self._report_at:
+            self._report_progress()
+        if flags & LEAF_FLAG:
             yield offset, count
-        elif flags & _BRANCH:
+        elif flags & BRANCH_FLAG:
             yield from self._iter_leaves_below_branch(offset, count, overflow, depth)
         else:
-            raise _corruption_error(f"page {root} has type {flags:#x}, expected a branch or leaf page")
+            raise corruption_error(f"page {root} has type {flags:#x}, expected a branch or leaf page")
+
+    def _report_progress(self) -> None:
+        self._report_at = self._visited_pages + _PAGES_PER_REPORT
+        # Unmap the visited pages, which stay in the page cache. Otherwise the whole file counts as resident memory.
+        self.data.madvise(mmap.MADV_DONTNEED)
+        self._on_progress(self._visited_pages * self.page_size)
 
     def _iter_leaves_below_branch(
         self, offset: int, count: int, overflow: int, depth: int
     ) -> Iterator[tuple[int, int]]:
-        end = _PAGE.size + count * _BRANCH_ELEMENT.size
+        end = PAGE_HEADER.size + count * _BRANCH_ELEMENT.size
         if count == 0 or end > (overflow + 1) * self.page_size:
-            raise _corruption_error(f"the branch page at offset {offset} has an invalid number of children ({count})")
-        for _, _, child in _BRANCH_ELEMENT.iter_unpack(self.data[offset + _PAGE.size : offset + end]):
+            raise corruption_error(f"the branch page at offset {offset} has an invalid number of children ({count})")
+        for _, _, child in _BRANCH_ELEMENT.iter_unpack(self.data[offset + PAGE_HEADER.size : offset + end]):
             yield from self.iter_leaf_pages(child, depth + 1)
 
     def iter_pairs(self, root: int) -> Iterator[tuple[int, bytes, int, int]]:
@@ -207,64 +259,88 @@ class BoltReader:
 
     def iter_bucket(self, value_offset: int, value_size: int) -> Iterator[tuple[int, bytes, int, int]]:
         """Yield the pairs of the bucket whose header is at `value_offset`, from its own tree or its inline page."""
+        return self._iter_leaf_pairs(*self._find_bucket_leaves(value_offset, value_size))
+
+    def iter_key_summaries(self, value_offset: int, value_size: int) -> Iterator[bytes]:
+        """Yield the summary of each leaf of etcd's `key` bucket, whose header is at `value_offset`."""
+        leaves, inline_end = self._find_bucket_leaves(value_offset, value_size)
+        for offset, count in leaves:
+            if not inline_end and (summary := self._summaries(offset // self.page_size)):
+                yield summary[PAGE_HEADER.size :]
+            else:
+                yield summarize_key_leaf(self.data, offset, count, inline_end or self._find_page_end(offset))
+
+    def _find_page_end(self, offset: int) -> int:
+        overflow: int = PAGE_HEADER.unpack_from(self.data, offset)[3]
+        return offset + (overflow + 1) * self.page_size
+
+    def _find_bucket_leaves(self, value_offset: int, value_size: int) -> tuple[Iterator[tuple[int, int]], int]:
+        """Return (offset, count) of a bucket's leaves, and the end of its inline page or 0 if it has its own tree."""
         if value_size < _BUCKET.size:
-            raise _corruption_error(f"a bucket header is too short ({value_size} bytes)")
+            raise corruption_error(f"a bucket header is too short ({value_size} bytes)")
         root, _ = _BUCKET.unpack_from(self.data, value_offset)
         if root:
-            return self.iter_pairs(root)
+            return self.iter_leaf_pages(root), 0
         inline = value_offset + _BUCKET.size
-        if value_size < _BUCKET.size + _PAGE.size:
-            raise _corruption_error(f"an inline bucket is too short ({value_size} bytes)")
-        _, flags, count, _ = _PAGE.unpack_from(self.data, inline)
-        if not flags & _LEAF:
-            raise _corruption_error(f"an inline bucket has invalid page type {flags:#x}")
-        return self._iter_leaf_pairs(iter(((inline, count),)), end=value_offset + value_size)
+        if value_size < _BUCKET.size + PAGE_HEADER.size:
+            raise corruption_error(f"an inline bucket is too short ({value_size} bytes)")
+        _, flags, count, _ = PAGE_HEADER.unpack_from(self.data, inline)
+        if not flags & LEAF_FLAG:
+            raise corruption_error(f"an inline bucket has invalid page type {flags:#x}")
+        return iter(((inline, count),)), value_offset + value_size
 
-    def _iter_leaf_pairs(
-        self, pages: Iterator[tuple[int, int]], *, end: int = 0
-    ) -> Iterator[tuple[int, bytes, int, int]]:
+    def _iter_leaf_pairs(self, pages: Iterator[tuple[int, int]], end: int = 0) -> Iterator[tuple[int, bytes, int, int]]:
         """Yield the key-value pairs in the given leaf pages, checking their bounds and key order.
 
         For an inline page, `end` is the offset at which that page ends.
         """
-        data, element_size = self.data, _LEAF_ELEMENT.size
+        data, element_size = self.data, LEAF_ELEMENT.size
         previous: bytes | None = None
         for offset, count in pages:
-            at = offset + _PAGE.size
+            at = offset + PAGE_HEADER.size
             free = at + count * element_size
-            page_end = end or offset + (_PAGE.unpack_from(data, offset)[3] + 1) * self.page_size
+            page_end = end or self._find_page_end(offset)
             if free > page_end:
-                raise _corruption_error(
+                raise corruption_error(
                     f"the leaf page at offset {offset} declares {count} key-value pairs, more than fit in the page"
                 )
-            for flags, pos, key_size, value_size in _LEAF_ELEMENT.iter_unpack(data[at:free]):
+            for flags, pos, key_size, value_size in LEAF_ELEMENT.iter_unpack(data[at:free]):
                 key_at = at + pos
                 value_at = key_at + key_size
                 if key_at < free or value_at + value_size > page_end:
-                    raise _corruption_error(f"a key-value pair in the leaf page at offset {offset} is out of bounds")
+                    raise corruption_error(f"a key-value pair in the leaf page at offset {offset} is out of bounds")
                 free = value_at + value_size
                 key = data[key_at:value_at]
                 if previous is not None and key <= previous:
-                    raise _corruption_error(f"the keys in the leaf page at offset {offset} are out of order")
+                    raise corruption_error(f"the keys in the leaf page at offset {offset} are out of order")
                 previous = key
                 yield flags, key, value_at, value_size
                 at += element_size
+
+
+def read_page_size(start: bytes) -> int:
+    """Return the page size that the first bytes of a database declare, or 0 if they declare no valid size."""
+    if len(start) < PAGE_HEADER.size + _META_PAGE.size:
+        return 0
+    meta = start[PAGE_HEADER.size : PAGE_HEADER.size + _META_PAGE.size]
+    page_size: int = _META_PAGE.unpack(meta)[2]
+    return page_size if page_size in _PAGE_SIZES and _META_PAGE.unpack(meta)[-1] == _fnv1a(meta[:-8]) else 0
 
 
 def _read_newest_meta_page(data: mmap.mmap, size: int) -> tuple[int, int, int]:
     """Return (page size, root page, number of pages) from the newest valid meta page."""
     valid_metas: list[tuple[int, int, int, int]] = []
     for offset in (0, *_PAGE_SIZES):
-        if offset + _PAGE.size + _META_PAGE.size > size:
+        if offset + PAGE_HEADER.size + _META_PAGE.size > size:
             break
-        start = offset + _PAGE.size
+        start = offset + PAGE_HEADER.size
         magic, version, page_size, _, root, _, _, pages, transaction, checksum = _META_PAGE.unpack_from(data, start)
         if magic != _MAGIC or version != _FORMAT or checksum != _fnv1a(data[start : start + _META_PAGE.size - 8]):
             continue
         if page_size in _PAGE_SIZES and offset in {0, page_size}:
             valid_metas.append((transaction, page_size, root, pages))
     if not valid_metas:
-        raise _corruption_error("both meta pages are invalid")
+        raise corruption_error("both meta pages are invalid")
     _, page_size, root, pages = max(valid_metas)
     return page_size, root, pages
 
@@ -280,11 +356,11 @@ def _count_contents(bolt: BoltReader) -> DatabaseContents:
     contents = DatabaseContents(size_bytes=bolt.size)
     for flags, name, value_at, value_size in bolt.iter_pairs(bolt.root):
         if not flags & _BUCKET_FLAG:
-            raise _corruption_error(f"top-level key {name[:40]!r} is not a bucket")
+            raise corruption_error(f"top-level key {name[:40]!r} is not a bucket")
         pairs = bolt.iter_bucket(value_at, value_size)
         match name:
             case b"key":
-                contents = _add_key_counts(contents, bolt, pairs)
+                contents = _add_key_counts(contents, bolt.iter_key_summaries(value_at, value_size))
             case b"meta":
                 contents = _add_meta_values(contents, {key: bolt.data[at : at + size] for _, key, at, size in pairs})
             case b"members":
@@ -301,67 +377,16 @@ def _count_contents(bolt: BoltReader) -> DatabaseContents:
     return contents
 
 
-def _add_key_counts(
-    contents: DatabaseContents, bolt: BoltReader, pairs: Iterator[tuple[int, bytes, int, int]]
-) -> DatabaseContents:
-    """Count key versions and live keys.
-
-    Revisions are sorted, so the last version of a key is its current state. Only a hash of each key is held in memory,
-    which takes about 60 bytes regardless of the key's length.
-    """
-    data = bolt.data
-    live: set[int] = set()
-    last = b""
-    versions = tombstones = unchanged = 0
-    for _, revision, value_at, value_size in pairs:
-        length = len(revision)
-        if length not in {17, 18}:
-            raise _corruption_error(f"{revision[:40]!r} is not a valid revision")
-        last = revision
-        if value_size == 0:
-            # An empty value marks a revision without a key change, as appended by `snapshot restore --bump-revision`.
-            unchanged += 1
-            continue
-        key = read_key_field(data, value_at, value_size)
-        if length == 17:
-            live.add(hash(key))
-        elif revision.endswith(b"t"):
-            live.discard(hash(key))
-            tombstones += 1
-        else:
-            raise _corruption_error(f"{revision!r} is not a valid revision")
-        versions += 1
+def _add_key_counts(contents: DatabaseContents, summaries: Iterator[bytes]) -> DatabaseContents:
+    counts = count_keys(summaries)
     return replace(
         contents,
-        revision=max(1, REVISION.unpack_from(last)[0]) if last else 1,
-        keys=len(live),
-        versions=versions,
-        tombstones=tombstones,
-        entries=contents.entries + versions + unchanged,
+        revision=max(1, REVISION.unpack_from(counts.last_revision)[0]) if counts.last_revision else 1,
+        keys=counts.keys,
+        versions=counts.versions,
+        tombstones=counts.tombstones,
+        entries=contents.entries + counts.pairs,
     )
-
-
-def read_key_field(data: mmap.mmap, at: int, size: int) -> bytes:
-    """Return the key of a stored KeyValue message. The key is protobuf field 1, which etcd writes first."""
-    if size < 2 or data[at] != 0x0A:
-        raise _corruption_error(f"the value at offset {at} is not a KeyValue message")
-    length, start = data[at + 1], at + 2
-    if length >= 0x80:
-        length, start = _read_varint(data, at + 1, at + size)
-    if start + length > at + size:
-        raise _corruption_error(f"the key at offset {at} is longer than the KeyValue message that contains it")
-    return data[start : start + length]
-
-
-def _read_varint(data: mmap.mmap, at: int, end: int) -> tuple[int, int]:
-    value = shift = 0
-    while at < end and shift < 64:
-        byte = data[at]
-        value |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
-        if byte < 0x80:
-            return value, at
-    raise _corruption_error(f"the varint length at offset {at} is not terminated")
 
 
 def _add_meta_values(contents: DatabaseContents, values: Mapping[bytes, bytes]) -> DatabaseContents:
@@ -380,16 +405,12 @@ def _parse_member(key: bytes, value: bytes) -> StoredMember:
         document: object = parse_json(value)
         member_id = int(key, 16)
     except ValueError as error:
-        raise _corruption_error(f"invalid record for member {key[:40]!r}: {error}") from error
+        raise corruption_error(f"invalid record for member {key[:40]!r}: {error}") from error
     if not isinstance(document, dict):
-        raise _corruption_error(f"invalid record for member {key[:40]!r}: not a JSON object")
+        raise corruption_error(f"invalid record for member {key[:40]!r}: not a JSON object")
     urls = document.get("peerURLs")
     return StoredMember(
         id=member_id,
         name=str(document.get("name", "")),
         peer_urls=tuple(str(url) for url in urls) if isinstance(urls, list) else (),
     )
-
-
-def _corruption_error(what: str) -> VerificationError:
-    return VerificationError(f"the database is corrupt: {what}", code="bolt-damaged")

@@ -12,7 +12,8 @@ from dataclasses import dataclass, fields
 from typing import IO
 
 from agents.errors import NotFoundError, VerificationError
-from etcdmanager.backups.bolt import REVISION, BoltReader, read_contents, read_key_field
+from etcdmanager.backups.bolt import REVISION, BoltReader, read_contents
+from etcdmanager.backups.bolt_leaves import read_key_field
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

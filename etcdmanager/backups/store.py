@@ -11,7 +11,7 @@ import difflib
 import hashlib
 import logging
 import re
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -554,11 +554,21 @@ class HashingStream:
         return self._digest.hexdigest()
 
 
-def verify_stored_snapshot(backups: BackupStore, name: str, *, sha256: str, size_bytes: int) -> None:
-    """Read a snapshot back from the store, and raise TransientError if it differs from what was written."""
+def verify_stored_snapshot(
+    backups: BackupStore,
+    name: str,
+    *,
+    sha256: str,
+    size_bytes: int,
+    on_progress: Callable[[int], None] = lambda _: None,
+) -> None:
+    """Read a snapshot back from the store, and raise TransientError if it differs from what was written.
+
+    `on_progress` receives the number of bytes read, and may raise to end the read.
+    """
     stored = HashingStream(backups.stream_snapshot(name))
     for _ in stored:
-        pass
+        on_progress(stored.size_bytes)
     if stored.sha256() != sha256:
         raise TransientError(
             (

@@ -21,7 +21,8 @@ from typing import IO
 
 from agents.errors import SpecError, none_on_error
 from agents.values.versions import Version
-from etcdmanager.backups.bolt import REVISION, BoltReader, read_key_field
+from etcdmanager.backups.bolt import REVISION, BoltReader
+from etcdmanager.backups.bolt_leaves import read_key_field
 from etcdmanager.backups.kubernetes_value import describe_value
 
 #: The default of kube-apiserver's --etcd-prefix.

@@ -1,46 +1,38 @@
 """Take a backup of one etcd member.
 
-    etcd --chunks--> event loop --1 MiB--> thread: SHA-256, scratch file, gzip (, AES) --> Store --> read back
-                                                            |
-                                           opened and counted; the metadata is written last
+    etcd --> thread: gRPC --1 MiB--> thread: SHA-256, gzip (, AES) --> store --> read back -----+--> metadata
+                                                `--> check leaves --> check tree --> HashKV ---'
 
-The snapshot is hashed, compressed and stored in one pass. The database is then opened, the stored data is read back and
-compared, and the backup is committed. A snapshot with a wrong SHA-256 or an invalid database is never committed.
+The snapshot is hashed, compressed and stored in one pass. The stored data is then read back and compared while the
+database's page tree is checked. A snapshot with a wrong SHA-256 or an invalid database is never committed.
 
-Memory use is constant at any database size. The scratch file needs as much disk space as the database. If that space is
-not available, the backup is still taken but is marked as not verified.
+No step has a time limit for the whole transfer. etcd's stream and the store each fail if they stall.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import queue
 import secrets
-import shutil
-import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext, suppress
+import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError
-from agents.host.atomic import write_all
-from etcdmanager.backups.bolt import DatabaseContents, read_contents
-from etcdmanager.backups.compression import create_deflater
-from etcdmanager.backups.encryption import BackupKeys, encrypt_stream
+from etcdmanager.backups.bolt import DatabaseContents
 from etcdmanager.backups.manifest import BackupManifest, ManifestMember, VerificationRecord
 from etcdmanager.backups.meta import BackupMeta
+from etcdmanager.backups.page_check import PageCheck, open_page_check
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
-from etcdmanager.backups.store import BackupStore, HashingStream, verify_stored_snapshot
+from etcdmanager.backups.snapshot_upload import UploadedSnapshot, upload_snapshot
+from etcdmanager.backups.store import BackupStore, verify_stored_snapshot
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_name import BackupName
 from etcdmanager.etcd.responses import HashKV, MemberList, MemberStatus
-from etcdmanager.etcd.snapshot import SnapshotDigest, SnapshotVerifier
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
 
 if TYPE_CHECKING:
@@ -48,10 +40,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: Size of the chunks passed from the event loop to the thread. etcd's 32 KiB chunks would each cost a thread hand-off.
-_CHUNK_BYTES = 1 << 20
-#: Maximum number of queued chunks. This absorbs a brief stall of the store while using little memory.
-_MAX_QUEUED_CHUNKS = 16
 #: While etcd computes HashKV it holds its read lock, which blocks the next commit, so it neither applies entries nor
 #: responds. Measured on two shared cores: 0.1 s for 100,000 versions in 400 MB, 0.5 to 1.2 s for 750,000 in 3 GB, and
 #: 0.9 to 1.2 s for 1,000,000 in 400 MB.
@@ -61,9 +49,6 @@ _HASHED_BYTES_PER_SECOND = 2_500_000_000
 #: clients. A backup taken before a change to the cluster may exceed this limit.
 _MAX_HASH_SECONDS = 1.0
 _PRE_CHANGE_REASONS = ("pre-", "before-")
-#: Free disk space that must remain in addition to the scratch file, which is as large as the database.
-_FREE_SPACE_MARGIN_BYTES = 64 << 20
-_NOT_VERIFIED_WARNING = "cannot open the backup on this machine, so the backup will not count as verified"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,26 +137,17 @@ class BackupTaker:
         )
         name = BackupName.for_time(taken_at, self._counter, suffix=order.suffix)
         report_progress = throttle_progress(report)
-        with self._open_scratch_file(status.db_size_bytes) as scratch:
+        with open_page_check(self._scratch, status.db_size_bytes) as pages:
             try:
                 stored = await self._upload_snapshot(
-                    etcd, backups, name.text, scratch, status.db_size_bytes, report_progress
+                    etcd, backups, name.text, pages, status.db_size_bytes, report_progress
                 )
-                report_progress(
-                    OperationProgress(stage="verify", done_bytes=stored.gz_size_bytes, total_bytes=stored.gz_size_bytes)
-                )
-                contents = await asyncio.to_thread(_read_scratch_contents, scratch, stored.snapshot)
-                await asyncio.to_thread(
-                    verify_stored_snapshot, backups, name.text, sha256=stored.gz_sha256, size_bytes=stored.gz_size_bytes
+                contents, hashed = await _verify_upload(
+                    etcd, backups, name.text, stored, pages=pages, reason=order.reason, report=report_progress
                 )
             except BaseException:
                 await asyncio.shield(asyncio.to_thread(_discard_failed_backup, backups, name.text))
                 raise
-        hashed = (
-            await _request_hash_kv(etcd, contents)
-            if contents is not None and should_record_hash_kv(order.reason, contents)
-            else None
-        )
         took = self._elapsed_since(started)
         manifest = self._build_manifest(name, order, status, members, stored, contents, hashed, took)
         meta = BackupMeta(etcd_version=status.version, taken_at=name.taken_at, spec=order.spec)
@@ -201,38 +177,24 @@ class BackupTaker:
         etcd: EtcdClient,
         backups: BackupStore,
         name: str,
-        scratch: IO[bytes] | None,
+        pages: PageCheck,
         total: int,
         report_progress: ProgressCallback,
-    ) -> _UploadedSnapshot:
-        """Stream the snapshot into the store and return its sizes and digests."""
+    ) -> UploadedSnapshot:
+        """Stream the snapshot into the store, and report progress and timings."""
         started = self._clock.monotonic()
-        # Load the keys before writing anything. If encryption is configured and the keys are unavailable, no backup is
-        # taken.
-        keys = await asyncio.to_thread(backups.keys)
-        pipe, check = _ChunkPipe(), SnapshotVerifier()
-        stored = HashingStream(_compress_and_encrypt(pipe, check, scratch, keys))
-        upload = asyncio.create_task(asyncio.to_thread(backups.write_snapshot, name, stored))
-        upload.add_done_callback(lambda _: pipe.abandon())
-        done = 0
-        try:
-            async for chunk in _coalesce_chunks(etcd.snapshot()):
-                if not await pipe.put(chunk):
-                    break
-                done += len(chunk)
-                report_progress(OperationProgress(stage="snapshot", done_bytes=done, total_bytes=max(total, done)))
-        except BaseException as error:
-            pipe.end(error)
-            await asyncio.wait({upload})
-            upload.exception()  # Discard the upload task's exception, a side effect of this error.
-            raise
-        pipe.end()
-        self._on_timing(SnapshotRead(took=self._elapsed_since(started)))
-        await upload
-        self._on_timing(SnapshotStored(took=self._elapsed_since(started)))
-        return _UploadedSnapshot(
-            snapshot=check.finish(), gz_size_bytes=stored.size_bytes, gz_sha256=stored.sha256(), encryption_key=keys.id
+        stored = await upload_snapshot(
+            etcd,
+            backups,
+            name,
+            pages=pages,
+            on_progress=lambda done: report_progress(
+                OperationProgress(stage="snapshot", done_bytes=done, total_bytes=max(total, done))
+            ),
+            on_read=lambda: self._on_timing(SnapshotRead(took=self._elapsed_since(started))),
         )
+        self._on_timing(SnapshotStored(took=self._elapsed_since(started)))
+        return stored
 
     def _choose_backup_time(self, backups: BackupStore) -> datetime:
         """Return the timestamp for the backup's name, using the store's clock if the local clock is behind.
@@ -250,30 +212,13 @@ class BackupTaker:
     def _elapsed_since(self, started: float) -> timedelta:
         return timedelta(seconds=self._clock.monotonic() - started)
 
-    def _open_scratch_file(self, db_size_bytes: int) -> AbstractContextManager[IO[bytes] | None]:
-        """Return a context manager for an anonymous temporary file.
-
-        It yields None if there is not enough free space.
-        """
-        try:
-            self._scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
-            free, needed = shutil.disk_usage(self._scratch).free, db_size_bytes + _FREE_SPACE_MARGIN_BYTES
-            if free >= needed:
-                return tempfile.TemporaryFile(dir=self._scratch)
-            log.warning(
-                "%s: %s has %s bytes free, but %s are needed", _NOT_VERIFIED_WARNING, self._scratch, free, needed
-            )
-        except OSError as error:
-            log.warning("%s: %s", _NOT_VERIFIED_WARNING, error)
-        return nullcontext()
-
     def _build_manifest(  # noqa: PLR0913, PLR0917 - the manifest combines all of these inputs
         self,
         name: BackupName,
         order: BackupParameters,
         status: MemberStatus,
         members: MemberList,
-        stored: _UploadedSnapshot,
+        stored: UploadedSnapshot,
         contents: DatabaseContents | None,
         hashed: HashKV | None,
         took: timedelta,
@@ -311,105 +256,74 @@ class BackupTaker:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _UploadedSnapshot:
-    snapshot: SnapshotDigest
-    gz_size_bytes: int
-    gz_sha256: str
-    encryption_key: str
+class _VerificationProgress:
+    """The combined progress of the page check and the read-back, which run in two threads."""
+
+    def __init__(self, stored: UploadedSnapshot, report: ProgressCallback) -> None:
+        self._db_bytes, self._gz_bytes = stored.snapshot.db_size_bytes, stored.gz_size_bytes
+        self._report = report
+        self._scanned = self._read_back = 0
+        #: Once this is set, each thread ends at its next update.
+        self.stopped = threading.Event()
+
+    def set_scanned(self, done_bytes: int) -> None:
+        self._scanned = done_bytes
+        self._update()
+
+    def set_read_back(self, done_bytes: int) -> None:
+        self._read_back = done_bytes * self._db_bytes // self._gz_bytes
+        self._update()
+
+    def _update(self) -> None:
+        if self.stopped.is_set():
+            raise TransientError("the verification was canceled", code="backup-broken-off")
+        # The slower of the two determines the time left.
+        done = min(self._scanned, self._read_back, self._db_bytes)
+        self._report(OperationProgress(stage="verify", done_bytes=done, total_bytes=self._db_bytes))
 
 
-class _ChunkPipe:
-    """A bounded queue that passes chunks from the event loop to one thread."""
+async def _verify_upload(  # noqa: PLR0913 - each of the three checks has its own inputs
+    etcd: EtcdClient,
+    backups: BackupStore,
+    name: str,
+    stored: UploadedSnapshot,
+    *,
+    pages: PageCheck,
+    reason: str,
+    report: ProgressCallback,
+) -> tuple[DatabaseContents | None, HashKV | None]:
+    """Check the database's pages while the stored data is read back.
 
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._free_slots = asyncio.Semaphore(_MAX_QUEUED_CHUNKS)
-        self._queue: queue.SimpleQueue[bytes | BaseException | None] = queue.SimpleQueue()
-        self._abandoned = False
-
-    async def put(self, piece: bytes) -> bool:
-        """Wait for a free slot and queue a chunk. Return False if the consumer thread has exited."""
-        await self._free_slots.acquire()
-        if not self._abandoned:
-            self._queue.put(piece)
-        return not self._abandoned
-
-    def end(self, error: BaseException | None = None) -> None:
-        """Signal the end of the stream to the consumer thread, which raises an error if `error` is set."""
-        self._queue.put(error)
-
-    def abandon(self) -> None:
-        """Stop accepting chunks, because the consumer thread has exited."""
-        self._abandoned = True
-        self._free_slots.release()
-
-    def __iter__(self) -> Iterator[bytes]:
-        while True:
-            item = self._queue.get()
-            if item is None:
-                return
-            if isinstance(item, BaseException):
-                raise TransientError(f"the snapshot stream was interrupted: {item}", code="backup-broken-off") from item
-            self._loop.call_soon_threadsafe(self._free_slots.release)
-            yield item
-
-
-async def _coalesce_chunks(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    buffered: list[bytes] = []
-    size = 0
-    async for chunk in chunks:
-        buffered.append(chunk)
-        size += len(chunk)
-        if size >= _CHUNK_BYTES:
-            yield b"".join(buffered)
-            buffered, size = [], 0
-    if buffered:
-        yield b"".join(buffered)
-
-
-def _compress_and_encrypt(
-    pipe: _ChunkPipe, check: SnapshotVerifier, scratch: IO[bytes] | None, keys: BackupKeys
-) -> Iterator[bytes]:
-    """Return the bytes to store, which are the compressed snapshot, encrypted if encryption keys are configured.
-
-    As the snapshot passes through, it is also checked and copied to the `scratch` file.
+    Return the contents, or None if the pages could not be checked, and etcd's HashKV, or None if it was not recorded.
     """
-
-    def compressed() -> Iterator[bytes]:
-        gzip, copy = create_deflater(), scratch
-        for piece in pipe:
-            check.feed(piece)
-            copy = _append_to_scratch(copy, piece)
-            if output := gzip.compress(piece):
-                yield output
-        # Verify the snapshot's SHA-256 before yielding the final chunk. Store writes are atomic, so an error raised
-        # here discards the corrupt object.
-        check.finish()
-        yield gzip.flush()
-
-    return encrypt_stream(compressed(), keys.keys[0]) if keys.keys else compressed()
-
-
-def _append_to_scratch(copy: IO[bytes] | None, piece: bytes) -> IO[bytes] | None:
-    """Append a chunk to the scratch file and return the file, or None if there is no file or the write failed."""
-    if copy is None:
-        return None
+    progress, size = _VerificationProgress(stored, report), stored.snapshot.db_size_bytes
+    progress.set_scanned(0)
+    scan = asyncio.create_task(asyncio.to_thread(pages.finish, size, progress.set_scanned))
+    read_back = asyncio.create_task(
+        asyncio.to_thread(
+            verify_stored_snapshot,
+            backups,
+            name,
+            sha256=stored.gz_sha256,
+            size_bytes=stored.gz_size_bytes,
+            on_progress=progress.set_read_back,
+        )
+    )
     try:
-        write_all(copy.fileno(), piece)
-    except OSError as error:
-        log.warning("%s: %s", _NOT_VERIFIED_WARNING, error)
-        # Free the scratch file's disk space, because etcd's data is on the same disk.
-        with suppress(OSError):
-            os.ftruncate(copy.fileno(), 0)
-        return None
-    return copy
-
-
-def _read_scratch_contents(scratch: IO[bytes] | None, snapshot: SnapshotDigest) -> DatabaseContents | None:
-    if scratch is None or os.fstat(scratch.fileno()).st_size < snapshot.db_size_bytes:
-        return None
-    return read_contents(scratch, size_bytes=snapshot.db_size_bytes)
+        contents = await asyncio.shield(scan)
+        progress.set_scanned(size)
+        hashed = (
+            await _request_hash_kv(etcd, contents)
+            if contents is not None and should_record_hash_kv(reason, contents)
+            else None
+        )
+        await read_back
+    finally:
+        progress.stopped.set()
+        read_back.cancel()
+        # The scan must end before the caller closes the scratch files.
+        await asyncio.gather(scan, read_back, return_exceptions=True)
+    return contents, hashed
 
 
 def _discard_failed_backup(backups: BackupStore, name: str) -> None:

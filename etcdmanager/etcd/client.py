@@ -46,6 +46,7 @@ from etcdmanager.etcd.responses import (
     RaisedAlarm,
     RangePage,
 )
+from etcdmanager.etcd.snapshot_stream import SNAPSHOT_CHANNEL_OPTIONS, SnapshotStream
 
 #: Default timeout for one call to a member on the same network. etcd's own request timeout is 5 s plus two election
 #: timeouts.
@@ -137,14 +138,18 @@ class EtcdClient:
         options: list[tuple[str, int | str]] = list(_CHANNEL_OPTIONS)
         if len(self.endpoints) > 1:
             options.append(_ROUND_ROBIN)
-        target = build_grpc_target(self.endpoints)
-        if tls is None:
-            self._channel = grpc.aio.insecure_channel(target, options=options)
-            return
-        if tls.server_name is not None:
+        if tls is not None and tls.server_name is not None:
             options.append(("grpc.ssl_target_name_override", tls.server_name))
-        credentials = grpc.ssl_channel_credentials(tls.ca_pem, tls.key.reveal(), tls.certificate_pem)
-        self._channel = grpc.aio.secure_channel(target, credentials, options=options)
+        self._target, self._options = build_grpc_target(self.endpoints), options
+        self._credentials = (
+            grpc.ssl_channel_credentials(tls.ca_pem, tls.key.reveal(), tls.certificate_pem) if tls else None
+        )
+        self._channel = (
+            grpc.aio.insecure_channel(self._target, options=options)
+            if self._credentials is None
+            else grpc.aio.secure_channel(self._target, self._credentials, options=options)
+        )
+        self._snapshots: set[SnapshotStream] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -161,6 +166,8 @@ class EtcdClient:
 
     async def close(self) -> None:
         """Close the channel. Calls in progress and later calls fail with TransientError."""
+        for stream in self._snapshots:
+            stream.close()
         await self._channel.close(None)
 
     # --- single-member calls ---------------------------------------------------------------------------------------
@@ -207,36 +214,48 @@ class EtcdClient:
         await self._call_unary(rpc_pb2.DefragmentResponse, "defragment", deadline)
 
     async def snapshot(
-        self, *, idle: timedelta = SNAPSHOT_IDLE_TIMEOUT, deadline: timedelta = timedelta(hours=1)
+        self, *, idle: timedelta = SNAPSHOT_IDLE_TIMEOUT, deadline: timedelta | None = None
     ) -> AsyncIterator[bytes]:
-        """Yield the member's database file followed by its 32-byte SHA-256, in chunks of about 32 KiB.
+        """Yield the member's database file followed by its 32-byte SHA-256, in chunks of about 1 MiB.
 
-        `idle` is the timeout for each chunk, and `deadline` is the timeout for the whole stream. The caller may read
-        slowly, because etcd waits. The snapshot shows this member's local state and is not linearizable.
+        `idle` is the timeout for each chunk, and `deadline` is an optional timeout for the whole stream. The caller may
+        read slowly, because etcd waits. The snapshot shows this member's local state and is not linearizable.
         """
-        call = self._channel.unary_stream(
-            "/etcdserverpb.Maintenance/Snapshot",
-            request_serializer=rpc_pb2.SnapshotRequest.SerializeToString,
-            response_deserializer=rpc_pb2.SnapshotResponse.FromString,
-        )(rpc_pb2.SnapshotRequest(), timeout=deadline.total_seconds())
+        with self.translate_errors("read a snapshot"):
+            self._channel.get_state()  # This raises if the client is closed.
+        stream = SnapshotStream(
+            self._open_snapshot_channel(), timeout_seconds=None if deadline is None else deadline.total_seconds()
+        )
+        self._snapshots.add(stream)
         try:
-            while True:
-                try:
-                    with self.translate_errors("read a snapshot"):
-                        async with asyncio.timeout(idle.total_seconds()):
-                            response = await call.read()
-                except TimeoutError as error:
-                    message = (
-                        f"etcd at {self._endpoint_list}: snapshot stream timed out: "
-                        f"no data received for {idle.total_seconds():g} s"
-                    )
-                    raise DeadlineError(message, code="etcd-snapshot-idle") from error
-                if not isinstance(response, rpc_pb2.SnapshotResponse):  # grpc.aio.EOF
-                    return
-                if response.blob:
-                    yield response.blob
+            while chunk := await self._read_snapshot_chunk(stream, idle):
+                yield chunk
         finally:
-            call.cancel()
+            self._snapshots.remove(stream)
+            stream.close()
+
+    def _open_snapshot_channel(self) -> grpc.Channel:
+        # Keepalive pings are left out. The idle timeout detects a dead member, and a stream that waits for a slow store
+        # might not read the response to a ping in time.
+        options = [*(option for option in self._options if "keepalive" not in option[0]), *SNAPSHOT_CHANNEL_OPTIONS]
+        if self._credentials is None:
+            return grpc.insecure_channel(self._target, options=options)
+        return grpc.secure_channel(self._target, self._credentials, options=options)
+
+    async def _read_snapshot_chunk(self, stream: SnapshotStream, idle: timedelta) -> bytes:
+        try:
+            async with asyncio.timeout(idle.total_seconds()):
+                return await asyncio.to_thread(stream.read_chunk)
+        except TimeoutError as error:
+            message = (
+                f"etcd at {self._endpoint_list}: snapshot stream timed out: "
+                f"no data received for {idle.total_seconds():g} s"
+            )
+            raise DeadlineError(message, code="etcd-snapshot-idle") from error
+        except grpc.RpcError as error:
+            raise classify_grpc_error(
+                error.code().name, error.details() or "", doing="read a snapshot", endpoint=self._endpoint_list
+            ) from error
 
     # --- membership ------------------------------------------------------------------------------------------------
 
