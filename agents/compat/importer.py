@@ -139,7 +139,7 @@ def _accept_old_arguments(cls: Any, converter: str) -> None:
 def _add_member_aliases(cls: type, aliases: Mapping[str, str]) -> None:
     """Define the old names of a class's members, so that callers can both use and override them."""
     for old, new in aliases.items():
-        setattr(cls, old, vars(cls)[new])
+        setattr(cls, old, next(vars(base)[new] for base in cls.__mro__ if new in vars(base)))
 
     def init_subclass(subclass: type, /, **kwargs: object) -> None:
         # The project calls the new name, so an override of the old name must also override the new name.

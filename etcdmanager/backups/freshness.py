@@ -14,7 +14,8 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 
 from agents.values.durations import format_age
-from etcdmanager.backups.store import MAX_CLOCK_SKEW, BackupStore, ListedBackup
+from etcdmanager.backups.listing import MAX_CLOCK_SKEW
+from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.control.backup_name import WRONG_CLOCK_REPORT_PERIOD
 
 

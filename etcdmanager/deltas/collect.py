@@ -22,7 +22,9 @@ from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, TransientError
-from etcdmanager.backups.store import CLOCK_SKEW_TOLERANCE, BackupStore, correct_timestamp
+from etcdmanager.backups.listing import correct_timestamp
+from etcdmanager.backups.reader import CLOCK_SKEW_TOLERANCE
+from etcdmanager.backups.store import BackupStore
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
 from etcdmanager.deltas.chain import DeltaChainId, last_reachable_revision
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime

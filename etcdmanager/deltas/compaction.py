@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from agents.errors import AccessError, AgentError
-from etcdmanager.backups.store import BackupStore, ListedBackup, correct_timestamp
+from etcdmanager.backups.listing import correct_timestamp
+from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.deltas.base_backups import check_base_readable, iter_base_backups
 from etcdmanager.deltas.chain import (
     DeltaChainId,
