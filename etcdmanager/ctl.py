@@ -27,12 +27,12 @@ from agents.codec.documents import dump_json
 from agents.codec.encode import encode, encode_attributes, encode_value
 from agents.errors import AgentError, BusyError, NotFoundError, SpecError
 from agents.stores.protocol import Store
-from agents.stores.url import open_store
 from agents.values.timestamps import to_unix_nanoseconds
 from agents.values.versions import Version
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.config.go_flags import parse_flags_with_defaults
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
 
@@ -113,7 +113,7 @@ def _execute_and_print(line: CtlArguments, environment: Mapping[str, str]) -> in
     try:
         if line.form is CtlOutputFormat.GO:
             print(f"Backup Store: {line.backup_store}")
-        output = run(line, open_store(line.backup_store, environment=environment))
+        output = run(line, open_backup_store(line.backup_store, environment=environment))
     except AgentError as error:
         print(error, file=sys.stderr)
         return 1

@@ -40,6 +40,7 @@ from etcdmanager.backups.store import BackupStore
 from etcdmanager.config.identity import DataDirectoryLock, ManagerIdentity, read_or_create_identity
 from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.history import ClusterHistory
 from etcdmanager.control.store import CONTROL, ControlStore
 from etcdmanager.leader.delta_controller import DeltaController
@@ -229,7 +230,7 @@ class Manager:
         credentials = EtcdCredentials(authorities, me=identity.peer_id, lifetime=certificate_policy.lifetime, now=now)
         local_etcd = LocalEtcd(credentials.current_tls)
         leadership = await asyncio.to_thread(LeaderTracker, self._host, setup.layout, cluster_name=config.cluster_name)
-        store = open_store(config.backup_store, environment=config.environment)
+        store = open_backup_store(config.backup_store, environment=config.environment)
         is_restore_queued = (
             (lambda: bool(ControlStore(store).observe().open_commands)) if config.veto_go_leaders else None
         )
@@ -276,7 +277,7 @@ class Manager:
             lock_keeper=LockController(
                 lock,
                 self._clock,
-                require_store=self._create_store_check(setup.layout).require_supported,
+                require_store=self._create_store_check(store, setup.layout).require_supported,
                 taken=wake_event.set,
             ),
             leader=leader,
@@ -403,13 +404,12 @@ class Manager:
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
         ).child(CONTROL)
 
-    def _create_store_check(self, layout: MemberLayout) -> ConditionalWriteCheck:
+    def _create_store_check(self, store: Store, layout: MemberLayout) -> ConditionalWriteCheck:
         """Create the conditional-write check for the lock's store.
 
-        The check uses its own client, because it may take longer than a lock renewal.
+        The check does not use the lock's client, because it may take longer than a lock renewal.
         """
-        store = open_store(self._config.backup_store, environment=self._config.environment).child(CONTROL)
-        return ConditionalWriteCheck(store, self._config.environment, self._host, layout.store_trial)
+        return ConditionalWriteCheck(store.child(CONTROL), self._config.environment, self._host, layout.store_trial)
 
     def _load_manager_tls(self, identity: ManagerIdentity, policy: CertificatePolicy) -> tuple[PeerTls, PeerTls]:
         ca = load_ca(self._host, self._config.pki_dir, MANAGER_CA)

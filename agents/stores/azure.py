@@ -104,7 +104,9 @@ def open_azure_location(
         proxies=ProxySettings.from_environment(environment),
     )
     clients = BucketClients(
-        make=partial(_make_client, settings), list_all=_build_fallback_lister(settings, environment), patience=patience
+        make=partial(_make_client, settings),
+        list_all=_build_fallback_lister(settings, environment, patience),
+        patience=patience,
     )
     return ObjectStore(place.root, clients, prefix=place.prefix)
 
@@ -129,7 +131,7 @@ def _read_credentials(environment: Mapping[str, str]) -> tuple[tuple[str, Secret
 
 
 def _build_fallback_lister(
-    settings: _AzureSettings, environment: Mapping[str, str]
+    settings: _AzureSettings, environment: Mapping[str, str], timeout: timedelta
 ) -> Callable[[str], Iterable[StoreEntry]] | None:
     """Return a function that lists blobs even if obstore rejects their names.
 
@@ -153,7 +155,12 @@ def _build_fallback_lister(
             else:
                 headers = build_bearer_headers(fetch_storage_token("azure", environment), now=now)
             return send_store_request(
-                "GET", page_url, headers=headers, proxies=settings.proxies, needs="Storage Blob Data Reader"
+                "GET",
+                page_url,
+                headers=headers,
+                proxies=settings.proxies,
+                needs="Storage Blob Data Reader",
+                timeout=timeout,
             ).content
 
         return list_azure_blobs(fetch_page, directory)

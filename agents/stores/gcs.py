@@ -56,12 +56,16 @@ def open_gcs(
     )
     # Listing without obstore (the fallback for invalid object names) works only with the instance's identity, not with
     # a credentials file.
-    list_all = None if settings.credentials and not settings.endpoint else partial(_list_all, settings, environment)
+    list_all = (
+        None if settings.credentials and not settings.endpoint else partial(_list_all, settings, environment, patience)
+    )
     clients = BucketClients(make=partial(_make_client, settings), list_all=list_all, patience=patience)
     return ObjectStore(f"gs://{bucket}", clients, prefix=prefix, token=VersionTokenKind.GENERATION)
 
 
-def _list_all(settings: _GcsSettings, environment: Mapping[str, str], directory: str) -> Iterable[StoreEntry]:
+def _list_all(
+    settings: _GcsSettings, environment: Mapping[str, str], timeout: timedelta, directory: str
+) -> Iterable[StoreEntry]:
     """List objects without obstore, including those with names that obstore rejects."""
     from agents.clouds.select import fetch_storage_token
     from agents.stores.http_request import send_store_request
@@ -73,7 +77,12 @@ def _list_all(settings: _GcsSettings, environment: Mapping[str, str], directory:
 
     def fetch_page(query: str) -> bytes:
         return send_store_request(
-            "GET", f"{bucket}?{query}", headers=headers, proxies=settings.proxies, needs="storage.objects.list"
+            "GET",
+            f"{bucket}?{query}",
+            headers=headers,
+            proxies=settings.proxies,
+            needs="storage.objects.list",
+            timeout=timeout,
         ).content
 
     return list_bucket_objects(fetch_page, directory)

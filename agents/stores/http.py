@@ -50,11 +50,13 @@ class HttpStore:
         read_deadline: timedelta = READ_DEADLINE,
         stream_deadline: timedelta = STREAM_DEADLINE,
         environment: Mapping[str, str] | None = None,
+        timeout: timedelta = READ_TIMEOUT,
     ) -> None:
         """Create the store. Proxy settings are read from `environment`, which defaults to `os.environ`."""
         self._original_url, self._base = base, base.rstrip("/")
         self._environment = os.environ if environment is None else environment
         self._read_deadline, self._stream_deadline = read_deadline, stream_deadline
+        self._timeout = timeout
 
     @property
     def url(self) -> str:
@@ -128,7 +130,7 @@ class HttpStore:
         import requests
 
         where = f"{self._base}/{quote(check_key(key))}" if key else self._original_url
-        timeouts = (CONNECT_TIMEOUT.total_seconds(), READ_TIMEOUT.total_seconds())
+        timeouts = (min(CONNECT_TIMEOUT, self._timeout).total_seconds(), self._timeout.total_seconds())
         proxies = ProxySettings.from_environment(self._environment).build_requests_proxies(where)
         response = requests.request(
             method, where, stream=True, timeout=timeouts, proxies=proxies, verify=find_system_ca_bundle()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, SpecError, TransientError
@@ -17,7 +18,13 @@ if TYPE_CHECKING:
 
 
 def send_store_request(
-    method: str, url: str, *, headers: Mapping[str, str], proxies: ProxySettings, needs: str
+    method: str,
+    url: str,
+    *,
+    headers: Mapping[str, str],
+    proxies: ProxySettings,
+    needs: str,
+    timeout: timedelta = REQUEST_TIMEOUT,
 ) -> Response:
     """Send an authenticated request and return the successful response.
 
@@ -37,7 +44,7 @@ def send_store_request(
                 url,
                 headers=dict(headers),
                 proxies=proxies.build_requests_proxies(url),
-                timeout=(CONNECT_TIMEOUT.total_seconds(), REQUEST_TIMEOUT.total_seconds()),
+                timeout=(min(CONNECT_TIMEOUT, timeout).total_seconds(), timeout.total_seconds()),
                 allow_redirects=False,
                 verify=find_system_ca_bundle(),
             )

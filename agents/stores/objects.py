@@ -2,8 +2,8 @@
 
 `agents.stores.s3`, `agents.stores.gcs` and `agents.stores.azure` configure it for each service.
 
-Conditional writes use the service's native preconditions and are never retried. If the response to a successful write
-were lost, the retry would fail its precondition and wrongly report a conflict.
+Conditional writes use the service's native preconditions and are retried only after HTTP 429. If the response to a
+successful write were lost, a retry would fail its precondition and wrongly report a conflict.
 
 RFC 9110 requires quoted ETags in `If-Match`. Older Ceph versions, used by DigitalOcean and many private clouds, compare
 the header with the unquoted ETag and therefore always return 412. If a replacement is rejected although the blob's
@@ -38,11 +38,13 @@ from agents.stores.protocol import (
     REQUEST_TIMEOUT,
     STORE_ARCHIVED,
     STORE_KEY_UNAVAILABLE,
+    ImmutableObjectError,
     StoreEntry,
     VersionedBlob,
     generate_probe_name,
 )
 from agents.stores.settings import convert_obstore_config_error
+from agents.stores.throttling import retry_if_throttled
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta, PutResult, UpdateVersion
@@ -110,6 +112,8 @@ class BucketClients:
     fallback_writers: Callable[[], BucketClients | None] | None = None
     #: True if large blobs may use multipart uploads.
     multipart: bool = True
+    #: True once `agents.stores.comparing` has found that the service rejects conditional writes.
+    rejects_conditions: bool = False
 
     def reset(self) -> None:
         """Discard all clients, so that new ones pick up corrected settings.
@@ -241,14 +245,16 @@ class ObjectStore:
         import obstore
 
         name = self._get_full_key(key)
-        return self._extract_version(
-            self._put_with_fallback(
+        try:
+            put_result = self._put_with_fallback(
                 key,
                 lambda clients: obstore.put(
                     clients.get_single_attempt_client(), name, content, mode="create", use_multipart=False
                 ),
             )
-        )
+        except ImmutableObjectError as error:  # A service may apply its retention policy before the precondition.
+            raise ConflictError(f"{self.url}/{key} already exists", code="store-conflict") from error
+        return self._extract_version(put_result)
 
     def replace_if_unchanged(self, key: str, content: bytes, version: str) -> str:
         """Replace a blob if it is still at `version`. Raise ConflictError if it was modified or deleted."""
@@ -315,11 +321,13 @@ class ObjectStore:
         import obstore
 
         name = self._get_full_key(key)
-        try:
+
+        def send() -> None:
             with self._translate_errors(key):
                 obstore.delete(self._clients.get_retrying_client(), name)
-        except NotFoundError:
-            return  # Google and Azure report deleting a missing object as an error, unlike S3.
+
+        with suppress(NotFoundError):  # Google and Azure report deleting a missing object as an error, unlike S3.
+            retry_if_throttled(send, within=self._clients.patience)
 
     def expire(self, key: str) -> None:
         """Delete a blob and all of its old versions."""
@@ -352,9 +360,14 @@ class ObjectStore:
         """
         clients = self._clients
         fallback = clients.fallback_writers
-        try:
+
+        def attempt() -> PutResult:
             with self._translate_errors(key, pieces):
                 return send(clients.writers or clients)
+
+        try:
+            # Chunks that were already consumed cannot be sent again.
+            return retry_if_throttled(attempt, within=clients.patience) if pieces is None else attempt()
         except AccessError as denied:
             can_repeat = "AccessDenied" in str(denied) and (pieces is None or not pieces.is_started)
             if not can_repeat or fallback is None or (writers := fallback()) is None:
@@ -396,22 +409,23 @@ class ObjectStore:
         except AgentError:
             return False
 
+    def _read_version(self, key: str) -> str | None:
+        """Return a blob's version without downloading the blob, or None if it or the bucket does not exist."""
+        import obstore
+
+        try:
+            with self._translate_errors(key):
+                return self._extract_version(obstore.head(self._clients.get_retrying_client(), self._get_full_key(key)))
+        except NotFoundError:
+            return None
+
     def _needs_unquoted_etags(self, key: str, version: str) -> bool:
         """Return True if a replacement was rejected only because the ETag `version` is quoted.
 
         This is tested on a temporary probe blob, because a service that ignores an unquoted ETag would overwrite the
         real blob unconditionally.
         """
-        import obstore
-
-        try:
-            with self._translate_errors(key):
-                current = self._extract_version(
-                    obstore.head(self._clients.get_retrying_client(), self._get_full_key(key))
-                )
-        except NotFoundError:
-            return False
-        if current != version:
+        if self._read_version(key) != version:
             return False
         probe = join_key(key.rpartition("/")[0], generate_probe_name())
         try:
@@ -498,7 +512,9 @@ class ObjectStore:
             if pieces is not None and pieces.failure is not None:
                 raise pieces.failure from None
             converted = convert_obstore_error(error, f"{self.url}/{key}" if key else self.url)
-            is_about_object = converted.code in {STORE_ARCHIVED, STORE_KEY_UNAVAILABLE}
+            is_about_object = converted.code in {STORE_ARCHIVED, STORE_KEY_UNAVAILABLE} or isinstance(
+                converted, ImmutableObjectError
+            )
             if (isinstance(converted, AccessError | SpecError) and not is_about_object) or get_certificate_hint(
                 str(error)
             ):

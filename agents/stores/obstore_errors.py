@@ -9,7 +9,13 @@ import re
 
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.net.ca_bundle import get_certificate_hint
-from agents.stores.protocol import STORE_ARCHIVED, STORE_FULL, STORE_KEY_UNAVAILABLE, ImmutableObjectError
+from agents.stores.protocol import (
+    STORE_ARCHIVED,
+    STORE_FULL,
+    STORE_KEY_UNAVAILABLE,
+    ImmutableObjectError,
+    ThrottledError,
+)
 
 #: Error code for a listing that obstore aborted because an object has an invalid name.
 STORE_INVALID_NAME = "store-odd-name"
@@ -22,6 +28,7 @@ _MISSING_BUCKET_CODES = ("NoSuchBucket", "ContainerNotFound")
 #: Error codes with which MinIO and Ceph report a full disk or an exceeded quota. Their status codes vary.
 _FULL_CODES = frozenset({"XMinioStorageFull", "XMinioAdminBucketQuotaExceeded", "QuotaExceeded"})
 _FULL_STATUS = 507
+_THROTTLED_STATUS = 429
 _ACCESS_STATUS = frozenset({401, 403})
 #: Google returns this error, with status 400, if a service account key cannot be exchanged for a token.
 _INVALID_GRANT = "invalid_grant"  # RFC 6749, section 5.2
@@ -83,7 +90,7 @@ _SETTING_HINTS = {
 
 #: Temporary 4xx errors: request timeout, conflicting operation in progress, and too many requests. Almost all 5xx
 #: errors are temporary too.
-_TRANSIENT_STATUS = frozenset({408, 409, 429})
+_TRANSIENT_STATUS = frozenset({408, 409, _THROTTLED_STATUS})
 #: Permanent 5xx errors: not implemented, and HTTP version not supported.
 _PERMANENT_STATUS = frozenset({501, 505})
 #: Text of obstore's errors for an unusable redirect. S3 sends such a redirect if the bucket is in another region.
@@ -190,7 +197,7 @@ def _match_known_message(error_text: str, where: str) -> AgentError | None:
             hint="check the URL, the endpoint and the region",
         )
     if _IMMUTABLE.search(_extract_response_text(error_text)):
-        hint = "make sure that object locks and retention policies do not cover the objects that etcd-manager writes"
+        hint = "wait until the object's retention period has ended, or remove the hold on it"
         return ImmutableObjectError(f"{where}: {_summarize_error(error_text)}", hint=hint)
     return None
 
@@ -234,7 +241,8 @@ def _convert_by_status(error_text: str, where: str) -> AgentError:
             code="store-unusable",
             hint=_SETTING_HINTS.get(_extract_s3_code(error_text), hint),
         )
-    return TransientError(f"{where}: {_summarize_error(error_text)}", code="store-transient")
+    kind = ThrottledError if status == _THROTTLED_STATUS else TransientError
+    return kind(f"{where}: {_summarize_error(error_text)}", code="store-transient")
 
 
 #: Hints for denied requests that are not caused by the bucket's permissions, keyed by text in the response.

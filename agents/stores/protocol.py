@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
-from agents.errors import AccessError
+from agents.errors import AccessError, TransientError
 
 #: Default timeout for a small request, for one part of an upload, and between two chunks of a download.
 REQUEST_TIMEOUT = timedelta(seconds=60)
@@ -37,6 +37,12 @@ class ImmutableObjectError(AccessError):
     """A retention or immutability policy forbids overwriting or deleting an object until it is old enough."""
 
     code = "store-access"
+
+
+class ThrottledError(TransientError):
+    """The service rejected a request with HTTP 429, so the request had no effect."""
+
+    code = "store-transient"
 
 
 def generate_probe_name() -> str:
@@ -147,6 +153,18 @@ class Store(Protocol):
     def child(self, prefix: str) -> Store:
         """Return the store below `prefix`."""
         ...
+
+
+@runtime_checkable
+class _Wrapper(Protocol):
+    def unwrap(self) -> Store:
+        """Return the underlying store."""
+        ...
+
+
+def unwrap_store(store: Store) -> Store:
+    """Return the same store without any emulation of features that the service lacks."""
+    return store.unwrap() if isinstance(store, _Wrapper) else store
 
 
 @runtime_checkable

@@ -51,7 +51,7 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
         case "memory" | "memfs":
             return _open_memory_store(rest)
         case "http" | "https":
-            return _open_http_store(url, environment)
+            return _open_http_store(url, environment, patience)
         case _ if scheme in S3_SCHEMES:
             return _open_s3_store(scheme, rest, environment, patience)
         case _ if scheme in _OPENERS:
@@ -66,6 +66,20 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
                 ),
                 code="store-unknown-scheme",
             )
+
+
+def emulate_conditional_writes(store: Store, *, environment: Mapping[str, str]) -> Store:
+    """Return a store whose conditional writes also work, though not atomically, if the service lacks them.
+
+    Only S3-compatible services other than AWS may lack them. Other stores are returned unchanged.
+    """
+    scheme = store.url.partition("://")[0]
+    if scheme not in S3_SCHEMES or (scheme == "s3" and not environment.get("S3_ENDPOINT")):
+        return store
+    from agents.stores.comparing import ComparingStore
+    from agents.stores.objects import ObjectStore
+
+    return ComparingStore.wrap(store) if isinstance(store, ObjectStore) else store
 
 
 def open_blob(url: str, *, environment: Mapping[str, str]) -> tuple[Store, str]:
@@ -130,10 +144,10 @@ def _open_memory_store(rest: str) -> Store:
     return open_named_memory_store(name, prefix=prefix)
 
 
-def _open_http_store(url: str, environment: Mapping[str, str]) -> Store:
+def _open_http_store(url: str, environment: Mapping[str, str], patience: timedelta) -> Store:
     from agents.stores.http import HttpStore
 
-    return HttpStore(url, environment=environment)
+    return HttpStore(url, environment=environment, timeout=patience)
 
 
 def _open_s3_store(scheme: str, rest: str, environment: Mapping[str, str], patience: timedelta) -> Store:

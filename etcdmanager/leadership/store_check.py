@@ -14,9 +14,9 @@ A service that checks and writes non-atomically may pass by luck. A store that p
 store that fails is certainly unsafe.
 
 A manager runs the check once, before it first acquires the lock in a store, and records the success in its data
-directory. Programs that only read the store never run it. A store that failed is checked again every few minutes,
-because an operator may fix it. The check is skipped if the store is full, because the manager must still be able to
-take over a lock that others renew there.
+directory. Programs that only read the store never run it. A store that failed is checked again every hour, because
+its service may be upgraded. The check is skipped if the store is full, because the manager must still be able to take
+over a lock that others renew there.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ from agents.codec.documents import dump_json
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
-from agents.stores.protocol import STORE_FULL, ImmutableObjectError, Store, generate_probe_name
+from agents.stores.generations import GenerationStore
+from agents.stores.protocol import STORE_FULL, ImmutableObjectError, Store, generate_probe_name, unwrap_store
 from etcdmanager.leadership.lock import boot_clock
 
 log = logging.getLogger(__name__)
 
 #: Code of the SpecError for a store that cannot hold the leader lock.
 STORE_UNFIT = "store-unfit"
+_RETENTION_FAULT = "has a retention policy that forbids overwriting objects"
 #: Number of concurrent create requests. More would detect a faulty store more reliably, but would overload a slow one.
 _CONCURRENT_CREATES = 4
 
@@ -64,9 +66,11 @@ _SERVICE_VARIABLES = (
 )
 #: Version of the check. Increment it when the check changes, so that stores are checked again.
 _CHECK_VERSION = 1
-#: Interval at which a store that failed the conditional-write check is checked again. A check takes five requests.
-#: After the store is fixed, a leader is elected within this time.
-RECHECK_INTERVAL = timedelta(minutes=5)
+#: Interval at which a store that failed the conditional-write check is checked again. A check takes up to seven
+#: writes, and the cluster works without the lock in the meantime.
+RECHECK_INTERVAL = timedelta(hours=1)
+#: Interval at which the check is repeated if it could not run, for example because the bucket does not exist yet.
+_RETRY_INTERVAL = timedelta(minutes=5)
 
 
 class ConditionalWriteCheck:
@@ -113,6 +117,9 @@ class ConditionalWriteCheck:
 
         See `check_conditional_writes` for the errors.
         """
+        # A retention policy can be added at any time, so it overrides a recorded success.
+        if isinstance(self._store, GenerationStore) and self._store.is_enabled:
+            raise _build_unsupported_error(self._store, _RETENTION_FAULT)
         if not self._has_passed and self._elapsed() >= self._next_check_at:
             self._has_passed = read_text_if_exists(self._host, self._path) == self._success_record or self._run_check()
             if self._has_passed:
@@ -134,7 +141,8 @@ class ConditionalWriteCheck:
                 log.warning("skipped the check for conditional-write support because %s is full", self._store.url)
             else:
                 raise
-            self._next_check_at = self._elapsed() + RECHECK_INTERVAL.total_seconds()
+            is_unfit = self._refusal is not None and self._refusal.code == STORE_UNFIT
+            self._next_check_at = self._elapsed() + (RECHECK_INTERVAL if is_unfit else _RETRY_INTERVAL).total_seconds()
             return False
         try:
             self._host.write(self._path, self._success_record.encode(), mode=0o600)
@@ -157,12 +165,25 @@ def check_conditional_writes(store: Store) -> None:
         SpecError: If the store is unsuitable. The message names the fault and the hint names an alternative.
         AgentError: If the check cannot be run now, or write access is denied.
     """
+    # A probe cannot be deleted from a bucket with a retention policy, so the result is recorded in the bucket itself.
+    if isinstance(store, GenerationStore) and store.detect():
+        raise _build_unsupported_error(store, _RETENTION_FAULT)
+    try:
+        _run_probe(unwrap_store(store))
+    except ImmutableObjectError as error:
+        if isinstance(store, GenerationStore):
+            store.enable()
+        raise _build_unsupported_error(store, _RETENTION_FAULT) from error
+
+
+def _run_probe(store: Store) -> None:
     key = generate_probe_name()
     try:
         first = _create_concurrently(store, key)
         _expect_conflict(store, "allows creating an object that already exists", lambda: store.create(key, b"2"))
         _expect_success(
             store,
+            key,
             "rejects a conditional replace of an unchanged object",
             lambda: store.replace_if_unchanged(key, b"3", first),
         )
@@ -177,8 +198,6 @@ def check_conditional_writes(store: Store) -> None:
             raise _build_unsupported_error(store, "cannot find an object that was just written") from error
         if content != b"3":
             raise _build_unsupported_error(store, "returns stale content")
-    except ImmutableObjectError as error:
-        raise _build_unsupported_error(store, "has a retention policy that forbids overwriting objects") from error
     finally:
         _delete_test_object(store, key)
 
@@ -204,10 +223,10 @@ def _create_concurrently(store: Store, key: str) -> str:
             raise _build_unsupported_error(store, fault)
         return versions[0]
 
-    return _expect_success(store, "", race)
+    return _expect_success(store, key, "", race)
 
 
-def _expect_success(store: Store, fault: str, write: Callable[[], str]) -> str:
+def _expect_success(store: Store, key: str, fault: str, write: Callable[[], str]) -> str:
     """Run a write that must succeed and return its version, or raise `SpecError` if the store rejects it."""
     try:
         return write()
@@ -216,6 +235,8 @@ def _expect_success(store: Store, fault: str, write: Callable[[], str]) -> str:
     except SpecError as error:
         if error.code != "store-unusable":
             raise
+        if "NotImplemented" not in str(error):
+            store.write(key, b"0")  # If this fails too, the cause is a setting such as the region, not the condition.
         raise _build_unsupported_error(store, f"does not support conditional writes ({error})") from error
 
 
@@ -231,6 +252,8 @@ def _expect_conflict(store: Store, fault: str, write: Callable[[], str]) -> None
 def _delete_test_object(store: Store, key: str) -> None:
     try:
         store.delete(key)
+    except ImmutableObjectError as error:
+        log.debug("test object %s/%s remains until its retention period ends: %s", store.url, key, error)
     except AccessError as error:
         log.warning("permission denied deleting objects in %s, so backups will be kept forever: %s", store.url, error)
     except AgentError as error:

@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
 from agents.service.logging_setup import configure_logging
-from agents.stores.url import open_store
 from etcdmanager.backups.encryption import create_key_source
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.config.flags import build_manager_config
 from etcdmanager.config.spec import ClusterSpec, ManagerConfig
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.upstream_cli.runner import print_line, require_flag, run_upstream_program
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class BackupAgent:
         self._clock = clock
         self._url = url
         self._tls = tls
-        store = open_store(config.backup_store, environment=config.environment)
+        store = open_backup_store(config.backup_store, environment=config.environment)
         self._backups = BackupStore(
             store, keys=create_key_source(config.backup_encryption_key_file, config.environment)
         )

@@ -9,8 +9,8 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 
-from agents.stores.url import open_store
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.upstream_cli.runner import print_line, require_flag, run_upstream_program
 
 
@@ -21,7 +21,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _list_backups(values: Mapping[str, str]) -> None:
     print_line("etcd-backup-ctl")
-    for backup in BackupStore(open_store(require_flag(values, "backup-store"), environment=os.environ)).list():
+    for backup in BackupStore(open_backup_store(require_flag(values, "backup-store"), environment=os.environ)).list():
         print_line(backup.text)
 
 

@@ -1,6 +1,9 @@
 """A fake Azure Blob service on loopback, with the subset of the API that obstore uses.
 
 It has one account and one container, and does not check signatures.
+
+Under a time-based immutability policy, a young blob cannot be deleted, and no blob can ever be overwritten. Both get
+409 BlobImmutableDueToPolicy (https://github.com/Azure/azure-powershell/issues/9195), here even before preconditions.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from email.utils import format_datetime
 from urllib.parse import unquote
 from xml.sax.saxutils import escape
@@ -20,6 +24,7 @@ from tests.support.objects import Bucket, Object, RequestTarget, content_respons
 ACCOUNT = "account"
 CONTAINER = "state"
 PAGE = 3
+_IMMUTABLE = "This operation is not permitted as the blob is immutable due to a policy."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,11 +32,12 @@ class AzureServer:
     url: str
     environment: Mapping[str, str]
     requests: list[Request]
+    bucket: Bucket
 
 
 @contextmanager
-def azure_server() -> Iterator[AzureServer]:
-    bucket = Bucket()
+def azure_server(*, retention: timedelta = timedelta(), page: int = PAGE) -> Iterator[AzureServer]:
+    bucket = Bucket(retention=retention)
 
     def answer(request: Request) -> FakeResponse:
         target = RequestTarget.from_request(request)
@@ -41,12 +47,17 @@ def azure_server() -> Iterator[AzureServer]:
             name = "/".join(target.path[1:])
             if target.query.get("comp") == "batch":
                 return _handle_batch(bucket, request)
-            return _list(bucket, target.query) if not name else _handle_blob(bucket, name, request, target.query)
+            is_overwrite = request.method == "PUT" and name in bucket.objects
+            if (is_overwrite and bucket.retention) or (request.method == "DELETE" and bucket.is_retained(name)):
+                return _error_response(409, "BlobImmutableDueToPolicy", _IMMUTABLE)
+            return _list(bucket, target.query, page) if not name else _handle_blob(bucket, name, request, target.query)
 
     key = base64.b64encode(b"a key of the account").decode()
     with http_server(answer) as server:
         environment = {"AZURE_STORAGE_ENDPOINT": server.url, "AZURE_STORAGE_ACCOUNT_KEY": key}
-        yield AzureServer(url=f"azureblob://{ACCOUNT}/{CONTAINER}", environment=environment, requests=server.requests)
+        yield AzureServer(
+            url=f"azureblob://{ACCOUNT}/{CONTAINER}", environment=environment, requests=server.requests, bucket=bucket
+        )
 
 
 def _handle_blob(bucket: Bucket, name: str, request: Request, query: Mapping[str, str]) -> FakeResponse:
@@ -78,9 +89,12 @@ def _handle_batch(bucket: Bucket, request: Request) -> FakeResponse:
     responses = []
     for number, line in enumerate(re.findall(rb"\r\nDELETE (\S+) HTTP/1.1\r\n", request.body)):
         name = "/".join(unquote(part) for part in line.decode().split("?")[0].split("/")[2:])
-        existed = bucket.objects.pop(name, None) is not None
-        status = "202 Accepted" if existed else "404 The specified blob does not exist."
-        code = "" if existed else "x-ms-error-code: BlobNotFound\r\n"
+        if bucket.is_retained(name):
+            status, code = f"409 {_IMMUTABLE}", "x-ms-error-code: BlobImmutableDueToPolicy\r\n"
+        elif bucket.objects.pop(name, None) is None:
+            status, code = "404 The specified blob does not exist.", "x-ms-error-code: BlobNotFound\r\n"
+        else:
+            status, code = "202 Accepted", ""
         head = f"--b\r\nContent-Type: application/http\r\nContent-ID: {number}\r\n\r\n"
         responses.append(f"{head}HTTP/1.1 {status}\r\n{code}x-ms-version: 2023-11-03\r\n\r\n")
     return FakeResponse(
@@ -99,12 +113,12 @@ def _put(bucket: Bucket, name: str, request: Request, blob: Object | None) -> Fa
     return FakeResponse(status=201, headers=_headers(bucket.put(name, request.body)))
 
 
-def _list(bucket: Bucket, query: Mapping[str, str]) -> FakeResponse:
+def _list(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeResponse:
     names = sorted(
         name for name in bucket.objects if name.startswith(query.get("prefix", "")) and name > query.get("marker", "")
     )
-    page = names[:PAGE]
-    marker = escape(page[-1]) if len(names) > PAGE else ""
+    page = names[:size]
+    marker = escape(page[-1]) if len(names) > size else ""
     blobs = "".join(_listing_entry(name, bucket.objects[name]) for name in page)
     return FakeResponse(
         body=(
@@ -125,6 +139,6 @@ def _headers(blob: Object) -> dict[str, str]:
     return {"ETag": f'"{blob.generation}"', "x-ms-version": "2023-11-03"}
 
 
-def _error_response(status: int, code: str) -> FakeResponse:
-    text = f"<?xml version='1.0'?><Error><Code>{code}</Code><Message>{code}</Message></Error>"
+def _error_response(status: int, code: str, message: str = "") -> FakeResponse:
+    text = f"<?xml version='1.0'?><Error><Code>{code}</Code><Message>{message or code}</Message></Error>"
     return FakeResponse(status=status, body=text.encode(), headers={"x-ms-error-code": code})

@@ -1,13 +1,21 @@
 """A fake Google Cloud Storage XML API on loopback, with the subset that obstore uses.
 
-Preconditions are based on object generations.
+Preconditions are based on object generations. Two limits apply before them, which is the stricter order:
+
+* An object can be created, replaced or deleted once per second. Faster changes get 429
+  (https://cloud.google.com/storage/docs/gcs429, quoted in https://github.com/grafana/mimir/pull/12086).
+* Under a retention policy, overwriting or deleting a young object gets 403 RetentionPolicyNotMet
+  (https://github.com/treeverse/lakeFS/issues/1339).
 """
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from uuid import uuid4
 from xml.sax.saxutils import escape
 
@@ -25,11 +33,15 @@ class GcsServer:
     environment: Mapping[str, str]
     #: All requests received so far, for assertions.
     requests: list[Request]
+    bucket: Bucket
 
 
 @contextmanager
-def gcs_server() -> Iterator[GcsServer]:
-    bucket = Bucket()
+def gcs_server(
+    *, retention: timedelta = timedelta(), write_interval: timedelta = timedelta(seconds=1), page: int = PAGE
+) -> Iterator[GcsServer]:
+    bucket = Bucket(retention=retention)
+    changed_at: dict[str, float] = {}
 
     def answer(request: Request) -> FakeResponse:
         target = RequestTarget.from_request(request)
@@ -37,12 +49,34 @@ def gcs_server() -> Iterator[GcsServer]:
             if target.path[0] != BUCKET:
                 return _error_response(404, "NoSuchBucket")
             name = "/".join(target.path[1:])
-            return _list(bucket, target.query) if not name else _handle_object(bucket, name, request, target.query)
+            if not name:
+                return _list(bucket, target.query, page)
+            # Of the requests of a multipart upload, only the one that completes it changes the object.
+            if request.method in ({"POST"} if "uploadId" in target.query else {"PUT", "DELETE"}):
+                return _change_object(bucket, name, request, changed_at, write_interval)
+            return _handle_object(bucket, name, request, target.query)
 
     with http_server(answer) as server:
         yield GcsServer(
-            url=f"gs://{BUCKET}", environment={"STORAGE_EMULATOR_HOST": server.url}, requests=server.requests
+            url=f"gs://{BUCKET}",
+            environment={"STORAGE_EMULATOR_HOST": server.url},
+            requests=server.requests,
+            bucket=bucket,
         )
+
+
+def _change_object(
+    bucket: Bucket, name: str, request: Request, changed_at: dict[str, float], write_interval: timedelta
+) -> FakeResponse:
+    if time.monotonic() - changed_at.get(name, -math.inf) < write_interval.total_seconds():
+        return _error_response(429, "SlowDown", "The object exceeded the rate limit for object mutation operations.")
+    if bucket.is_retained(name):
+        message = "Object overwrite or deletion is not allowed due to retention policy."
+        return _error_response(403, "RetentionPolicyNotMet", message)
+    response = _handle_object(bucket, name, request, RequestTarget.from_request(request).query)
+    if response.status < 300:
+        changed_at[name] = time.monotonic()
+    return response
 
 
 def _handle_object(bucket: Bucket, name: str, request: Request, query: Mapping[str, str]) -> FakeResponse:
@@ -85,13 +119,13 @@ def _handle_multipart_upload(bucket: Bucket, name: str, request: Request, query:
     return FakeResponse(body=text.encode(), headers=_headers(created))
 
 
-def _list(bucket: Bucket, query: Mapping[str, str]) -> FakeResponse:
+def _list(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeResponse:
     names = sorted(
         name
         for name in bucket.objects
         if name.startswith(query.get("prefix", "")) and name > query.get("continuation-token", "")
     )
-    page, more = names[:PAGE], len(names) > PAGE
+    page, more = names[:size], len(names) > size
     token = f"<NextContinuationToken>{escape(page[-1])}</NextContinuationToken>" if more else ""
     return FakeResponse(
         body=(
@@ -113,5 +147,7 @@ def _headers(stored: Object) -> dict[str, str]:
     return {"ETag": f'"{stored.etag}"', "x-goog-generation": str(stored.generation)}
 
 
-def _error_response(status: int, code: str) -> FakeResponse:
-    return FakeResponse(status=status, body=f"<Error><Code>{code}</Code><Message>{code}</Message></Error>".encode())
+def _error_response(status: int, code: str, message: str = "") -> FakeResponse:
+    return FakeResponse(
+        status=status, body=f"<Error><Code>{code}</Code><Message>{message or code}</Message></Error>".encode()
+    )

@@ -19,9 +19,9 @@ from agents.codec.documents import as_int, as_list, as_mapping
 from agents.errors import AgentError
 from agents.host.local import LocalHost
 from agents.stores.protocol import Store
-from agents.stores.url import open_store
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.store import ControlStore
 from etcdmanager.etcd.client import ClientTls, EtcdClient
@@ -95,7 +95,7 @@ class ManagerGroup:
 
     @property
     def store(self) -> Store:
-        return open_store(self.store_url, environment=dict(os.environ) | self.environment)
+        return open_backup_store(self.store_url, environment=dict(os.environ) | self.environment)
 
     @property
     def control(self) -> ControlStore:

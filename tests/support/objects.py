@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -34,6 +34,16 @@ class Bucket:
     #: The parts of multipart uploads, by upload ID and part ID.
     parts: dict[str, dict[str, bytes]] = field(default_factory=dict)
     generations: int = 0
+    #: The time for which an object can be neither overwritten nor deleted.
+    retention: timedelta = timedelta()
+
+    def is_retained(self, name: str) -> bool:
+        return name in self.objects and datetime.now(UTC) - self.objects[name].modified < self.retention
+
+    def age(self, by: timedelta) -> None:
+        """Make all objects older, as if time had passed."""
+        with self.lock:
+            self.objects = {name: replace(item, modified=item.modified - by) for name, item in self.objects.items()}
 
     def put(self, name: str, content: bytes) -> Object:
         self.generations += 1

@@ -10,6 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+#: A WSGI application.
+Application = Callable[..., Iterable[bytes]]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Server:
@@ -36,7 +39,9 @@ class S3Server:
 
 
 @contextmanager
-def s3_server(address: str = "127.0.0.1", port: int = 0) -> Iterator[S3Server]:
+def s3_server(
+    address: str = "127.0.0.1", port: int = 0, *, middleware: Callable[[Application], Application] = lambda app: app
+) -> Iterator[S3Server]:
     """Run the server until the block exits. Port 0 selects a free port.
 
     Each server has its own bucket, because moto's state is global to the process.
@@ -46,7 +51,7 @@ def s3_server(address: str = "127.0.0.1", port: int = 0) -> Iterator[S3Server]:
 
     logging.getLogger("werkzeug").setLevel(logging.ERROR)
     application = DomainDispatcherApplication(create_backend_app)
-    server = make_server(address, port, serialize_writes(application), threaded=True)
+    server = make_server(address, port, middleware(serialize_writes(application)), threaded=True)
     thread = threading.Thread(target=server.serve_forever, name="s3-server", daemon=True)
     thread.start()
     stopped = threading.Event()

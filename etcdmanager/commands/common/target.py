@@ -38,6 +38,7 @@ from etcdmanager.config.spec import (
     with_secondary_store_overrides,
 )
 from etcdmanager.config.wake_socket import send_wakeup, wake_socket_path
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.url_hints import DEFAULT_STORE_HINT
 
 if TYPE_CHECKING:
@@ -207,7 +208,7 @@ def resolve_target(
         cluster = cluster or infer_kops_cluster(url, local_flags.get("dns-suffix", ""))
     if not url:
         raise _no_target_error(kops_name)
-    store = open_store(
+    store = open_backup_store(
         url, environment={**_environment_for_store(url, local_flags, local_variables), **variables}, patience=patience
     )
     is_local = _is_same_url(url, local_flags.get("backup-store", ""))
@@ -288,7 +289,7 @@ def _to_kops_name(etcd: str) -> str:
 
 def open_store_with_node_credentials(url: str, etcd: str, *, config_path: str = "") -> Store:
     """Open an additional store, using the credentials of this node's manager if that manager uses the store."""
-    return open_store(
+    return open_backup_store(
         url,
         environment={
             **_environment_for_store(url, *_read_local_settings(etcd, config_path, needed=False)),
@@ -407,7 +408,7 @@ def resolve_node_target(
         etcd=etcd,
         # Variables such as S3_ENDPOINT determine where the store is, so the manager's environment takes precedence
         # here.
-        store=open_store(url, environment=config.environment),
+        store=open_backup_store(url, environment=config.environment),
         kops_cluster=local_cluster,
         key_file=get_option(arguments, "key_file") or config.backup_encryption_key_file,
         config_path=get_option(arguments, "config"),

@@ -24,7 +24,6 @@ from agents.errors import (
     TransientError,
     VerificationError,
 )
-from agents.stores.url import open_store
 from etcdmanager.backups import restore
 from etcdmanager.backups.encryption import create_key_source
 from etcdmanager.backups.progress import ProgressCallback
@@ -36,6 +35,7 @@ from etcdmanager.backups.wal import read_log_end
 from etcdmanager.config.spec import ClusterSpec, kops_cluster_from_url
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX
 from etcdmanager.control.backup_request import REASON_REQUEST
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.member.loop import MemberController
 from etcdmanager.member.operations.logical_restore import copy_backup_into_etcd
@@ -404,4 +404,6 @@ class MemberJobs:
         config, host = self._member.setup.config, self._member.setup.host
         source = config.backup_encryption_key_file
         keys = create_key_source(host.local_path(source) if source.startswith("/") else source, config.environment)
-        return BackupStore(await asyncio.to_thread(lambda: open_store(url, environment=config.environment)), keys=keys)
+        return BackupStore(
+            await asyncio.to_thread(lambda: open_backup_store(url, environment=config.environment)), keys=keys
+        )

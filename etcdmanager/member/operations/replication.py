@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 
-from agents.stores.url import open_store
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.member.handlers import MemberHandlers
 from etcdmanager.member.setup import MemberSetup
 from etcdmanager.replication.secondary_store import SecondaryStore, SecondaryStoreController, SecondaryStoreStatus
@@ -97,7 +97,7 @@ class BackupReplication:
             hourly=config.hourly_retention if config.copy_hourly_retention is None else config.copy_hourly_retention,
             daily=config.daily_retention if config.copy_daily_retention is None else config.copy_daily_retention,
         )
-        store = open_store(config.backup_copy_store, environment=config.secondary_store_environment)
+        store = open_backup_store(config.backup_copy_store, environment=config.secondary_store_environment)
         return SecondaryStore(
             self._backups, BackupStore(store, keys=self._backups.keys), etcd_cluster=config.cluster_name, keep=keep
         )

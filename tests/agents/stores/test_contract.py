@@ -73,7 +73,7 @@ def s3() -> Iterator[S3Server]:
 
 @pytest.fixture(scope="module")
 def gcs() -> Iterator[GcsServer]:
-    with gcs_server() as server:
+    with gcs_server(write_interval=timedelta()) as server:  # test_backup_store.py covers the rate limit.
         yield server
 
 

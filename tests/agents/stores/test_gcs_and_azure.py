@@ -33,7 +33,7 @@ def test_gcs_conditional_writes_send_generation_match_header() -> None:
     conditions = [
         request.headers.get("x-goog-if-generation-match") for request in server.requests if request.method == "PUT"
     ]
-    assert conditions == ["0", version]
+    assert conditions == ["0", version, version], "the second write is throttled and repeated"
 
 
 @pytest.mark.parametrize(

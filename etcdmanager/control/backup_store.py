@@ -1,0 +1,33 @@
+"""Open a backup store so that control documents work on every kind of bucket.
+
+Managers and commands must all open the store here, because they have to agree on where the documents are. Only the
+leader lock uses `agents.stores.url.open_store` directly: it needs the service's own guarantees.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+
+from agents.stores.generations import GenerationLayout, GenerationStore
+from agents.stores.protocol import REQUEST_TIMEOUT, Store
+from agents.stores.url import emulate_conditional_writes, open_store
+
+#: The files in a backup's directory that change after the backup was taken: its manifest and its pin.
+_MUTABLE_BACKUP_FILES = ("/_etcd_backup.ext.json", "/_keep.json")
+
+_LAYOUT = GenerationLayout(
+    marker="control/_retention-policy",
+    is_document=lambda key: key.startswith("control/") or key.endswith(_MUTABLE_BACKUP_FILES),
+    # After a downgrade, upstream's manager would run a finished restore command again if it could see the command.
+    is_hidden=lambda key: key.endswith("/_command.json"),
+)
+
+
+def open_backup_store(url: str, *, environment: Mapping[str, str], patience: timedelta = REQUEST_TIMEOUT) -> Store:
+    """Return the backup store at `url`, without connecting to it. The arguments are those of `open_store`."""
+    store = open_store(url, environment=environment, patience=patience)
+    # S3 Object Lock protects versions, not names, so only these two services can forbid overwriting.
+    if store.url.startswith(("gs://", "azureblob://")):
+        return GenerationStore(store, _LAYOUT)
+    return emulate_conditional_writes(store, environment=environment)
