@@ -58,6 +58,7 @@ from nodeup.load import FIX_SPEC_HINT, OpenBlobs, add_default_hint, load_boot_co
 from nodeup.planners import build_plan_context, plan
 from nodeup.planners.capacity import find_swap_problems
 from nodeup.planners.context import PlanContext, Profile
+from nodeup.planners.kernel_modules import list_required_modules
 from nodeup.planners.named_files import find_unplanned_files
 from nodeup.planners.native_agents import (
     find_pending_etcd_address,
@@ -136,6 +137,8 @@ class NodeSession:
     #: The configuration read from the state store, for `apply` to save. None if the saved copy is current or no copy is
     #: needed.
     config_to_save: NodeConfig | None = None
+    #: The kernel modules that an apply loads. Empty when operating on a `root` directory.
+    kernel_modules: tuple[str, ...] = ()
 
 
 def open_host(options: SessionOptions) -> Host:
@@ -240,6 +243,7 @@ def open_session(
         foreign=foreign,
         warnings=warnings,
         config_to_save=config_to_save if seeded is None else None,
+        kernel_modules=tuple(list_required_modules(plan_context)) if options.root is None else (),
     )
 
 

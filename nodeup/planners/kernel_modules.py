@@ -1,4 +1,4 @@
-"""Plan the kernel modules that networking needs, so that they are loaded immediately and at every boot."""
+"""Plan the kernel modules that networking needs, so that systemd loads them early in every boot."""
 
 from __future__ import annotations
 
@@ -18,13 +18,12 @@ MODULES_FILE = "/etc/modules-load.d/99-kubernetes.conf"
 def plan_kernel_modules(context: PlanContext) -> Iterator[AnyResource]:
     """Plan the module list for systemd, and the package with the modules that Red Hat kernels lack by default.
 
-    Nothing is planned in upstream-compatible mode (the kops profile), because upstream calls modprobe directly each
-    time it builds its plan. A module that is built in or unavailable is not an error. systemd-modules-load only logs
-    it.
+    Every apply also loads the modules itself (`nodeup.run.kernel_modules`). Nothing is planned in upstream-compatible
+    mode (the kops profile), because upstream only calls modprobe.
     """
     if context.profile is Profile.KOPS:
         return
-    modules = tuple(_list_required_modules(context))
+    modules = tuple(list_required_modules(context))
     needs_extra_package = context.facts.distribution.forces_nftables and bool(
         context.facts.missing_kernel_modules & frozenset(modules)
     )
@@ -35,12 +34,14 @@ def plan_kernel_modules(context: PlanContext) -> Iterator[AnyResource]:
         content=literal_content("".join(f"{module}\n" for module in modules)),
         mode=0o644,
         after_packages=needs_extra_package,
-        # Run through a shell to ignore the exit status, because the restart fails if the kernel lacks a module.
-        on_change=(("bash", "-c", "systemctl restart systemd-modules-load.service; true"),),
+        # Modules from the package can be loaded only now, and units must not start before that. The shell ignores the
+        # exit status, because a missing module is not an error.
+        on_change=(("bash", "-c", f"modprobe -a {' '.join(modules)}; true"),) if needs_extra_package else (),
     )
 
 
-def _list_required_modules(context: PlanContext) -> Iterator[str]:
+def list_required_modules(context: PlanContext) -> Iterator[str]:
+    """Yield the names of the kernel modules that the node's networking needs."""
     # kindnet works on routed packets. All other network plugins bridge pods, so iptables must see bridged packets.
     yield "nfnetlink_queue" if context.spec.networking.has("kindnet") else "br_netfilter"
     distribution = context.facts.distribution

@@ -20,6 +20,7 @@ from nodeup.engine.ownership import read_manifest, update_after_complete_run, wr
 from nodeup.engine.recorder import ChangeRecorder
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.protocol import RunContext
+from nodeup.run.kernel_modules import load_kernel_modules
 from nodeup.run.loop import StoppableClock, StopRequested
 from nodeup.run.stability_check import check_stability
 from nodeup.session import NodeSession, SessionOptions, open_session
@@ -85,6 +86,7 @@ def run_attempt(
     )
     for path in session.foreign:
         log.warning("%s is no longer in the plan, but is not removed because it was modified outside of nodeup", path)
+    unloaded = load_kernel_modules(session.host, session.kernel_modules if choose is None else ())
     try:
         result = converge(
             graph,
@@ -97,6 +99,9 @@ def run_attempt(
         result = check_stability(result, graph, session.host, session.context)
     finally:
         session.context.digests.save()
+    # Try again, because the run may have installed the package that contains a module.
+    for name, error in load_kernel_modules(session.host, tuple(unloaded)).items():
+        log.warning("cannot load kernel module %s, so pod networking may not work: %s", name, error)
     if result.is_complete and choose is None:
         session.context.journal.discard_unplanned(step.id for step in session.graph.steps)
         _clean_asset_cache(session, prune_cache)

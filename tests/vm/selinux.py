@@ -39,3 +39,9 @@ def assert_enforcing(vm: Vm) -> None:
     """Check that SELinux is enforcing, and that systemd runs in its own domain, which requires a labeled image."""
     mode, context = vm.run("getenforce; cat /proc/1/attr/current").stdout.split()
     assert (mode, context.split(":")[2]) == ("Enforcing", "init_t")
+
+
+def assert_bridge_module_is_loaded(vm: Vm) -> None:
+    """Check that nodeup loaded br_netfilter, which the policy keeps systemd-modules-load from doing."""
+    assert "br_netfilter" in vm.run("cat /etc/modules-load.d/99-kubernetes.conf").stdout.split()
+    assert "br_netfilter" in vm.run("ls /sys/module").stdout.split()

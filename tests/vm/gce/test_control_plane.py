@@ -12,7 +12,7 @@ from tests.vm.gce.cloud import HOSTS
 from tests.vm.gce.control_plane import ControlPlane
 from tests.vm.harness.bed import VmBed
 from tests.vm.harness.nodeup import wait_for_nodeup
-from tests.vm.selinux import assert_enforcing, create_selinux_vm, enforce_before
+from tests.vm.selinux import assert_bridge_module_is_loaded, assert_enforcing, create_selinux_vm, enforce_before
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(2400)]
 
@@ -49,3 +49,4 @@ def test_control_plane_attaches_its_disks_and_backs_up_to_the_bucket(node: Contr
     assert node.etcdctl("main", "get /cloud --print-value-only") == "gce"
     node.assert_backups_are_in_bucket()
     assert_enforcing(node.machine)
+    assert_bridge_module_is_loaded(node.machine)

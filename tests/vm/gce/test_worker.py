@@ -32,7 +32,7 @@ from tests.vm.gce.cluster import CLUSTER, WORKERS, Cluster
 from tests.vm.harness.bed import VmBed
 from tests.vm.harness.nodeup import wait_for_nodeup
 from tests.vm.harness.vm import Vm
-from tests.vm.selinux import assert_enforcing, create_selinux_vm, enforce_before
+from tests.vm.selinux import assert_bridge_module_is_loaded, assert_enforcing, create_selinux_vm, enforce_before
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(2400)]
 
@@ -109,6 +109,7 @@ def test_worker_joins_with_a_signature_from_the_kernels_tpm_device(worker: Worke
     assert f"CN=system:node:{vm.name}" in x509.load_pem_x509_certificate(pem.encode()).subject.rfc4514_string()
     vm.wait_active("kubelet.service")
     assert_enforcing(vm)
+    assert_bridge_module_is_loaded(vm)
 
 
 def test_fallback_proxy_and_balancer_reach_the_api_under_selinux(worker: Worker, tmp_path: Path) -> None:
