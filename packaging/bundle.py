@@ -6,10 +6,10 @@
 This writes dist/nodeup, dist/nodeup.xz, dist/nodeup.sha256 and the wheel.
 
 The file is a short shell stub followed by a compressed archive. The first start unpacks the archive into
-../agents/<digest>, relative to the file. If that directory is read-only or another user could modify it, a cache
-directory is used instead (see SECURITY.md). Every start then executes the bundled Python through the bundled dynamic
-loader, so that child processes (systemctl, mount, etcd) do not inherit an LD_LIBRARY_PATH. The name under which the
-file is invoked selects the program: protokube, etcd-manager, etcd-manager-ctl, etcd-backup, etcd-backup-ctl and
+../agents/<digest>, relative to the file. If that directory is read-only, mounted noexec or modifiable by another user,
+a cache directory is used instead (see SECURITY.md). Every start then executes the bundled Python through the bundled
+dynamic loader, so that child processes (systemctl, mount, etcd) do not inherit an LD_LIBRARY_PATH. The name under which
+the file is invoked selects the program: protokube, etcd-manager, etcd-manager-ctl, etcd-backup, etcd-backup-ctl and
 etcd-dump are links to it.
 
 The archive has two parts. The first holds Python and all libraries, and is cached for each parts.lock. The second holds
@@ -39,7 +39,7 @@ from runtime import build_runtime_archive, compile_and_pack, get_host_architectu
 SHELL_STUB = """\
 #!/bin/sh
 # nodeup, protokube, etcd-manager and etcd-manager-ctl in one file: a shell script, then an archive after the marker.
-self=$(readlink -f "$0") && here=${self%%/*} && uid= || exit 1
+self=$(readlink -f "$0") && here=${self%%/*} && uid= && noexec= || exit 1
 
 # Succeed if only root and this user can replace the directory $1 or any of its parents. Symlinks are rejected.
 is_trusted() {
@@ -60,13 +60,15 @@ is_trusted() {
 archive() { tail -n +%(lines)d "$self"; }
 extract() { tar -xJf - -C "$part"; }
 
-# Unpack the archive into $home. Exit with 1 if that directory is unsuitable, and with 2 if unpacking fails.
+# Unpack the archive into $home. Exit with 1 if that directory is unsuitable, 2 if unpacking fails, and 3 for noexec.
 unpack() (
   umask 022
   part=$home.$$ && existing=$home
   while [ -n "$existing" ] && [ ! -e "$existing" ]; do existing=${existing%%/*}; done
   is_trusted "$existing" && mkdir -p "$part" 2>/dev/null || exit 1
   is_trusted "$part" || { rmdir "$part"; exit 1; }
+  true > "$part/.probe" && chmod 700 "$part/.probe" || { rm -rf "$part"; exit 2; }
+  "$part/.probe" 2>/dev/null && rm "$part/.probe" || { rm -rf "$part"; exit 3; }   # BusyBox's test -x ignores noexec
   archive | head -c %(half)d | extract &   # unpack both halves in parallel
   archive | tail -c +%(rest)d | extract && wait $! || { wait; rm -rf "$part"; exit 2; }
   sync -f "$part" 2>/dev/null || sync   # flush the files before marking them complete
@@ -78,15 +80,18 @@ unpack() (
 # Set $home to a complete and trusted copy below $1, or fail. The copy itself must not be a sticky directory.
 use() {
   home=$1/agents/%(digest)s
-  [ -e "$home/.complete" ] || unpack || { [ $? = 1 ] && return 1; exit 1; }
-  is_trusted "$home" && [ "${entry#*[tT]:}" = "$entry" ] && [ -e "$home/.complete" ]
+  [ -e "$home/.complete" ] || unpack ||
+    case $? in 1) return 1 ;; 3) noexec="$noexec $1" && return 1 ;; *) exit 1 ;; esac
+  is_trusted "$home" && [ "${entry#*[tT]:}" = "$entry" ] && [ -e "$home/.complete" ] || return 1
+  [ -x "$home/lib/ld-linux.so" ] || { noexec="$noexec $1"; return 1; }   # remounted noexec
 }
 use_below() { [ -d "$1" ] && use "$(readlink -f "$1")/$2"; }
 
 use "${here%%/bin}" || use_below "${HOME-}" .cache/node-agents || use_below /var/cache node-agents ||
   use_below "${TMPDIR:-/tmp}" "node-agents-$(id -u)" || {
   echo "${0##*/}: cannot unpack: ${here%%/bin}, the home directory, /var/cache and ${TMPDIR:-/tmp} are read-only," \\
-    "or other users can modify them; set TMPDIR to a directory that only you can write to" >&2
+    "or other users can modify them${noexec:+, or they are mounted noexec (found for$noexec)};" \\
+    "set TMPDIR to a directory that only you can write to${noexec:+, on a file system without noexec}" >&2
   exit 1
 }
 set -- "$home/bin/python3" -I -S -B "$home/start.py" "${0##*/}" "$self" "$@"

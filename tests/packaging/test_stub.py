@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import lzma
 import os
+import shlex
 import shutil
 import subprocess
 import tarfile
@@ -19,10 +20,10 @@ from pathlib import Path
 import pytest
 from bundle import _prepend_stub
 
-COREUTILS = ("head", "id", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail")
+COREUTILS = ("chmod", "head", "id", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail")
 NOBODY = 65534
 LOADER = b'#!/bin/sh\necho "${0%/lib/*}"; umask\n'
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to act as a second user")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount or to act as a second user")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,7 +33,10 @@ class Installation:
     root: Path
     sh: str
 
-    def run(self, *, user: int | None = None, umask: int = 0o022) -> subprocess.CompletedProcess[str]:
+    def run(
+        self, *, user: int | None = None, umask: int = 0o022, noexec: tuple[Path, ...] = ()
+    ) -> subprocess.CompletedProcess[str]:
+        """Run the executable. The `noexec` directories are remounted in a private mount namespace."""
         environment = {
             "PATH": f"{self.root}/tools:{os.environ['PATH']}",
             "HOME": str(self.root / "home"),
@@ -40,6 +44,11 @@ class Installation:
             "uid": str(NOBODY),  # The stub must not take its own variables from the environment.
         }
         argv = [self.sh, self.root / "opt/bin/nodeup"]
+        if noexec:
+            mounts = "".join(
+                f"mount --bind -o noexec {shlex.quote(str(path))} {shlex.quote(str(path))} && " for path in noexec
+            )
+            argv = ["unshare", "--mount", "/bin/sh", "-c", f'{mounts}exec "$@"', "sh", *argv]
         return subprocess.run(
             argv, env=environment, user=user, umask=umask, capture_output=True, text=True, check=False, timeout=60
         )
@@ -185,3 +194,43 @@ def test_start_fails_with_hint_if_no_directory_is_safe_to_unpack_into(installati
 
     assert (done.returncode, done.stdout) == (1, "")
     assert "set TMPDIR to a directory that only you can write to" in done.stderr
+
+
+@pytest.mark.root
+@needs_root
+def test_nothing_is_unpacked_into_noexec_directory(installation: Installation) -> None:
+    done = installation.run(noexec=(installation.root / "opt",))
+
+    assert (done.returncode, done.stderr) == (0, "")
+    assert Path(done.stdout.splitlines()[0]).is_relative_to(installation.root / "home")
+    assert not list(installation.root.glob("opt/agents/*"))
+
+
+@pytest.mark.root
+@needs_root
+def test_unpacked_directory_is_ignored_if_it_is_remounted_noexec(installation: Installation) -> None:
+    if installation.sh != "/bin/sh":
+        pytest.skip("BusyBox's test -x ignores mount options")
+    installation.start()
+
+    done = installation.run(noexec=(installation.root / "opt",))
+
+    assert (done.returncode, done.stderr) == (0, "")
+    assert Path(done.stdout.splitlines()[0]).is_relative_to(installation.root / "home")
+
+
+@pytest.mark.root
+@needs_root
+def test_start_fails_with_cause_if_every_directory_is_noexec(installation: Installation) -> None:
+    root = installation.root
+    (root / "cache").mkdir()
+    executable = root / "opt/bin/nodeup"
+    # Keep the test out of the machine's own /var/cache.
+    executable.write_bytes(
+        executable.read_bytes().replace(b"use_below /var/cache", f"use_below '{root}/cache'".encode())
+    )
+
+    done = installation.run(noexec=tuple(root / name for name in ("opt", "home", "cache", "tmp")))
+
+    assert (done.returncode, done.stdout) == (1, "")
+    assert f"mounted noexec (found for {root}/opt {root}/home/.cache/node-agents " in done.stderr
