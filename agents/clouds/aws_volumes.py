@@ -175,7 +175,7 @@ def _parse_volume(
             str(attachment["InstanceId"]) for attachment in attachments if attachment["State"] != "detached"
         ),
         # If the name tag is missing, etcd-manager names the member after the volume ID.
-        member_name=volume_id if tag is None else parse_member_tag(tag, query.member_prefix),
+        member_name=parse_member_tag(tag, query.member_prefix) if tag else volume_id,
         all_members=parse_all_members(tag or "", query.member_prefix),
         instance_group=tags.get(_INSTANCE_GROUP_TAG, ""),
         # NVMe instances report the volume ID as the serial number. Xen instances use the requested device name, with

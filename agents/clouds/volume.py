@@ -53,7 +53,7 @@ class CloudVolume:
     #: IDs of the instances that the volume is attached to, in the same format as `VolumeListing.instance`. Only a
     #: shareable volume can have more than one. Some clouds report the instance only after the attachment completes.
     attached_to: tuple[str, ...] = ()
-    #: Name of the etcd member whose data the volume holds ("etcd-a"), or "" if the name tag cannot be parsed.
+    #: Name of the etcd member whose data the volume holds ("etcd-a"), or "" if it is unknown.
     member_name: str = ""
     #: The instance group that the volume is tagged for, or "" if it has no such tag.
     instance_group: str = ""
@@ -86,17 +86,14 @@ class VolumeListing:
 
 
 def parse_member_tag(value: str, prefix: str) -> str:
-    """Return the etcd member name encoded in a volume's tag value, or "" if the value is invalid.
+    """Return the etcd member name encoded in a volume's tag value.
 
     kops writes the value as "<this volume's member>/<all members>", so "a/a,b,c" with the prefix "etcd-" gives
-    "etcd-a". The value is invalid if the member is missing from the list after the slash. Such a volume is not used.
+    "etcd-a". Like upstream, this ignores the list and accepts an empty name, because etcd's member list already has
+    the resulting name if upstream has used the volume.
     """
-    before, slash, all_members = value.partition("/")
     # Tags on a volume restored from a snapshot are typed by hand, so they may contain stray whitespace.
-    name = before.strip()
-    if not name or (slash and name not in {member.strip() for member in all_members.split(",")}):
-        return ""
-    return f"{prefix}{name}"
+    return f"{prefix}{value.partition('/')[0].strip()}"
 
 
 def parse_all_members(value: str, prefix: str) -> tuple[str, ...]:

@@ -65,12 +65,12 @@ def test_volumes_with_legacy_kops_tags_are_found(region: Ec2Region) -> None:
     assert list(find_volumes(region, region.instance())) == [old]
 
 
-def test_member_name_is_volume_id_if_tag_is_missing_and_empty_if_tag_is_invalid(region: Ec2Region) -> None:
-    identity, invalid = region.volume("a"), region.volume("d")
+def test_member_name_is_volume_id_if_tag_is_missing_and_need_not_be_in_member_list(region: Ec2Region) -> None:
+    identity, unlisted = region.volume("a"), region.volume("d")
     other_query = VolumeQuery(tags=region.tags(), name_tag="other")
     listing = create_client(region, region.instance()).find(other_query, timeout=TIMEOUT)
-    assert {one.member_name for one in listing.volumes} == {identity, invalid}
-    assert find_volumes(region, region.instance())[invalid].member_name == ""
+    assert {one.member_name for one in listing.volumes} == {identity, unlisted}
+    assert find_volumes(region, region.instance())[unlisted].member_name == "etcd-d"
 
 
 def test_attached_volume_reports_instance_serial_and_device_path(region: Ec2Region) -> None:

@@ -80,9 +80,9 @@ def test_disk_status_maps_to_attachment_state_and_deleting_disk_is_omitted(
     assert [one.attachment for one in find_volumes(project, project.instance(ZONE)).volumes] == found
 
 
-def test_member_name_is_empty_if_member_is_not_in_the_member_list_of_its_disk_label(project: GceProject) -> None:
+def test_member_name_is_accepted_if_it_is_not_in_the_member_list_of_its_disk_label(project: GceProject) -> None:
     project.disks[project.volume("a")]["labels"]["k8s-io-etcd-main"] = "d-2fa-2cb"
-    assert find_volumes(project, project.instance(ZONE)).volumes[0].member_name == ""
+    assert find_volumes(project, project.instance(ZONE)).volumes[0].member_name == "etcd-d"
 
 
 def test_member_is_named_after_disk_if_label_is_empty(project: GceProject) -> None:
