@@ -11,6 +11,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
+from agents.errors import SpecError
 from nodeup.facts.facts import AwsFacts, NetworkInterface, OtherCloudFacts
 from nodeup.facts.plugin_links import has_ephemeral_addresses
 from nodeup.planners.context import PlanContext
@@ -34,7 +35,7 @@ def _list_candidate_addresses(context: PlanContext, manifest: EtcdManifest) -> I
     )
     yield from _list_static_addresses(manifest, by_interface)
     if cidr := manifest.flag("network-cidr"):
-        network = ipaddress.ip_network(cidr, strict=False)
+        network = _parse_network(cidr, manifest)
         yield from (address for address in by_interface if address in network)
     yield from _list_cloud_addresses(context, by_interface)
     # Prefer IPv4, unless pods and services are IPv6-only. A dual-stack machine has IPv4 in common with its peers.
@@ -89,6 +90,15 @@ def _rank_interface(interface: NetworkInterface) -> int:
     if interface.physical:
         return 0
     return 2 if has_ephemeral_addresses(interface.name) else 1
+
+
+def _parse_network(cidr: str, manifest: EtcdManifest) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    try:
+        return ipaddress.ip_network(cidr.strip(), strict=False)
+    except ValueError as error:
+        raise SpecError(
+            f"etcd cluster {manifest.cluster}: --network-cidr must be a range such as 10.0.0.0/16, found {cidr!r}"
+        ) from error
 
 
 def _parse_ip(text: str) -> _Address | None:

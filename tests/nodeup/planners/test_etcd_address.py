@@ -6,10 +6,12 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 
+import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agents.errors import SpecError
 from nodeup.facts.facts import AwsFacts, NetworkInterface
 from nodeup.planners.etcd_address import select_member_address
 from nodeup.spec.etcd_manifest import EtcdManifest, read_etcd_manifest
@@ -88,6 +90,11 @@ def test_network_cidr_selects_address_on_openstack() -> None:
         )
         == "198.51.100.5"
     )
+
+
+def test_invalid_network_cidr_is_reported_as_spec_error() -> None:
+    with pytest.raises(SpecError, match=r"--network-cidr must be a range .* found '10\.0\.0\.0/33'"):
+        select_address(CARD, of=manifest("--network-cidr=10.0.0.0/33"), cloud="openstack")
 
 
 def test_private_address_is_preferred_on_linode() -> None:
