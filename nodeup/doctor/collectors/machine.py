@@ -19,6 +19,8 @@ KUBELET_CONFIG = "/var/lib/kubelet/kubelet.conf"
 CONTAINERD_CONFIG = "/etc/containerd/config.toml"
 MODULES_FILE = "/etc/modules-load.d/99-kubernetes.conf"
 SYSCTL_FILE = "/etc/sysctl.d/99-k8s-general.conf"
+_RESERVED_PORTS = "net.ipv4.ip_local_reserved_ports"
+_MAX_PORT = 65535
 #: Essential binaries that nodeup installs, at each of the paths that distributions use for them.
 ESSENTIAL_BINARIES = (
     "/usr/local/bin/kubelet",
@@ -112,11 +114,30 @@ def _find_mismatched_sysctls(host: Host) -> Iterator[SysctlMismatch]:
     for name, value in desired.items():
         if "*" in name:
             continue
-        actual = " ".join(read_text_if_exists(host, f"/proc/sys/{name.replace('.', '/')}").split())
-        if actual and actual != value and not _is_equal_ignoring_spaces(actual, value):
-            yield SysctlMismatch(name=name, wanted=value, found=actual)
+        path = f"/proc/sys/{name.replace('.', '/')}"
+        actual = " ".join(read_text_if_exists(host, path).split())
+        if name.replace("/", ".") == _RESERVED_PORTS:
+            differs = host.stat(path) is not None and not _is_same_port_list(actual, value)
+        else:
+            differs = actual not in {"", value}
+        if differs:
+            yield SysctlMismatch(name=name, wanted=value, found=actual or "empty")
 
 
-def _is_equal_ignoring_spaces(actual: str, desired: str) -> bool:
-    """Return whether two values, such as lists of ports, are equal if spaces are ignored."""
-    return actual.replace(" ", "") == desired.replace(" ", "")
+def _is_same_port_list(actual: str, desired: str) -> bool:
+    """Return whether two lists such as "80,8000-8010" contain the same ports. The kernel sorts and merges ranges."""
+    try:
+        return _parse_ports(actual) == _parse_ports(desired)
+    except ValueError:
+        return False
+
+
+def _parse_ports(text: str) -> set[int]:
+    ports: set[int] = set()
+    for item in filter(str.strip, text.split(",")):
+        first, dash, last = item.partition("-")
+        start, end = int(first), int(last if dash else first)
+        if not start <= end <= _MAX_PORT:
+            raise ValueError(f"invalid port range {item!r}")
+        ports.update(range(start, end + 1))
+    return ports

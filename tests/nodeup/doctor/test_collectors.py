@@ -176,6 +176,32 @@ def test_machine_collector_reads_cgroup_drivers_swap_modules_and_sysctls() -> No
     assert view.programs == (InstalledBinary(path="/usr/local/bin/kubelet", architecture="arm64"),)
 
 
+@pytest.mark.parametrize(
+    ("name", "wanted", "actual", "reported"),
+    [
+        ("ip_local_reserved_ports", "30000-32767,8080, 8081", "8080-8081,30000-32767", []),
+        ("ip_local_reserved_ports", "80-80", "80", []),
+        ("ip_local_reserved_ports", "30000-32767", "", ["empty"]),
+        ("ip_local_reserved_ports", "30000-32767", "30000-32000", ["30000-32000"]),
+        ("ip_local_reserved_ports", "1-99999999999", "80", ["80"]),
+        ("ip_local_port_range", "1024  65535", "1024\t65535", []),
+        ("tcp_rmem", "4096 87380 6291456", "40968\t7380\t6291456", ["40968 7380 6291456"]),
+    ],
+)
+def test_sysctl_lists_are_compared_by_value(name: str, wanted: str, actual: str, reported: list[str]) -> None:
+    host = FakeHost(
+        {
+            "/etc/sysctl.d/99-k8s-general.conf": f"net.ipv4.{name} = {wanted}\n".encode(),
+            f"/proc/sys/net/ipv4/{name}": f"{actual}\n".encode(),
+        }
+    )
+
+    mismatches = collect_machine(host).wrong_settings
+
+    assert not isinstance(mismatches, Unknown)
+    assert [mismatch.found for mismatch in mismatches] == reported
+
+
 def test_services_collector_parses_units_ports_and_node_conditions() -> None:
     host = FakeHost()
     block = "Id={0}.service\nLoadState=loaded\nActiveState={1}\nSubState={2}\nResult=exit-code\nNRestarts=12\n"
