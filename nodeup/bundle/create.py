@@ -15,7 +15,7 @@ from agents.codec.documents import load_yaml
 from agents.errors import SpecError
 from agents.host.os_errors import translate_os_errors
 from agents.values.sizes import format_size
-from nodeup.assets.download import Downloader, build_cache_file_name
+from nodeup.assets.download import Downloader, build_cache_file_name, create_hasher, format_digest
 from nodeup.assets.inventory import AssetInventory, InventoryAsset, build_asset_inventory
 from nodeup.assets.oci_archive import TarEntry, save_image, write_tar
 from nodeup.assets.required_images import image_archives, registry_mirrors
@@ -194,11 +194,11 @@ def _download_assets(rows: Sequence[InventoryAsset], means: BundleDependencies) 
 
     def download(row: InventoryAsset) -> tuple[str, Path]:
         digest = (row.hash or "").removeprefix("sha256:")
-        if row.hash is None or digest == row.hash:
-            raise SpecError(f"cannot use asset {row.urls[0]}: it has no SHA-256 in the node's asset list")
+        if row.hash is None:
+            raise SpecError(f"cannot use asset {row.urls[0]}: it has no SHA-256 or other hash in the node's asset list")
         name = build_cache_file_name(row.urls, digest)
         file = means.cache / name
-        if not file.is_file() or _sha256(file) != digest:
+        if not file.is_file() or not _has_digest(file, digest):
             means.say(f"downloading {row.name} from {row.urls[0]}")
             downloader.fetch(name, row.urls, digest)
         return _asset_path(row), file
@@ -267,6 +267,13 @@ def _build_entry(path: str, content: bytes | Path) -> BundleEntry:
     if isinstance(content, bytes):
         return BundleEntry(path=path, sha256=hashlib.sha256(content).hexdigest(), size_bytes=len(content))
     return BundleEntry(path=path, sha256=_sha256(content), size_bytes=content.stat().st_size)
+
+
+def _has_digest(path: Path, expected: str) -> bool:
+    with path.open("rb") as file:
+        hasher = create_hasher(expected)
+        hashlib.file_digest(file, lambda: hasher)
+    return format_digest(hasher) == expected
 
 
 def _sha256(path: Path) -> str:

@@ -3,7 +3,7 @@
 The archive has this layout:
 
     manifest.json                    the first member, which lists all other files with their SHA-256
-    assets/sha256:<hex>_<name>       assets, under their cache names
+    assets/<algorithm>:<hex>_<name>  assets, under their cache names
     bin/<architecture>/nodeup        the nodeup executable
     boot/kube_env.yaml               the boot configuration
     images/<name>_<architecture>.tar container images (`nodeup.assets.oci_archive`)

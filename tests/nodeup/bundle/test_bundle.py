@@ -384,3 +384,22 @@ def test_bundle_without_images_pulls_sandbox_image_with_node_credentials(
         session.context.image_archive(IMAGE, (("registry.example.com", server.url),)) as archive,
     ):
         assert IMAGE.encode() in Path(session.host.local_path(archive)).read_bytes()
+
+
+@pytest.mark.parametrize("algorithm", ["sha1", "md5"])
+def test_bundle_accepts_asset_hashes_that_apply_accepts(example: ExampleBundle, tmp_path: Path, algorithm: str) -> None:
+    copied, config = copy_example(example, tmp_path)
+    text = config.read_text()
+    for asset in filter(Path.is_file, (example.store.parent / "assets").rglob("*")):
+        content = asset.read_bytes()
+        text = text.replace(
+            f"{hashlib.sha256(content).hexdigest()}@", f"{hashlib.new(algorithm, content).hexdigest()}@"
+        )
+    config.write_text(text)
+
+    copied.create(tmp_path / "node.tar")
+    root = create_machine_root(tmp_path / "machine")
+    nodeup("bundle", "apply", str(tmp_path / "node.tar"), "--root", str(root), "--with-assets", online=False)
+
+    assert list(root.glob(f"var/cache/nodeup/{algorithm}:*_kubelet"))
+    assert (root / "usr/local/bin/kubelet").is_file()
