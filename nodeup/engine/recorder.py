@@ -116,15 +116,15 @@ def iter_revertible_changes(
             after = step.version.signature if step.version is not None else ""
             yield RecordedChange(id=step.id, path=step.path, after=after, owned=step.owned, on_change=step.on_change)
         case UnitRevert():
-            found = difference.actual.found if isinstance(difference.actual, UnitRevert) else ""
+            actual = difference.actual if isinstance(difference.actual, UnitRevert) else step
             yield RecordedChange(
                 id=step.id,
                 path=step.path,
                 unit=step.name,
                 after=step.version.signature if step.version is not None else "",
                 owned=True,
-                was_enabled="it is enabled" in found,
-                was_running="it runs" in found,
+                was_enabled=bool(actual.needs_disable),
+                was_running=bool(actual.needs_stop),
             )
         case _:
             return

@@ -162,6 +162,9 @@ class UnitRevert:
     reason: str = "no longer in the plan"
     #: A description of what remains to be cleaned up. Only `read` sets this field.
     found: str = ""
+    #: Whether the revert will stop the unit, and whether it will disable it. None unless `read` has set them.
+    needs_stop: bool | None = None
+    needs_disable: bool | None = None
 
     @property
     def id(self) -> str:
@@ -178,12 +181,13 @@ class UnitRevert:
             return self
         properties = show_unit_properties(host, self.name) or {}
         remaining = [file.found] if file is not None and file.found else []
-        if self.version is None:
-            remaining += ["it runs"] if self._should_stop(properties) else []
-            remaining += ["it is enabled"] if _can_be_disabled(properties) else []
+        needs_stop = self.version is None and self._should_stop(properties)
+        needs_disable = self.version is None and _can_be_disabled(properties)
+        remaining += ["it runs"] if needs_stop else []
+        remaining += ["it is enabled"] if needs_disable else []
         if context.is_pending(self.id):
             remaining.append("an interrupted run did not reload systemd")
-        return replace(self, found=", ".join(remaining))
+        return replace(self, found=", ".join(remaining), needs_stop=needs_stop, needs_disable=needs_disable)
 
     def apply(self, host: Host, context: RunContext, actual: UnitRevert | None) -> None:
         """Stop and disable the unit, remove or restore its file, and reload systemd.
