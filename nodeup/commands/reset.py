@@ -102,13 +102,19 @@ def _describe_plan(host: Host, members: tuple[str, ...], *, keep_images: bool) -
         if members
         else []
     )
-    lines += [_NOT_REMOVED_NOTE if planned else "no node configuration remains on this machine"]
+    lines += [f"  ! {warning}" for warning in _describe_firewall_errors(view)]
+    lines += [_NOT_REMOVED_NOTE if planned or view.firewall_errors else "no node configuration remains on this machine"]
     document: dict[str, object] = {
         "items": [step.text for step in planned],
         "kept": [{"path": path, "because": volume} for path, volume in kept],
         "etcdMembers": list(members),
+        "warnings": _describe_firewall_errors(view),
     }
     return lines, document
+
+
+def _describe_firewall_errors(view: ResetView) -> list[str]:
+    return [f"cannot list firewall rules, so some may remain until a reboot: {error}" for error in view.firewall_errors]
 
 
 def _read_cluster_name(arguments: argparse.Namespace, host: Host) -> str:
@@ -152,8 +158,12 @@ def _execute_reset(arguments: argparse.Namespace, host: Host) -> ExitCode:
     from nodeup.reset.inspection import inspect_machine
     from nodeup.status.lock import hold_apply_lock, is_locked
 
+    warnings: list[str] = []
+
     def observe_machine() -> ResetView:
-        return inspect_machine(host)
+        view = inspect_machine(host)
+        warnings[:] = _describe_firewall_errors(view)
+        return view
 
     def print_outcome(outcome: ResetStepOutcome) -> None:
         sys.stderr.write(
@@ -164,8 +174,9 @@ def _execute_reset(arguments: argparse.Namespace, host: Host) -> ExitCode:
         stop_nodeup_units(host)
     with hold_apply_lock(host, SystemClock()):
         outcomes = execute_reset(host, observe_machine, keep_images=arguments.keep_images, tell=print_outcome)
+    sys.stderr.writelines(f"! {warning}\n" for warning in warnings)
     failed = [outcome for outcome in outcomes if outcome.error]
     text = f"{len(outcomes) - len(failed)} steps done, {len(failed)} failed. {_NOT_REMOVED_NOTE}"
     items = [{"step": outcome.step.text, "error": outcome.error} for outcome in outcomes]
-    print_result(get_common_options(arguments), "NodeReset", {"items": items}, text)
+    print_result(get_common_options(arguments), "NodeReset", {"items": items, "warnings": warnings}, text)
     return ExitCode.FINDING if failed else ExitCode.OK

@@ -1,6 +1,7 @@
 """Inspect a machine for everything that a Kubernetes node left on it.
 
-Anything that cannot be inspected is treated as absent. Failures of systemctl are an exception and raise an error.
+A failure of systemctl raises an error, and a failure to list firewall rules is reported in the snapshot. Anything else
+that cannot be inspected is treated as absent. For example, crictl fails whenever containerd is stopped.
 """
 
 from __future__ import annotations
@@ -55,6 +56,13 @@ def inspect_machine(host: Host) -> ResetView:
     units = tuple(item.unit for item in created if item.unit and not _overrides_distribution_unit(host, item))
     paths = (*NODE_DIRECTORIES, *IMAGE_DIRECTORIES, *owned)
     client = build_ctr_command(host)
+    failures: list[str] = []
+    rules = tuple(
+        (command, saved)
+        for command in ("iptables", "ip6tables")
+        if (saved := _read_firewall_state(host, failures, f"{command}-save"))
+    )
+    nft_tables = tuple(_parse_nft_tables(_read_firewall_state(host, failures, "nft", "list", "tables")))
     return ResetView(
         units=tuple(dict.fromkeys((*_list_active_units(host, units), *_list_enabled_units(host, units)))),
         owned_units=units,
@@ -67,12 +75,9 @@ def inspect_machine(host: Host) -> ResetView:
         mount_points=mounted,
         remote=frozenset(mount.mountpoint for mount in table if _is_remote(mount)),
         links=_list_directory_or_empty(host, "/sys/class/net"),
-        rules=tuple(
-            (command, saved)
-            for command in ("iptables", "ip6tables")
-            if (saved := _read_command_output(host, f"{command}-save"))
-        ),
-        nft_tables=tuple(_parse_nft_tables(_read_command_output(host, "nft", "list", "tables"))),
+        rules=rules,
+        nft_tables=nft_tables,
+        firewall_errors=tuple(failures),
         has_ipvs=len(_read_text_or_empty(host, "/proc/net/ip_vs").splitlines()) > 3,
         existing=tuple(path for path in dict.fromkeys(paths) if _has_removable_content(host, path, mounted)),
         parts=tuple(
@@ -233,6 +238,18 @@ def _parse_nft_tables(listed: str) -> Iterator[tuple[str, str]]:
         columns = line.split()
         if len(columns) == 3 and columns[0] == "table":
             yield columns[1], columns[2]
+
+
+def _read_firewall_state(host: Host, failures: list[str], *argv: str) -> str:
+    """Return a command's stdout. If the command fails, append its error to `failures` and return "".
+
+    The failure does not stop the reset, because these commands also fail on a kernel without IPv6 or nftables.
+    """
+    try:
+        return _read_command_output(host, *argv, required=True)
+    except AgentError as error:
+        failures.append(str(error))
+        return ""
 
 
 def _read_command_output(host: Host, *argv: str, required: bool = False) -> str:

@@ -106,6 +106,8 @@ class ResetView:
     owned: tuple[str, ...] = ()
     #: Paths that hold, or may hold, etcd data or a backup store.
     protected: tuple[str, ...] = ()
+    #: Errors of the commands that list firewall rules. Rules that could not be listed are not removed.
+    firewall_errors: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

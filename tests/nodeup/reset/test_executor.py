@@ -57,6 +57,18 @@ def run_reset(host: FakeHost) -> tuple[ResetStepOutcome, ...]:
     return execute_reset(host, lambda: inspect_machine(host), keep_images=False, tell=lambda _: None)
 
 
+def test_failure_to_list_firewall_rules_is_reported_and_does_not_stop_reset() -> None:
+    host = make_host()
+    assert inspect_machine(host).firewall_errors == ()
+    host.answer(("iptables-save",), exit_code=4, stderr="Could not fetch rule set generation id")
+
+    run_reset(host)
+
+    (error,) = inspect_machine(host).firewall_errors
+    assert "Could not fetch rule set generation id" in error
+    assert "/var/lib/kubelet/kubeconfig" not in host.files()
+
+
 def test_reset_removes_node_state_but_keeps_etcd_data_and_backups() -> None:
     host = make_host()
 
