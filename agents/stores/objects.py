@@ -52,8 +52,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: Timeout for a whole download. It allows for 8 GB (etcd's largest quota) at 2.5 MB/s.
-DOWNLOAD_TIMEOUT = timedelta(hours=1)
+#: obstore requires a timeout for a whole download, but this one is never meant to expire. A download fails if it
+#: receives nothing for REQUEST_TIMEOUT.
+DOWNLOAD_TIMEOUT = timedelta(days=365)
 
 #: Number of obstore retries for an idempotent request, after 0.1 s, 0.2 s and 0.4 s. The calling loop handles longer
 #: outages.

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from agents.stores.protocol import StoreEntry
     from agents.stores.s3_requests import S3BucketClient
 
+#: Timeout for an upload in one request, whose progress cannot be observed. It allows for 1 GB at 0.3 MB/s.
+_SINGLE_PUT_TIMEOUT = timedelta(hours=1)
 #: Cache of the bucket regions that S3 has reported, keyed by (endpoint, bucket name).
 _regions: dict[tuple[str, str], str] = {}
 #: Held during a region lookup, so that threads that open the same bucket concurrently send only one request.
@@ -182,7 +184,7 @@ def _make_client(
     client_options = build_service_options(service, timeout, settings.proxies)
     if acl is not None:
         # Extend the read timeout, because no response arrives until the whole object has been sent.
-        client_options |= {"default_headers": {"x-amz-acl": acl}, "read_timeout": timeout}
+        client_options |= {"default_headers": {"x-amz-acl": acl}, "read_timeout": min(timeout, _SINGLE_PUT_TIMEOUT)}
     options: dict[str, object] = {
         **credentials,
         "region": region,

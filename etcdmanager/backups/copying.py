@@ -9,14 +9,17 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from agents.errors import AccessError, NotFoundError, VerificationError
 from etcdmanager.backups.compression import inflate
 from etcdmanager.backups.manifest import MANIFEST
 from etcdmanager.backups.meta import META, SNAPSHOT
+from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.store import BackupStore, HashingStream, ListedBackup, verify_stored_snapshot
 from etcdmanager.control.backup_name import require_valid_name
 from etcdmanager.etcd.snapshot import SnapshotVerifier
+from etcdmanager.peering.messages import OperationProgress
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +50,7 @@ def copy_backup(
     *,
     keep_going: Callable[[], None] = lambda: None,
     read_back: bool = False,
+    report: ProgressCallback = ignore_progress,
 ) -> BackupCopyResult:
     """Copy one backup, unless the target store already has a complete copy.
 
@@ -63,27 +67,36 @@ def copy_backup(
     key = f"{require_valid_name(name)}/{META}"
     meta = source.store.read(key)
     size = _read_snapshot_size(source, name)
+
+    def advance(stage: str, done_bytes: int) -> None:
+        keep_going()
+        report(OperationProgress(stage=stage, done_bytes=done_bytes, total_bytes=size))
+
+    def read_source(stage: str) -> HashingStream:
+        return HashingStream(_count_bytes(source.stream_snapshot(name), partial(advance, stage)))
+
     if target.store.exists(key):
         if _read_snapshot_size(target, name) == size:
             return BackupCopyResult(name=name, size_bytes=size, was_copied=False)
         # The two stores have this backup with different sizes, so one copy is corrupt. Verify the source before
         # overwriting the target, which may hold the only good copy.
-        deque(
-            _stream_verified(
-                source, name, HashingStream(_stream_until_canceled(source.stream_snapshot(name), keep_going))
-            ),
-            maxlen=0,
-        )
+        deque(_stream_verified(source, name, read_source("verify")), maxlen=0)
         # Delete the metadata so that the partial copy is not listed until it is complete.
         target.store.delete(key)
-    stored = HashingStream(_stream_until_canceled(source.stream_snapshot(name), keep_going))
+    stored = read_source("copy")
     try:
         target.write_snapshot(name, _stream_verified(source, name, stored))
     except VerificationError:
         target.discard(name)
         raise
     if read_back:
-        verify_stored_snapshot(target, name, sha256=stored.sha256(), size_bytes=stored.size_bytes)
+        verify_stored_snapshot(
+            target,
+            name,
+            sha256=stored.sha256(),
+            size_bytes=stored.size_bytes,
+            on_progress=partial(advance, "read back"),
+        )
     if (manifest := _read_raw_manifest(source, name)) is not None:
         target.store.write(f"{name}/{MANIFEST}", manifest)
     target.store.write(key, meta)
@@ -108,9 +121,11 @@ def _read_snapshot_size(backups: BackupStore, name: str) -> int:
     return 0
 
 
-def _stream_until_canceled(pieces: Iterable[bytes], keep_going: Callable[[], None]) -> Iterator[bytes]:
+def _count_bytes(pieces: Iterable[bytes], on_progress: Callable[[int], None]) -> Iterator[bytes]:
+    done_bytes = 0
     for chunk in pieces:
-        keep_going()
+        done_bytes += len(chunk)
+        on_progress(done_bytes)
         yield chunk
 
 

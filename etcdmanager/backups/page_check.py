@@ -138,6 +138,7 @@ class PageCheck:
             return None
         database, summaries = self._files
         offsets = self._reducer.summary_offsets
+        contents = None
         with self._give_up_on_disk_error():
             os.ftruncate(database.fileno(), size_bytes)
             os.ftruncate(summaries.fileno(), offsets[-1] + 1)  # An empty file cannot be mapped.
@@ -146,8 +147,10 @@ class PageCheck:
                 def read_summary(page: int) -> bytes:
                     return data[offsets[page] : offsets[page + 1]] if page + 1 < len(offsets) else b""
 
-                return scan_contents(database, size_bytes=size_bytes, on_progress=on_progress, summaries=read_summary)
-        return None
+                contents = scan_contents(
+                    database, size_bytes=size_bytes, on_progress=on_progress, summaries=read_summary
+                )
+        return contents
 
     def close(self) -> None:
         """Free the disk space."""

@@ -19,11 +19,11 @@ from typing import IO
 
 from agents.errors import AccessError, NotFoundError, RefusedError, TransientError, VerificationError
 from agents.host.os_errors import translate_os_errors
-from etcdmanager.backups.bolt import DatabaseContents, read_contents
+from etcdmanager.backups.bolt import DatabaseContents, scan_contents
 from etcdmanager.backups.compression import inflate
 from etcdmanager.backups.manifest import BackupManifest, VerificationRecord
 from etcdmanager.backups.meta import BackupMeta
-from etcdmanager.backups.progress import ProgressCallback
+from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.store import BackupStore, HashingStream, ListedBackup
 from etcdmanager.backups.survey import DatabaseSurvey, read_survey
 from etcdmanager.control.backup_name import BackupName
@@ -177,13 +177,7 @@ def download_and_verify(
             if known is None
             else SnapshotDigest(db_size_bytes=known.db_size_bytes, db_sha256=known.db_sha256)
         )
-        if report is not None:
-            report(
-                OperationProgress(stage="verify", done_bytes=snapshot.db_size_bytes, total_bytes=snapshot.db_size_bytes)
-            )
-        contents = (
-            read_contents(into, size_bytes=snapshot.db_size_bytes) if known is None else _contents_from_manifest(known)
-        )
+        contents = _scan_database(into, snapshot.db_size_bytes, known, report or ignore_progress)
     verified = VerifiedBackup(
         name=name,
         meta=meta,
@@ -194,6 +188,21 @@ def download_and_verify(
     )
     _compare_with_manifest(verified, source.sha256())
     return verified
+
+
+def _scan_database(
+    file: IO[bytes], size_bytes: int, known: BackupManifest | None, report: ProgressCallback
+) -> DatabaseContents:
+    """Check and count the database, unless its counts are already known from a manifest."""
+
+    def report_scanned(done_bytes: int) -> None:
+        report(OperationProgress(stage="verify", done_bytes=done_bytes, total_bytes=size_bytes))
+
+    if known is not None:
+        report_scanned(size_bytes)
+        return _contents_from_manifest(known)
+    report_scanned(0)
+    return scan_contents(file, size_bytes=size_bytes, on_progress=report_scanned)
 
 
 @contextmanager

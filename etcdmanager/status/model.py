@@ -9,11 +9,12 @@ additional values. No I/O.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Annotated
 
 from agents.codec.encode import encode
 from agents.codec.fields import FieldFormat
+from agents.values.transfers import format_transfer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +79,27 @@ class DesiredClusterSpec:
     version: str = ""
     #: Whether the values come from --static-config instead of the spec in the store.
     static: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunningBackupStatus:
+    """The progress of the backup that a member is taking."""
+
+    member: str = ""
+    started_at: datetime | None = None
+    #: "snapshot" while the database is read and uploaded, and then "verify".
+    stage: str = ""
+    done_bytes: int = 0
+    total_bytes: int = 0
+    #: The estimated time until the stage ends, or 0 if there is no estimate.
+    seconds_left: int = 0
+
+    def describe(self) -> str:
+        """Format the progress as "backing up etcd-b: snapshot: 1.2G of 4.0G (30%), 28s left"."""
+        time_left = timedelta(seconds=self.seconds_left) if self.seconds_left else None
+        return (
+            f"backing up {self.member}: {self.stage}: {format_transfer(self.done_bytes, self.total_bytes, time_left)}"
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +169,8 @@ class ClusterStatus:
     hashes: ConsistencyCheckStatus | None = None
     #: Time of the newest verified backup, or None if there is none.
     verified_backup_at: datetime | None = None
+    #: None if no backup is running, or if it has only just started.
+    running_backup: RunningBackupStatus | None = None
 
     @property
     def serving_members(self) -> tuple[MemberStatus, ...]:

@@ -85,6 +85,7 @@ class StatusPublisher:
                 self._show(f"{headline.state}: {headline.message}")
                 shown, written_at = summary, now
             fingerprint = summary + _summarize_members(picture)
+            fingerprint += str(picture.cluster.running_backup if picture.cluster is not None else None)
             interval = MIN_PUBLISH_INTERVAL if fingerprint != published_fingerprint else MAX_PUBLISH_INTERVAL
             if publishing is not None and publishing.done():
                 publishing.result()

@@ -212,6 +212,20 @@ def build_cluster_status(view: ClusterView, picture: ObservedState) -> m.Cluster
         if hashes
         else None,
         verified_backup_at=view.maintenance.verified_backup_at,
+        running_backup=_build_running_backup_status(view),
+    )
+
+
+def _build_running_backup_status(view: ClusterView) -> m.RunningBackupStatus | None:
+    if (backup := view.running_backup) is None:
+        return None
+    return m.RunningBackupStatus(
+        member=backup.member,
+        started_at=backup.started_at,
+        stage=backup.progress.stage,
+        done_bytes=backup.progress.done_bytes,
+        total_bytes=backup.progress.total_bytes,
+        seconds_left=int(backup.time_left.total_seconds()) if backup.time_left else 0,
     )
 
 

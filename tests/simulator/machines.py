@@ -391,7 +391,13 @@ class SimulatedMachine:
             raise NotFoundError("the trash holds no such data", code="replaced-data-gone")
         return m.LogEnd(term=1, index=self.disk.kept[token][0])
 
-    async def take_backup(self, request: m.TakeBackupRequest, header: m.RequestHeader, caller: str) -> m.TakenBackup:
+    async def take_backup(
+        self,
+        request: m.TakeBackupRequest,
+        header: m.RequestHeader,
+        caller: str,
+        report: Callable[[m.OperationProgress], None] = lambda _: None,
+    ) -> m.TakenBackup:
         self._authorize(header, caller, "take_backup")
         with self.track_work(WorkKind.BACKUP):
             if request.replaced_token:
@@ -409,7 +415,11 @@ class SimulatedMachine:
             if self.is_full:
                 raise RefusedError("there is no room for a copy", code="S10-no-room")
             took = timedelta(seconds=self.world.backup_takes)
-            await asyncio.sleep(took.total_seconds())
+            minutes, seconds = divmod(took.total_seconds(), 60)
+            for minute in range(int(minutes)):
+                await asyncio.sleep(60)
+                report(m.OperationProgress(stage="snapshot", done_bytes=minute + 1, total_bytes=int(minutes) + 1))
+            await asyncio.sleep(seconds)
             return self.store_backup(life, revision, keys, request.reason, took=took)
 
     def store_backup(
@@ -579,9 +589,23 @@ class SimulatedPeerClient:
         return (await self._send_request(lambda one: one.take_backup(request, header, self._me), deadline)).name
 
     async def take_backup(
-        self, request: m.TakeBackupRequest, header: m.RequestHeader, *, deadline: timedelta, on_progress: object = None
+        self,
+        request: m.TakeBackupRequest,
+        header: m.RequestHeader,
+        *,
+        deadline: timedelta,
+        on_progress: Callable[[m.OperationProgress], None] = lambda _: None,
     ) -> m.TakenBackup:
-        return await self._send_request(lambda one: one.take_backup(request, header, self._me), deadline)
+        listeners = [on_progress]
+
+        def report(progress: m.OperationProgress) -> None:
+            for listener in listeners:
+                listener(progress)
+
+        try:
+            return await self._send_request(lambda one: one.take_backup(request, header, self._me, report), deadline)
+        finally:
+            listeners.clear()  # The member may continue, but the stream has ended.
 
     async def describe_replaced(self, token: str, *, deadline: timedelta) -> m.LogEnd:
         return await self._send_quick_request(lambda one: one.describe_replaced(token), deadline)

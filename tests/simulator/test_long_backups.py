@@ -83,3 +83,21 @@ def test_cluster_is_resized_even_if_backup_takes_longer_than_maximum_backup_age(
         assert len(world.etcds["token-1"].rows) == 1
 
     world.loop.run(scenario())
+
+
+def test_backup_that_makes_progress_for_two_hours_completes() -> None:
+    world = make_running_cluster("a")
+
+    async def scenario() -> None:
+        await world.run_for(5)
+        world.backup_takes = 7200.0
+        apply_event(world, ScenarioEvent(0, "backup"))
+        await world.run_for(60)
+        (backup,) = (task for machine in world.machines.values() for task in machine.tasks)
+        await world.run_for(7100)
+        assert world.control.observe().requests
+        await world.run_for(100)
+        assert backup.result().name
+        assert not world.control.observe().requests
+
+    world.loop.run(scenario())

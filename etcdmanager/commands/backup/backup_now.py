@@ -28,6 +28,8 @@ from etcdmanager.control.backup_request import BackupRequest
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.read import ClusterReport, require_cluster
 
+_STALL_TIMEOUT = "10m"
+
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
@@ -55,7 +57,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="wait for the backup to complete (the default)",
     )
     parser.add_argument(
-        "--timeout", default="10m", metavar="DURATION", help="stop waiting after DURATION (default 10m)"
+        "--timeout",
+        metavar="DURATION",
+        help=f"stop waiting after DURATION (default: after {_STALL_TIMEOUT} without progress)",
     )
     add_point_in_time_options(parser)
     add_cluster_arguments(parser)
@@ -63,7 +67,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> None:
     """Request a backup and wait for it unless --no-wait is given."""
-    timeout = parse_human_duration(arguments.timeout)
+    timeout = parse_human_duration(_STALL_TIMEOUT if arguments.timeout is None else arguments.timeout)
     etcd, keep = _parse_etcd_and_keep(arguments)
     until = parse_pin_expiry(keep or "", where="--keep")
     target = resolve_target(arguments, etcd)
@@ -93,7 +97,7 @@ def run(arguments: argparse.Namespace) -> None:
         )
         return
     try:
-        name = request_backup_and_wait(target, request, within=timeout)
+        name = request_backup_and_wait(target, request, within=timeout, extend_on_progress=arguments.timeout is None)
     except KeyboardInterrupt:
         print(f"request {request.id} stays queued, and the leader will still take the backup", file=sys.stderr)
         raise

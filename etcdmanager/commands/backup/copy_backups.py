@@ -9,10 +9,12 @@ import argparse
 from datetime import UTC, datetime
 
 from agents.cli.core import format_table, get_common_options, print_result
+from agents.cli.progress import StepReporter
 from agents.errors import AgentError, NotFoundError, SpecError
 from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backups.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import (
     add_cluster_arguments,
@@ -57,9 +59,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     rows: list[tuple[str, str, str]] = []
     items: list[dict[str, object]] = []
     failed: AgentError | None = None
+    steps = StepReporter()
     for backup in reversed(missing):
         try:
-            copied = copy_backup(source, target, backup.text)
+            copied = copy_backup(source, target, backup.text, report=show_backup_progress(steps, backup.text))
         except AgentError as error:
             failed = failed or error
             rows.append((backup.text, format_size(backup.size_bytes), format_error_with_hint(error)))

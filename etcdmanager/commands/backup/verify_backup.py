@@ -17,12 +17,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agents.cli.core import format_table, get_common_options, print_result
+from agents.cli.progress import StepReporter
 from agents.codec.encode import encode_attributes
 from agents.errors import AgentError, SpecError, VerificationError
 from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.backups.verify import VerifiedBackup, record_verification, verify_light
 from etcdmanager.backups.verify_deep import BootedEtcdStats, explain_incomparable_hash, verify_deep
+from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
 from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import add_target_options, current_user, format_error_with_hint, resolve_target
@@ -74,8 +76,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     backups = target.backups
     newest = backups.resolve(backup_name)  # This raises for an empty store, so that --all cannot report success.
     directories = etcd_binary_directories(arguments, target.etcd) if arguments.deep else ()
+    steps = StepReporter()
     outcomes = [
-        _verify_backup(backups, listed, arguments, directories)
+        _verify_backup(backups, listed, arguments, directories, steps)
         for listed in (backups.list() if arguments.all else (newest,))
     ]
     rows = [_format_row(outcome) for outcome in outcomes]
@@ -102,14 +105,19 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _verify_backup(
-    backups: BackupStore, listed: ListedBackup, arguments: argparse.Namespace, directories: Sequence[str]
+    backups: BackupStore,
+    listed: ListedBackup,
+    arguments: argparse.Namespace,
+    directories: Sequence[str],
+    steps: StepReporter,
 ) -> _VerificationOutcome:
     started, name = time.monotonic(), listed.text
     scratch = Path(arguments.scratch)
     try:
-        verified = verify_light(backups, name, scratch=scratch)
+        verified = verify_light(backups, name, scratch=scratch, report=show_backup_progress(steps, name))
         booted = None
         if arguments.deep:
+            steps.show(f"restore and start etcd ({name})")
             booted = asyncio.run(verify_deep(backups, verified, scratch=scratch, directories=directories))
         record_verification(
             backups, verified, kind="deep" if booted else "light", now=datetime.now(UTC), by=current_user()

@@ -12,15 +12,20 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
+from agents.cli.progress import StepReporter
 from agents.errors import AgentError, DeadlineError, TransientError, none_on_error
 from agents.values.durations import format_go_duration
 from etcdmanager.commands.common.target import Target
 from etcdmanager.control.backup_request import BackupRequest, BackupResponse
+from etcdmanager.status.model import RunningBackupStatus
 from etcdmanager.status.read import ClusterReport, ReportedProblem, read_report
 
 _POLL_SECONDS = 0.5
 #: Time to wait before checking why a backup is delayed. A backup of a small cluster finishes sooner than this.
 _DELAY_CHECK_SECONDS = 5.0
+#: A request may wait for one running backup before its own starts. Further backups are retries or belong to others, so
+#: their progress does not extend the wait.
+_MAX_AWAITED_BACKUPS = 2
 #: Prefixes of the problem codes that prevent the leader from taking a backup.
 _BLOCKING_CODE_PREFIXES = ("store-", "no-quorum", "member-busy")
 Answer = TypeVar("Answer")
@@ -57,11 +62,16 @@ def _find_backup_blocker(report: ClusterReport) -> ReportedProblem | None:
 
 
 class _BackupDelayReporter:
-    """Prints to stderr why a requested backup is delayed. Each reason is printed once, after an initial wait."""
+    """Shows the progress of a requested backup, or why it is delayed. Each reason is printed once."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
         self._reported_code = ""
+        self._steps = StepReporter()
+        self._running: RunningBackupStatus | None = None
+        self._seen_backups: set[datetime | None] = set()
+        #: The monotonic time at which progress was last seen, or at which the wait started.
+        self.advanced_at = time.monotonic()
         self._next_check_at = time.monotonic() + _DELAY_CHECK_SECONDS
 
     def report_if_due(self) -> None:
@@ -70,12 +80,21 @@ class _BackupDelayReporter:
             return
         self._next_check_at = time.monotonic() + _DELAY_CHECK_SECONDS
         report = _read_current_report(self._target)
+        self._show_progress(report.cluster.running_backup if report is not None else None)
         blocker = (
             _find_backup_blocker(report) if report is not None else ReportedProblem(reason="no manager is the leader")
         )
         if blocker is not None and self._reported_code != (code := blocker.reason.partition(":")[0]):
             self._reported_code = code
             sys.stderr.write(f"still waiting: {blocker.reason}" + (f"; {blocker.hint}" if blocker.hint else "") + "\n")
+
+    def _show_progress(self, running: RunningBackupStatus | None) -> None:
+        self._steps.show(running.describe() if running is not None else "")
+        if running is not None and running != self._running:
+            self._running = running
+            self._seen_backups.add(running.started_at)
+            if len(self._seen_backups) <= _MAX_AWAITED_BACKUPS:
+                self.advanced_at = time.monotonic()
 
 
 def _backup_timeout_error(target: Target, within: timedelta) -> DeadlineError:
@@ -100,8 +119,12 @@ def _backup_timeout_error(target: Target, within: timedelta) -> DeadlineError:
     )
 
 
-def request_backup_and_wait(target: Target, request: BackupRequest, *, within: timedelta) -> str:
+def request_backup_and_wait(
+    target: Target, request: BackupRequest, *, within: timedelta, extend_on_progress: bool = True
+) -> str:
     """Request a backup from the leader, wait for it, and return its name.
+
+    If `extend_on_progress` is true, `within` limits only the time without progress.
 
     Raises:
         DeadlineError: If the leader does not respond in time.
@@ -117,6 +140,11 @@ def request_backup_and_wait(target: Target, request: BackupRequest, *, within: t
         return control.read_backup_response(request.id)
 
     response = poll_for_response(read_response, within=within)
+    while response is None and extend_on_progress:
+        left = within - timedelta(seconds=time.monotonic() - delay_reporter.advanced_at)
+        if left <= timedelta():
+            break
+        response = poll_for_response(read_response, within=left)
     if response is None:
         raise _backup_timeout_error(target, within)
     if not response.backup:

@@ -78,6 +78,11 @@ def _build_status(arguments: argparse.Namespace) -> tuple[dict[str, object], str
     lines = [
         *_format_header(cluster, reports, now),
         format_table(_HEADERS, rows, right=_RIGHT_ALIGNED),
+        *(
+            f"{report.etcd}: {report.cluster.running_backup.describe()}"
+            for report in reports
+            if report.cluster.running_backup is not None and not report.is_stale(now)
+        ),
         *(_format_problems(reports)),
     ]
     items = [_build_document(report, now) for report in reports]

@@ -24,9 +24,11 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.leader.actions import Action, TakeBackup
 from etcdmanager.leader.authority import LeadershipAuthority
 from etcdmanager.leader.dependencies import LeaderDependencies
+from etcdmanager.leader.execution.backup_watch import BackupWatch
 from etcdmanager.leader.rules.pre_restore_source import rank_replaced_copies
 from etcdmanager.leader.rules.quarantine import is_raft_leader
 from etcdmanager.leader.state.memory import LeaderMemory
+from etcdmanager.leader.state.running_backup import choose_progress_interval
 from etcdmanager.leader.state.view import ClusterView, ObservedPeer
 from etcdmanager.peering import messages as m
 from etcdmanager.peering.client import PeerClient
@@ -36,9 +38,13 @@ log = logging.getLogger(__name__)
 #: Timeout for quick RPCs. Their handlers only persist the desired state, and writing and syncing a small file takes
 #: milliseconds.
 SHORT_TIMEOUT = timedelta(seconds=10)
-#: Timeout for a backup. It allows for streaming, compressing and uploading 8 GiB, etcd's largest recommended database,
-#: at 10 MB/s.
+#: Time without progress after which a backup is canceled. A member detects a stalled etcd or store within minutes by
+#: itself. This limit must also cover steps that report nothing, such as copying a data directory of 8 GiB at 10 MB/s.
 BACKUP_TIMEOUT = timedelta(minutes=15)
+#: The deadline of a backup RPC that reports progress. `BackupWatch` ends the call, so this is never meant to expire.
+_WATCHED_RPC_DEADLINE = timedelta(days=365)
+#: An upstream manager reports no progress, so it gets additional time to back up its database at this rate.
+_SLOWEST_UPSTREAM_BYTES_PER_SECOND = 1_000_000
 #: Timeout for inspecting the data that a restore replaced. Reading one 64 MiB file of etcd's write-ahead log takes
 #: seconds if the entries are small.
 DESCRIBE_REPLACED_TIMEOUT = timedelta(seconds=30)
@@ -197,17 +203,10 @@ class MemberCalls:
         error_to_raise: AgentError = InvariantError("a backup was scheduled without any peer to take it from")
         started = order.view.now - order.memory.clock_set_by
         for peer in peers:
-            connection, header = self.get_connection(peer), order.authority.header
+            connection = self.get_connection(peer)
             from_disk = replaced is None and order.get_peer(peer).etcd is None
             try:
-                if order.get_peer(peer).is_ours:
-                    taken = await connection.take_backup(
-                        replace(request, from_disk=from_disk), header, deadline=BACKUP_TIMEOUT
-                    )
-                else:
-                    taken = m.TakenBackup(
-                        name=await connection.do_backup(request.storage, info, header, deadline=BACKUP_TIMEOUT)
-                    )
+                taken = await _request_backup(order, peer, connection, replace(request, from_disk=from_disk))
             except AgentError as error:
                 log.warning("failed to take a backup from %s: %s", peer, error)
                 if error.code == STORE_FULL:
@@ -309,6 +308,22 @@ class MemberCalls:
             )
         except AgentError as error:
             log.warning("failed to move the raft leadership away from %s: %s", peer.id, error)
+
+
+async def _request_backup(
+    order: ActionContext, peer_id: str, connection: PeerClient, request: m.TakeBackupRequest
+) -> m.TakenBackup:
+    """Have one peer take a backup, and wait for as long as it can be making progress."""
+    peer, header = order.get_peer(peer_id), order.authority.header
+    if not peer.is_ours:
+        size_bytes = peer.etcd.db_size_bytes if peer.etcd is not None else 0
+        deadline = BACKUP_TIMEOUT + timedelta(seconds=size_bytes // _SLOWEST_UPSTREAM_BYTES_PER_SECOND)
+        return m.TakenBackup(name=await connection.do_backup(request.storage, request.info, header, deadline=deadline))
+    interval = choose_progress_interval(is_requested=request.reason != "schedule")
+    return await BackupWatch(order.memory, peer_id, started_at=order.view.now, interval=interval).run(
+        lambda report: connection.take_backup(request, header, deadline=_WATCHED_RPC_DEADLINE, on_progress=report),
+        stall=BACKUP_TIMEOUT,
+    )
 
 
 def infer_cluster_spec(view: ClusterView) -> ClusterSpec:

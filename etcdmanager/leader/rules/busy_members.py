@@ -59,7 +59,12 @@ def _find_conflicting_operation(seen: ClusterView, kind: WorkKind, peer_id: str)
     Return the busy member and the exclusion rule that applies, or None if there is no conflict.
     """
     for peer in seen.peers:
-        running = [work.kind for work in peer.work or () if work.age < HUNG_WORK_AGE]
+        # This leader cancels its own backup if it stalls, so that backup is not hung at any age.
+        running = [
+            work.kind
+            for work in peer.work or ()
+            if work.age < HUNG_WORK_AGE or (work.kind is WorkKind.BACKUP and seen.is_backing_up)
+        ]
         exclusion = find_exclusion(kind, running, here=peer.id == peer_id)
         if exclusion is not None:
             return peer.id, exclusion

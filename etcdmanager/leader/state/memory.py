@@ -15,6 +15,7 @@ from etcdmanager.control.unhealthy import UnhealthyMembers
 from etcdmanager.leader.actions import Action, ClaimRestore
 from etcdmanager.leader.state.health import compute_inherited_downtime, compute_unhealthy_since
 from etcdmanager.leader.state.maintenance import MaintenanceState, shift_time
+from etcdmanager.leader.state.running_backup import RunningBackup
 from etcdmanager.leader.state.view import AbsentPeer, ObservedBackup, RepeatedFailure
 from etcdmanager.leadership.lock_record import LockRecord
 
@@ -86,6 +87,8 @@ class LeaderMemory:
     taken: dict[str, datetime] = field(default_factory=dict)
     #: True while a backup is running.
     is_backing_up: bool = False
+    #: The progress of that backup, or None if it has just started or reports no progress.
+    running_backup: RunningBackup | None = None
     #: IDs of the requests that this leader has responded to, and names of the restore commands that it saw finish. The
     #: store may list them for a little longer, or forever if it does not allow deletion.
     answered: set[str] = field(default_factory=set)

@@ -191,6 +191,7 @@ class ClusterObserver:
             stored_at=memory.stored_at,
             behind=_compute_clock_lag(control, now),
             is_backing_up=memory.is_backing_up,
+            running_backup=memory.running_backup,
             last_backup=max(memory.taken.values(), default=None),
             last_cleanup=memory.last_cleanup,
             not_serving_since=tuple(sorted(memory.unhealthy.items())),

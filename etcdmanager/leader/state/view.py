@@ -33,6 +33,7 @@ from etcdmanager.etcd.features import satisfies_version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import Member, RaisedAlarm, parse_alarms
 from etcdmanager.leader.state.maintenance import EMPTY_MAINTENANCE_STATE, MaintenanceState
+from etcdmanager.leader.state.running_backup import RunningBackup
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
 
@@ -260,6 +261,8 @@ class ClusterView:
     behind: timedelta = timedelta()
     #: True while a backup started by this leader is running. Other actions continue in the meantime.
     is_backing_up: bool = False
+    #: The progress of that backup, or None if it has just started or reports no progress.
+    running_backup: RunningBackup | None = None
     #: Local time of this leader's last backup, or None before its first.
     last_backup: datetime | None = None
     #: Time of this leader's last retention run, or None before its first.

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import errno
+import hashlib
 import io
 import json
 import os
@@ -10,6 +11,7 @@ import random
 import shutil
 import subprocess
 import tempfile
+import threading
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -298,6 +300,50 @@ def test_truncated_snapshot_stream_leaves_no_backup_in_store(
     with pytest.raises(VerificationError):
         asyncio.run(main())
     assert backups.list() == ()
+    assert backups.store.list() == ()
+
+
+def test_snapshot_with_valid_hash_but_corrupt_pages_leaves_no_backup_in_store(
+    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path
+) -> None:
+    class Corrupt(EtcdClient):
+        async def snapshot(self, **_: timedelta) -> AsyncIterator[bytes]:
+            database = b"".join([piece async for piece in super().snapshot()])[:-32]
+            database = database.replace(b"\x0a\x08key/1234", b"\x00\x08key/1234")
+            yield database + hashlib.sha256(database).digest()
+
+    async def main() -> None:
+        async with Corrupt([etcd.url]) as client:
+            await BackupTaker(scratch=tmp_path, clock=SystemClock(), by="one").take(client, backups, BACKUP_PARAMETERS)
+
+    with pytest.raises(VerificationError, match="is not a KeyValue message"):
+        asyncio.run(main())
+    assert backups.store.list() == ()
+
+
+def test_backup_that_is_canceled_during_the_upload_leaves_no_object(etcd: RunningEtcd, tmp_path: Path) -> None:
+    received, canceled = threading.Event(), threading.Event()
+
+    class SlowStore(LocalStore):
+        def write(self, key: str, content: bytes | Iterable[bytes]) -> None:
+            data = content if isinstance(content, bytes) else b"".join(content)
+            received.set()
+            assert canceled.wait(60)
+            super().write(key, data)
+
+    backups = BackupStore(SlowStore(tmp_path / "store"))
+
+    async def main() -> None:
+        async with EtcdClient([etcd.url]) as client:
+            taker = BackupTaker(scratch=tmp_path, clock=SystemClock(), by="one")
+            taking = asyncio.create_task(taker.take(client, backups, BACKUP_PARAMETERS))
+            assert await asyncio.to_thread(received.wait, 60)
+            taking.cancel()
+            canceled.set()
+            await asyncio.wait({taking})
+            assert taking.cancelled()
+
+    asyncio.run(main())
     assert backups.store.list() == ()
 
 

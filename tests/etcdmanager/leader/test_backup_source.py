@@ -32,7 +32,7 @@ class FakeBackupPeer:
         self._error = error
 
     async def take_backup(
-        self, request: m.TakeBackupRequest, header: m.RequestHeader, *, deadline: timedelta
+        self, request: m.TakeBackupRequest, header: m.RequestHeader, *, deadline: timedelta, on_progress: object = None
     ) -> m.TakenBackup:
         del request, header, deadline
         if self._error is not None:
@@ -105,7 +105,12 @@ def run_pre_restore_backup(
             return self._end
 
         async def take_backup(
-            self, request: m.TakeBackupRequest, header: m.RequestHeader, *, deadline: timedelta
+            self,
+            request: m.TakeBackupRequest,
+            header: m.RequestHeader,
+            *,
+            deadline: timedelta,
+            on_progress: object = None,
         ) -> m.TakenBackup:
             return replace(
                 await super().take_backup(request, header, deadline=deadline), name=f"{self._id}: {request.label}"
