@@ -1,6 +1,6 @@
 """Find the full backups that deltas can be applied to, and request one if a delta chain has none.
 
-    no full backup ──request──▶ waiting ──check every 5 s──▶ found ──check every 5 min──▶ if gone, request again
+    no full backup ──request──▶ waiting ──check every 5 s──▶ found ──check every 15 min─▶ if gone, request again
                                    └── request again after 10 min, doubling up to one hour
 
 Deltas cannot be restored without a full backup. All functions block, like the methods of `Store`.
@@ -31,8 +31,8 @@ CHECK_INTERVAL_WITHOUT_BASE = timedelta(seconds=5)
 #: The resolution of the timestamps in backup names, and therefore in the names of delta chains.
 NAME_RESOLUTION = timedelta(seconds=1)
 #: Interval between checks that a delta chain's full backup still exists. Retention, a bucket lifecycle rule or an
-#: operator may delete the backup.
-CHECK_INTERVAL_WITH_BASE = timedelta(minutes=5)
+#: operator may delete the backup. Each check lists the whole store.
+CHECK_INTERVAL_WITH_BASE = timedelta(minutes=15)
 #: Initial delay before repeating a request that produced no backup, for example for lack of disk space or quorum, or
 #: because the store rejects writes.
 INITIAL_REQUEST_BACKOFF = timedelta(minutes=10)

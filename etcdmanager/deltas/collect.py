@@ -1,8 +1,10 @@
 """Collect deltas on the leader by watching all keys and writing the changes to the store every few seconds.
 
-    end of the stored deltas ─► watch from there ─► buffer ──5 s or 4 MiB──► DeltaStore
+    end of the stored deltas ─► watch from there ─► buffer ──6 s or 4 MiB──► DeltaStore
             ▲                                                                  │
-            └────────── any error: discard the buffer and restart ◄────────────┘
+            └────────────────────── any error: restart ◄───────────────────────┘
+
+Heartbeats wait longer (see `deltas.buffer`). The buffer is also written when the manager stops or loses leadership.
 
 If the collector dies, only its buffer is lost, and etcd still has those changes until the next compaction (five minutes
 with Kubernetes). If they were compacted, or no chain exists yet, a new delta chain starts at the current revision. A
@@ -16,7 +18,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
@@ -26,6 +28,8 @@ from etcdmanager.backups.listing import correct_timestamp
 from etcdmanager.backups.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
+from etcdmanager.deltas.buffer import FLUSH_BYTES as FLUSH_BYTES  # noqa: PLC0414 - a released name
+from etcdmanager.deltas.buffer import ChangeBuffer
 from etcdmanager.deltas.chain import DeltaChainId, last_reachable_revision
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.deltas.store import DeltaStore, ListedDelta
@@ -37,16 +41,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: Maximum time for which changes are buffered. This is half of the 10 s recovery point objective, and the other half is
+#: Maximum time for which changes other than heartbeats are buffered. The rest of the 10 s recovery point objective is
 #: left for etcd, the network and the store.
-FLUSH_AFTER = timedelta(seconds=5)
-#: The buffer is flushed early once it reaches this size, which also limits its memory use.
-FLUSH_BYTES = 4 << 20
-#: Approximate memory overhead of one change, in addition to its key and value.
-_CHANGE_OVERHEAD_BYTES = 300
-#: Minimum age of a change before it is written to a delta, in case more changes of the same revision follow. etcd
-#: should deliver all changes of a revision together, but some versions had bugs that split them.
-_MIN_CHANGE_AGE_SECONDS = 1.0
+FLUSH_AFTER = timedelta(seconds=6)
+#: Timeout for writing the buffer when a watch ends, so that an unreachable store does not hold up a shutdown.
+_FINAL_FLUSH_TIMEOUT = timedelta(seconds=2)
 #: Delay after an error, and the interval for checking whether this manager is the leader.
 _RETRY_DELAY = timedelta(seconds=2)
 #: Error codes after which the current chain cannot be continued.
@@ -66,8 +65,8 @@ class DeltaCollectorStatus:
     lineage: DeltaChainId | None = None
     #: The last revision that the stored deltas cover.
     written_revision: int = 0
-    #: The latest time at which all of etcd's changes were known to be stored, and so restorable. None while the chain
-    #: has no full backup.
+    #: The latest time at which all of etcd's changes except heartbeats were known to be stored, and so restorable.
+    #: None while the chain has no full backup.
     current_at: datetime | None = None
     #: The time since which the chain has had no full backup. None if it has one, or if this manager is not the leader.
     unanchored_since: datetime | None = None
@@ -84,67 +83,6 @@ class _WatchStart:
     #: The revision at which to start the watch if etcd has already compacted `revision`. It is the first revision after
     #: a full backup that is newer than all deltas, or 0 if there is no such backup.
     fallback_revision: int = 0
-
-
-@dataclass(slots=True)
-class _ChangeBuffer:
-    """The changes that were received but not yet written. `first` is the first revision of the next delta."""
-
-    first: int
-    changes: list[Change] = field(default_factory=list)
-    moments: list[RevisionTime] = field(default_factory=list)
-    #: The monotonic time at which each revision timestamp in `moments` was received.
-    received_at: list[float] = field(default_factory=list)
-    size_bytes: int = 0
-    #: etcd's revision when the watch started. The times of the changes up to this revision are unknown.
-    initial_revision: int = 0
-
-    def add(self, watched: WatchBatch, *, at: datetime, monotonic: float) -> None:
-        """Append the changes from one watch response."""
-        self.initial_revision = self.initial_revision or watched.revision
-        if not watched.changes:
-            return
-        if watched.changes[0].revision < self.first:
-            # A change arrived for a revision that was already written, which etcd guarantees does not happen. If it
-            # does, a stored delta is incomplete and no restore may rely on it.
-            revision = watched.changes[0].revision
-            raise TransientError(
-                (
-                    f"a change of revision {revision} arrived after the revisions up to {self.first - 1} were already "
-                    "written to a delta"
-                ),
-                code="delta-torn",
-            )
-        self.changes += watched.changes
-        self.size_bytes += _estimate_size(watched.changes)
-        self.moments.append(RevisionTime(at=at, revision=self.changes[-1].revision))
-        self.received_at.append(monotonic)
-
-    def is_due(self, monotonic: float, flush_after: timedelta) -> bool:
-        """Return whether the buffer should be flushed, because it is too old or too large."""
-        return bool(self.received_at) and (
-            monotonic - self.received_at[0] >= flush_after.total_seconds() or self.size_bytes >= FLUSH_BYTES
-        )
-
-    def pop_flushable_changes(self, monotonic: float) -> tuple[tuple[Change, ...], tuple[RevisionTime, ...]]:
-        """Remove and return the changes that are old enough to be written, with their revision timestamps.
-
-        Very recent changes stay in the buffer, because more changes of the same revision may still arrive.
-        """
-        settled = sum(1 for heard in self.received_at if monotonic - heard >= _MIN_CHANGE_AGE_SECONDS)
-        if settled == 0:
-            return (), ()
-        moments, self.moments, self.received_at = (
-            tuple(self.moments[:settled]),
-            self.moments[settled:],
-            self.received_at[settled:],
-        )
-        last = moments[-1].revision
-        settled_changes = tuple(change for change in self.changes if change.revision <= last)
-        self.changes = self.changes[len(settled_changes) :]
-        self.size_bytes = _estimate_size(self.changes)
-        self.first = last + 1
-        return settled_changes, moments
 
 
 class DeltaCollector:
@@ -228,7 +166,7 @@ class DeltaCollector:
     async def _watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
         from etcdmanager.etcd.watch import watch_all
 
-        buffer, heard = _ChangeBuffer(first=start.revision), deque[RevisionTime]()
+        buffer, heard = ChangeBuffer(first=start.revision), deque[RevisionTime]()
         base_task = asyncio.create_task(self._monitor_base_backup(start.lineage))
         poll_task = asyncio.create_task(self._poll_revision(client, heard))
         stream = watch_all(client, start=start.revision)
@@ -239,6 +177,8 @@ class DeltaCollector:
             start.lineage,
             start.revision,
         )
+        # False while an error would leave the buffer torn, or without the changes that precede it.
+        is_intact = True
         try:
             while self._etcd() is client:
                 reading = reading or asyncio.ensure_future(anext(stream))
@@ -249,11 +189,16 @@ class DeltaCollector:
                 for finished in done & {base_task, poll_task}:
                     finished.result()  # These tasks finish only with an error, which this call raises.
                 if reading in done:
-                    buffer.add(reading.result(), at=self._time(), monotonic=self._clock.monotonic())
-                    reading = None
+                    batch, reading, is_intact = reading.result(), None, False
+                    buffer.add(batch, at=self._time(), monotonic=self._clock.monotonic())
+                    is_intact = True
+                    # Cache the TTLs now, because a lease may expire or etcd may stop before the buffer is written.
+                    await self._read_lease_ttls(client, batch.changes)
                 if buffer.is_due(self._clock.monotonic(), self._flush_after):
+                    is_intact = False
                     await self._flush(client, start.lineage, buffer, version)
-                self.news = self._build_status(start.lineage, buffer.first - 1, heard)
+                    is_intact = True
+                self.news = self._build_status(start.lineage, buffer, heard)
         except StopAsyncIteration as end:
             raise TransientError("the etcd watch ended unexpectedly", code="etcd-watch-ended") from end
         finally:
@@ -262,22 +207,24 @@ class DeltaCollector:
                 task.cancel()
             await asyncio.wait(running)
             await stream.aclose()
+            if is_intact:
+                await self._flush_on_exit(client, start.lineage, buffer, version)
 
     def _build_status(
-        self, lineage: DeltaChainId, written_revision: int, heard: deque[RevisionTime]
+        self, lineage: DeltaChainId, buffer: ChangeBuffer, heard: deque[RevisionTime]
     ) -> DeltaCollectorStatus:
         """Build the delta collector's status.
 
         The argument `heard` is a queue of the revisions polled from etcd, each with the time of the poll. Revisions
-        that are already stored in deltas are removed from the queue.
+        up to which only heartbeats remain to be stored are removed from the queue.
         """
         has_base, previous = self._base_monitor.has_base_backup(lineage), self.news
         before = previous if previous.lineage == lineage else DeltaCollectorStatus()
-        current_at = before.current_at
+        current_at, written_revision = before.current_at, buffer.first - 1
         # Keep reporting the previous problem until a new delta is written. Restarting the watch is not enough, because
         # the next write may fail in the same way.
         is_progressing = not previous.problem or written_revision > previous.written_revision
-        while heard and heard[0].revision <= written_revision:
+        while heard and heard[0].revision <= buffer.safe_revision:
             current_at, is_progressing = heard.popleft().at, True
         return DeltaCollectorStatus(
             collecting=is_progressing,
@@ -309,7 +256,7 @@ class DeltaCollector:
                 log.debug("cannot check whether delta chain %s has a full backup: %s", lineage, error)
             await asyncio.sleep(self._base_monitor.poll_delay.total_seconds())
 
-    async def _flush(self, client: EtcdClient, lineage: DeltaChainId, buffer: _ChangeBuffer, version: str) -> None:
+    async def _flush(self, client: EtcdClient, lineage: DeltaChainId, buffer: ChangeBuffer, version: str) -> None:
         """Write the buffered changes as one delta and remove them from the buffer, except for very recent changes.
 
         After an error the buffer is discarded, and the changes are fetched from etcd again.
@@ -331,6 +278,16 @@ class DeltaCollector:
             else (),
         )
         await asyncio.to_thread(self._deltas.write, lineage, segment)
+
+    async def _flush_on_exit(
+        self, client: EtcdClient, lineage: DeltaChainId, buffer: ChangeBuffer, version: str
+    ) -> None:
+        """Try to write the buffer. The next watch could fetch the changes from etcd again, but not their times."""
+        try:
+            async with asyncio.timeout(_FINAL_FLUSH_TIMEOUT.total_seconds()):
+                await self._flush(client, lineage, buffer, version)
+        except (AgentError, TimeoutError) as error:
+            log.info("failed to write the last delta of chain %s: %s", lineage, str(error) or "timed out")
 
     async def _read_lease_ttls(self, client: EtcdClient, changes: Iterable[Change]) -> tuple[tuple[int, int], ...]:
         """Return the granted TTLs of the leases that the changes refer to.
@@ -431,11 +388,6 @@ async def _read_linearized_status(client: EtcdClient) -> MemberStatus:
     """
     await client.get(b"health")
     return await client.status()
-
-
-def _estimate_size(changes: Iterable[Change]) -> int:
-    """Estimate the memory that the changes occupy."""
-    return sum(len(change.key) + len(change.value or b"") + _CHANGE_OVERHEAD_BYTES for change in changes)
 
 
 def _is_dated_in_future(lineage: DeltaChainId, deltas: Iterable[ListedDelta]) -> bool:

@@ -597,3 +597,26 @@ def test_find_by_time_returns_last_revision_written_by_that_time(tmp_path: Path)
                 result.find_by_time(before - timedelta(hours=1))
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("ending", ["shutdown", "leader change"])
+def test_waiting_heartbeats_keep_recovery_point_current_and_are_written_on_exit(tmp_path: Path, ending: str) -> None:
+    async def scenario() -> None:
+        async with running_harness(tmp_path) as harness:
+            is_leader, deltas = True, DeltaStore(harness.backups.store)
+            async with running_collector(harness.collector(lambda: is_leader)):
+                pass
+            await harness.back_up()
+            async with running_collector(harness.collector(lambda: is_leader)) as collector:
+                await wait_until(lambda: collector.news.current_at is not None)
+                await harness.client.put(b"/registry/leases/a", b"1")
+                revision, later = (await harness.client.status()).revision, datetime.now(UTC) + timedelta(seconds=1.5)
+                await wait_until(lambda: (at := collector.news.current_at) is not None and at > later)
+                assert collector.news.written_revision < revision
+                if ending == "leader change":
+                    is_leader = False
+                    await wait_until(lambda: not collector.news.collecting)
+
+            assert [spans[-1].last for spans in deltas.list().values()] == [revision]
+
+    asyncio.run(scenario())
