@@ -32,6 +32,7 @@ from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.host.protocol import Host
 from agents.service.daemon import Daemon, run_daemon
+from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
 from etcdmanager.backups.encryption import create_key_source
@@ -51,6 +52,7 @@ from etcdmanager.leader.reporting.recorder import HistoryRecorder
 from etcdmanager.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import BackupPolicy
+from etcdmanager.leader.version_sweeper import is_manager_document, sweep_old_versions
 from etcdmanager.leadership.controller import LockController
 from etcdmanager.leadership.lock import LeaderLock
 from etcdmanager.leadership.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate
@@ -230,7 +232,7 @@ class Manager:
         credentials = EtcdCredentials(authorities, me=identity.peer_id, lifetime=certificate_policy.lifetime, now=now)
         local_etcd = LocalEtcd(credentials.current_tls)
         leadership = await asyncio.to_thread(LeaderTracker, self._host, setup.layout, cluster_name=config.cluster_name)
-        store = open_backup_store(config.backup_store, environment=config.environment)
+        store = self._open_backup_store()
         is_restore_queued = (
             (lambda: bool(ControlStore(store).observe().open_commands)) if config.veto_go_leaders else None
         )
@@ -300,6 +302,7 @@ class Manager:
                 self._create_wake_relay(gossip, lock).run(),
                 leader.run(),
                 recorder.run(),
+                sweep_old_versions(store.child(CONTROL), is_leader=lambda: leader.news.leading),
                 publisher.run(),
                 publisher.poll_certificates_and_drill(),
                 _watch_data_directory(held),
@@ -395,14 +398,21 @@ class Manager:
 
     # --- stores, certificates and discovery
 
+    def _open_backup_store(self) -> Store:
+        store = open_backup_store(self._config.backup_store, environment=self._config.environment)
+        prune_on_overwrite(store.child(CONTROL), is_manager_document)
+        return store
+
     def _open_lock_store(self) -> Store:
         """Open a dedicated client for the store that holds the leader lock.
 
         The client carries no large transfers and uses a short request timeout.
         """
-        return open_store(
+        control = open_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
         ).child(CONTROL)
+        prune_on_overwrite(control, is_manager_document)
+        return control
 
     def _create_store_check(self, store: Store, layout: MemberLayout) -> ConditionalWriteCheck:
         """Create the conditional-write check for the lock's store.

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from requests import Response
 
 
-def send_store_request(
+def send_store_request(  # noqa: PLR0913 - the parts of one request
     method: str,
     url: str,
     *,
@@ -25,6 +25,7 @@ def send_store_request(
     proxies: ProxySettings,
     needs: str,
     timeout: timedelta = REQUEST_TIMEOUT,
+    body: bytes = b"",
 ) -> Response:
     """Send an authenticated request and return the successful response.
 
@@ -43,6 +44,7 @@ def send_store_request(
                 method,
                 url,
                 headers=dict(headers),
+                data=body,
                 proxies=proxies.build_requests_proxies(url),
                 timeout=(min(CONNECT_TIMEOUT, timeout).total_seconds(), timeout.total_seconds()),
                 allow_redirects=False,

@@ -20,7 +20,7 @@ import logging
 import mmap
 import re
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -43,12 +43,16 @@ from agents.stores.protocol import (
     VersionedBlob,
     generate_probe_name,
 )
+from agents.stores.pruning import VersionPruner
 from agents.stores.settings import convert_obstore_config_error
 from agents.stores.throttling import retry_if_throttled
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta, PutResult, UpdateVersion
     from obstore.store import ObjectStore as ObjectClient
+
+    from agents.stores.old_versions import VersionSweep
+    from agents.stores.s3_requests import S3BucketClient
 
 log = logging.getLogger(__name__)
 
@@ -75,6 +79,9 @@ CHUNK_BYTES = 1 << 20
 
 #: A service in the node's region connects within milliseconds, so a delay of 5 s indicates a network problem.
 CONNECT_TIMEOUT = timedelta(seconds=5)
+
+#: Matches obstore's error for a denied AbortMultipartUpload request.
+_DENIED_ABORT = re.compile(r"Error performing DELETE \S+\?uploadId=.*status code: 403")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -115,6 +122,11 @@ class BucketClients:
     multipart: bool = True
     #: True once `agents.stores.comparing` has found that the service rejects conditional writes.
     rejects_conditions: bool = False
+    #: Callback that returns a client for requests about object versions, or None if the service is not S3.
+    open_bucket: Callable[[], S3BucketClient] | None = None
+    #: None if overwritten versions are kept.
+    pruner: VersionPruner | None = None
+    has_logged_denied_abort: bool = False
 
     def reset(self) -> None:
         """Discard all clients, so that new ones pick up corrected settings.
@@ -218,17 +230,17 @@ class ObjectStore:
 
         name = self._get_full_key(key)
         if isinstance(content, bytes):
-            put_result = self._put_with_fallback(
+            put_result = self._put(
                 key, lambda clients: obstore.put(clients.get_retrying_client(), name, content, use_multipart=False)
             )
         elif not self._clients.multipart:
             buffer = _spool_to_temporary_file(content)
-            put_result = self._put_with_fallback(
+            put_result = self._put(
                 key, lambda clients: obstore.put(clients.get_transfer_client(), name, buffer, use_multipart=False)
             )
         else:
             pieces = ChunkIterator(content)
-            put_result = self._put_with_fallback(
+            put_result = self._put(
                 key,
                 lambda clients: obstore.put(
                     clients.get_retrying_client(),
@@ -247,7 +259,7 @@ class ObjectStore:
 
         name = self._get_full_key(key)
         try:
-            put_result = self._put_with_fallback(
+            put_result = self._put(
                 key,
                 lambda clients: obstore.put(
                     clients.get_single_attempt_client(), name, content, mode="create", use_multipart=False
@@ -333,11 +345,42 @@ class ObjectStore:
     def expire(self, key: str) -> None:
         """Delete a blob and all of its old versions."""
         self.delete(key)
+        self.expire_deleted([key])
+
+    def prune_on_overwrite(self, select: Callable[[str], bool]) -> None:
+        """See `agents.stores.old_versions.prune_on_overwrite`."""
+        if self._clients.open_bucket is not None:
+            self._clients.pruner = VersionPruner(self._clients.open_bucket, self._select_full_names(select))
+
+    def create_version_sweep(self, select: Callable[[str], bool]) -> VersionSweep | None:
+        """See `agents.stores.old_versions.create_version_sweep`."""
+        if self._clients.open_bucket is None:
+            return None
+        from agents.stores.s3_versions import S3VersionSweep
+
+        return S3VersionSweep(self._clients.open_bucket, self._directory, self._select_full_names(select))
+
+    @property
+    def _directory(self) -> str:
+        return f"{self._prefix}/" if self._prefix else ""
+
+    def _select_full_names(self, select: Callable[[str], bool]) -> Callable[[str], bool]:
+        return lambda name: name.startswith(self._directory) and select(name.removeprefix(self._directory))
+
+    def expire_deleted(self, keys: Collection[str]) -> None:
+        """Delete all versions of blobs that were just deleted."""
         if self._clients.forget is None:
             self._warn_about_retained_versions("")
             return
+        names = [self._get_full_key(key) for key in keys]
         try:
-            self._clients.forget(self._get_full_key(key))
+            if self._clients.open_bucket is None or len(names) == 1:
+                for name in names:
+                    self._clients.forget(name)
+            else:
+                from agents.stores.s3_versions import delete_all_versions
+
+                delete_all_versions(self._clients.open_bucket(), names)
         # Do not disable version deletion for other objects, because the denial may come from a temporary lock on only
         # this object.
         except AccessError as error:
@@ -351,6 +394,17 @@ class ObjectStore:
         return ObjectStore(
             self._root, self._clients, prefix=join_key(self._prefix, check_key(prefix)), token=self._token
         )
+
+    def _put(
+        self, key: str, send: Callable[[BucketClients], PutResult], pieces: ChunkIterator | None = None
+    ) -> PutResult:
+        """Send a write, and report it to the pruner."""
+        pruner, name = self._clients.pruner, self._get_full_key(key)
+        previous = None if pruner is None else pruner.get_last_version(name)
+        put_result = self._put_with_fallback(key, send, pieces)
+        if pruner is not None:
+            pruner.record_write(name, put_result["version"], previous=previous)
+        return put_result
 
     def _put_with_fallback(
         self, key: str, send: Callable[[BucketClients], PutResult], pieces: ChunkIterator | None = None
@@ -387,7 +441,7 @@ class ObjectStore:
         name = self._get_full_key(key)
         try:
             return self._extract_version(
-                self._put_with_fallback(
+                self._put(
                     key,
                     lambda clients: obstore.put(
                         clients.get_single_attempt_client(), name, content, mode=unchanged, use_multipart=False
@@ -464,6 +518,15 @@ class ObjectStore:
                 reason,
             )
 
+    def _warn_about_denied_abort(self) -> None:
+        if not self._clients.has_logged_denied_abort:
+            self._clients.has_logged_denied_abort = True
+            log.warning(
+                "cannot abort a failed upload to %s, so its parts keep using space: grant s3:AbortMultipartUpload, "
+                "which kops' policy omits, or add the lifecycle rule AbortIncompleteMultipartUpload to the bucket",
+                self._root,
+            )
+
     def _detect_versioning(self, put_result: PutResult) -> None:
         """Detect whether the bucket is versioned from the response to the first write.
 
@@ -510,6 +573,13 @@ class ObjectStore:
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
+            if pieces is not None and _DENIED_ABORT.search(str(error)):
+                self._warn_about_denied_abort()
+                # obstore reports only the failure of the abort, which would be mistaken for a denied write.
+                raise pieces.failure or TransientError(
+                    f"{self.url}/{key}: failed to upload a part, and the upload cannot be aborted",
+                    code="store-transient",
+                ) from None
             if pieces is not None and pieces.failure is not None:
                 raise pieces.failure from None
             converted = convert_obstore_error(error, f"{self.url}/{key}" if key else self.url)

@@ -50,6 +50,7 @@ def open_s3(settings: S3Settings, *, prefix: str = "", patience: timedelta = REQ
         make=factory,
         forget_place=factory.clear_cached_region,
         forget=factory.delete_all_versions,
+        open_bucket=factory.create_bucket_client,
         list_all=factory.list_all,
         patience=patience,
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -27,7 +29,7 @@ class S3BucketClient:
     service: str
     region: str
 
-    def send_signed_request(self, method: str, below: str, *, needs: str) -> Response:
+    def send_signed_request(self, method: str, below: str, *, needs: str, body: bytes = b"") -> Response:
         """Send a signed request and return the successful response.
 
         `below` is the path or query string to append to the bucket's URL.
@@ -39,10 +41,14 @@ class S3BucketClient:
         from botocore.awsrequest import AWSRequest
 
         url = f"{self.service}/{quote(self.settings.bucket)}{below}"
-        request = AWSRequest(method=method, url=url)
+        request = AWSRequest(method=method, url=url, data=body)
+        if body:
+            request.headers["Content-MD5"] = base64.b64encode(
+                hashlib.md5(body, usedforsecurity=False).digest()
+            ).decode()
         S3SigV4Auth(resolve_s3_credentials(self.settings), "s3", self.region).add_auth(request)
         return send_store_request(
-            method, url, headers=dict(request.headers.items()), proxies=self.settings.proxies, needs=needs
+            method, url, headers=dict(request.headers.items()), proxies=self.settings.proxies, needs=needs, body=body
         )
 
 
@@ -74,7 +80,6 @@ def _get_local_tag(element: ET.Element) -> str:
 def resolve_s3_credentials(settings: S3Settings) -> Credentials:
     """Return the S3 credentials, from the same sources that obstore uses."""
     from botocore.credentials import Credentials
-    from botocore.session import Session
 
     if settings.access_key_id is not None and settings.secret_access_key is not None:
         token = settings.session_token.reveal().decode() if settings.session_token is not None else None
@@ -86,6 +91,8 @@ def resolve_s3_credentials(settings: S3Settings) -> Credentials:
         if "AccessKeyId" not in document:
             raise TransientError("this machine has no cloud identity yet", code="store-no-identity")
         return Credentials(document["AccessKeyId"], document["SecretAccessKey"], document["Token"])
+    from botocore.session import Session
+
     credentials = Session(profile=settings.profile).get_credentials()
     if credentials is None:
         raise AccessError("no S3 credentials found", code="store-access")

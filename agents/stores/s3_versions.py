@@ -6,9 +6,13 @@ s3:DeleteObjectVersion. kops grants both to control-plane nodes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os.path
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from html import escape
 from urllib.parse import quote
 
+from agents.errors import AccessError, NotFoundError, SpecError, TransientError
 from agents.stores.s3_requests import S3BucketClient, parse_listing_xml
 
 _DELETE_PERMISSIONS = "s3:ListBucketVersions and s3:DeleteObjectVersion"
@@ -17,6 +21,26 @@ _MAX_LISTINGS = 100
 #: Maximum number of versions to read. kops writes a new version only if the content changes, so this covers many
 #: cluster updates.
 _MAX_PREVIOUS_VERSIONS = 100
+#: Up to this many versions are deleted one by one, which is free. A bulk deletion is billed as a write.
+_MAX_SINGLE_DELETIONS = 20
+#: The limit of S3's DeleteObjects request.
+_MAX_BULK_DELETIONS = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Version:
+    name: str
+    id: str
+    is_marker: bool
+    is_current: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Page:
+    #: Sorted by name, and newest first for each name.
+    versions: tuple[_Version, ...]
+    #: The query parameters that request the next page, or "" if this page is the last.
+    continuation: str
 
 
 def read_previous_versions(bucket: S3BucketClient, name: str) -> Iterator[bytes]:
@@ -28,38 +52,150 @@ def read_previous_versions(bucket: S3BucketClient, name: str) -> Iterator[bytes]
     for kind, fields in parse_listing_xml(listing.content):
         if kind == "Version" and fields.get("Key") == name and fields.get("IsLatest") != "true":
             yield bucket.send_signed_request(
-                "GET", f"/{quote(name)}?versionId={quote(fields.get('VersionId', ''), safe='')}", needs=needs
+                "GET", _format_version_path(name, fields.get("VersionId", "")), needs=needs
             ).content
 
 
 def delete_object_versions(bucket: S3BucketClient, name: str) -> None:
-    """Delete all versions of an object, and then its delete markers. Do nothing if there are no versions.
+    """Delete all versions of one object. See `delete_all_versions`."""
+    delete_all_versions(bucket, {name})
+
+
+def delete_all_versions(bucket: S3BucketClient, names: Collection[str]) -> None:
+    """Delete all versions of some objects, and then their delete markers. The common prefix is listed once.
 
     Raises:
         AccessError: If a policy or an object lock forbids the deletion.
         SpecError: If the service does not support versioning.
     """
+    prefix = os.path.commonprefix(list(names))  # noqa: RUF071 - S3 prefixes are compared by character
+    wanted, continuation = frozenset(names), ""
+    found: list[_Version] = []
     for _ in range(_MAX_LISTINGS):
-        listing = bucket.send_signed_request(
-            "GET", f"?prefix={quote(name, safe='')}&versions=", needs=_DELETE_PERMISSIONS
+        page = _list_versions(bucket, prefix, continuation)
+        found += (version for version in page.versions if version.name in wanted)
+        if not (continuation := page.continuation):
+            break
+    _delete_versions(bucket, [version for version in found if not version.is_marker])
+    # Deleting a marker while a version remains would make the object reappear.
+    if not continuation:
+        _delete_versions(bucket, [version for version in found if version.is_marker])
+
+
+def require_version(bucket: S3BucketClient, name: str, version: str) -> None:
+    """Raise NotFoundError if a version of an object is gone, and SpecError if the service ignores version IDs."""
+    try:
+        response = bucket.send_signed_request("HEAD", _format_version_path(name, version), needs="s3:GetObjectVersion")
+    except SpecError as error:
+        if ": 404 " not in str(error):
+            raise
+        raise NotFoundError(f"version {version} of {name} does not exist", code="store-not-found") from error
+    if response.headers.get("x-amz-version-id") != version:
+        raise SpecError("the service ignores version IDs in requests", code="store-unusable")
+
+
+def delete_version(bucket: S3BucketClient, name: str, version: str) -> None:
+    """Permanently delete one version of an object."""
+    bucket.send_signed_request("DELETE", _format_version_path(name, version), needs=_DELETE_PERMISSIONS)
+
+
+class S3VersionSweep:
+    """A repeatable pass that deletes the noncurrent versions of the objects whose full names `select` accepts."""
+
+    def __init__(self, open_bucket: Callable[[], S3BucketClient], prefix: str, select: Callable[[str], bool]) -> None:
+        self._open_bucket = open_bucket
+        self._prefix = prefix
+        self._select = select
+        self._continuation = ""
+
+    def sweep_page(self) -> bool:
+        """Delete the old versions in one page of the listing. Return True if the pass has more pages.
+
+        Raises the same errors as `delete_all_versions`. The next call then starts a new pass.
+        """
+        bucket, start, self._continuation = self._open_bucket(), self._continuation, ""
+        page = _list_versions(bucket, self._prefix, start)
+        noncurrent, markers = _plan_sweep(page, self._select)
+        _delete_versions(bucket, noncurrent)
+        _delete_versions(bucket, markers)
+        if page.continuation:
+            # After a deletion, list from the same position, because the next position may name a deleted version.
+            self._continuation = start if noncurrent or markers else page.continuation
+        return bool(page.continuation)
+
+
+def _plan_sweep(page: _Page, select: Callable[[str], bool]) -> tuple[list[_Version], list[_Version]]:
+    """Return a page's noncurrent versions, and the delete markers that hide nothing once those are deleted."""
+    selected = [version for version in page.versions if select(version.name)]
+    # While versioning is suspended, a write reuses the ID "null", so that version could become current at any time.
+    incomplete = {version.name for version in selected if version.id == "null"}
+    if page.continuation and page.versions:
+        incomplete.add(max(version.name for version in page.versions))
+    return (
+        [version for version in selected if not version.is_current and version.id != "null"],
+        [
+            version
+            for version in selected
+            if version.is_current and version.is_marker and version.name not in incomplete
+        ],
+    )
+
+
+def _list_versions(bucket: S3BucketClient, prefix: str, continuation: str) -> _Page:
+    query = f"?{continuation}prefix={quote(prefix, safe='')}&versions="
+    parts = parse_listing_xml(bucket.send_signed_request("GET", query, needs=_DELETE_PERMISSIONS).content)
+    values = {kind: quote(fields[""], safe="") for kind, fields in parts}
+    versions = tuple(
+        _Version(
+            name=fields["Key"],
+            id=fields["VersionId"],
+            is_marker=kind == "DeleteMarker",
+            is_current=fields.get("IsLatest") != "false",
         )
-        versions = _select_versions_to_delete(listing.content, name)
-        for version in versions:
-            bucket.send_signed_request(
-                "DELETE", f"/{quote(name)}?versionId={quote(version, safe='')}", needs=_DELETE_PERMISSIONS
-            )
-        if not versions:
-            return
+        for kind, fields in parts
+        if kind in {"Version", "DeleteMarker"} and fields.get("Key") and fields.get("VersionId")
+    )
+    if values.get("IsTruncated") != "true":
+        return _Page(versions=versions, continuation="")
+    following = f"key-marker={values.get('NextKeyMarker', '')}&"
+    if marker := values.get("NextVersionIdMarker"):
+        following += f"version-id-marker={marker}&"
+    if following == continuation:
+        raise TransientError(
+            "cannot finish listing object versions: the service keeps returning the same page", code="store-transient"
+        )
+    return _Page(versions=versions, continuation=following)
 
 
-def _select_versions_to_delete(listing: bytes, name: str) -> list[str]:
-    """Return the IDs of an object's versions, or of its delete markers once no version is left.
+def _delete_versions(bucket: S3BucketClient, versions: Sequence[_Version]) -> None:
+    """Delete all the given versions, or raise an error."""
+    for start in range(0, len(versions), _MAX_BULK_DELETIONS):
+        batch = versions[start : start + _MAX_BULK_DELETIONS]
+        if len(batch) <= _MAX_SINGLE_DELETIONS or not _try_bulk_deletion(bucket, batch):
+            for version in batch:
+                delete_version(bucket, version.name, version.id)
 
-    Deleting the markers first would make the object reappear.
-    """
-    ids_by_kind: dict[str, list[str]] = {"Version": [], "DeleteMarker": []}
-    for kind, fields in parse_listing_xml(listing):
-        # Compare the whole key, because a listing by prefix may include other objects.
-        if fields.get("Key") == name and fields.get("VersionId"):
-            ids_by_kind.setdefault(kind, []).append(fields["VersionId"])
-    return ids_by_kind["Version"] or ids_by_kind["DeleteMarker"]
+
+def _try_bulk_deletion(bucket: S3BucketClient, versions: Sequence[_Version]) -> bool:
+    """Delete versions with one request. Return False if the service does not support that."""
+    objects = "".join(
+        f"<Object><Key>{escape(version.name)}</Key><VersionId>{escape(version.id)}</VersionId></Object>"
+        for version in versions
+    )
+    body = f"<Delete><Quiet>true</Quiet>{objects}</Delete>".encode()
+    try:
+        response = bucket.send_signed_request("POST", "?delete=", needs=_DELETE_PERMISSIONS, body=body)
+    except SpecError:
+        return False
+    # The status is 200 even if every deletion was denied.
+    for kind, fields in parse_listing_xml(response.content):
+        if kind == "Error":
+            message = f"cannot delete a version of {fields.get('Key')}: {fields.get('Code')}: {fields.get('Message')}"
+            if fields.get("Code") in {"InternalError", "SlowDown"}:
+                raise TransientError(message, code="store-transient")
+            raise AccessError(message, code="store-access")
+    return True
+
+
+def _format_version_path(name: str, version: str) -> str:
+    return f"/{quote(name)}?versionId={quote(version, safe='')}"

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from agents.errors import AccessError, ConflictError, NotFoundError, VerificationError
+from agents.stores.old_versions import expire_deleted
 from agents.stores.protocol import Store
 from etcdmanager.backups.encryption import KeySource, decrypt_stream, encrypt_stream, no_keys, require_key_source
 from etcdmanager.control.access_errors import raise_if_deletes_are_denied, raise_if_reads_are_denied
@@ -145,14 +146,16 @@ class DeltaStore:
             self._store.create(key, b"".join(encrypt_stream([content], keys[0])) if keys else content)
 
     def delete(self, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> None:
-        """Delete deltas, logging and skipping any that cannot be deleted.
+        """Delete deltas and their object versions, logging and skipping any that cannot be deleted.
 
         Raises:
             AccessError: If the store denies all deletions.
         """
+        deleted: list[str] = []
         for span in spans:
+            key = _object_key(lineage, span)
             try:
-                self._store.expire(_object_key(lineage, span))
+                self._store.delete(key)
             except AccessError as error:
                 raise_if_deletes_are_denied(self._store, error)
                 log.warning(
@@ -162,6 +165,9 @@ class DeltaStore:
                     lineage,
                     error,
                 )
+            else:
+                deleted.append(key)
+        expire_deleted(self._store, deleted)
 
     def merge(self, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> RevisionSpan:
         """Replace several consecutive deltas with one merged delta.

@@ -1,0 +1,101 @@
+"""Delete the previous version of an object right after this process has overwritten it.
+
+The version ID is remembered from the previous write, so no listing is needed. The deletion runs in a background thread
+and can neither delay nor fail a write. Versions that are missed here are left to `agents.stores.old_versions`.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from agents.errors import AgentError, NotFoundError, TransientError
+
+if TYPE_CHECKING:
+    from agents.stores.s3_requests import S3BucketClient
+
+log = logging.getLogger(__name__)
+
+#: Limit on the number of remembered version IDs and of queued deletions.
+_MAX_ENTRIES = 256
+#: Time for which no deletion is attempted after the service has refused one.
+_PAUSE_SECONDS = 3600
+
+
+class VersionPruner:
+    """Deletes the overwritten versions of the objects whose full names `select` accepts."""
+
+    def __init__(self, open_bucket: Callable[[], S3BucketClient], select: Callable[[str], bool]) -> None:
+        self._open_bucket = open_bucket
+        self._select = select
+        self._lock = threading.Lock()
+        self._written: dict[str, str] = {}
+        self._queue: deque[tuple[str, str]] = deque(maxlen=_MAX_ENTRIES)
+        self._is_running = False
+        self._is_versioning_confirmed = False
+        #: The monotonic time at which deletions resume, or None if none was ever refused.
+        self._paused_until: float | None = None
+
+    def get_last_version(self, name: str) -> str | None:
+        """Return the version ID of this process's last completed write of an object, or None if there was none."""
+        return self._written.get(name)
+
+    def record_write(self, name: str, version: str | None, *, previous: str | None) -> None:
+        """Remember a successful write, and queue the deletion of the version that it replaced.
+
+        `previous` must be read with `get_last_version` before the write is sent. Of two concurrent writes, either one
+        may end up as the current version.
+        """
+        # If versioning is off or suspended, every write has the ID "null" or no ID.
+        if not version or version == "null" or not self._select(name):
+            return
+        with self._lock:
+            self._written.pop(name, None)
+            self._written[name] = version
+            if len(self._written) > _MAX_ENTRIES:
+                del self._written[next(iter(self._written))]
+            if previous is None or previous == version:
+                return
+            self._queue.append((name, previous))
+            if not self._is_running:
+                try:
+                    threading.Thread(target=self._drain, name="version-pruner", daemon=True).start()
+                except RuntimeError:  # The process cannot start a thread now. The next write tries again.
+                    return
+                self._is_running = True
+
+    def _drain(self) -> None:
+        while True:
+            with self._lock:
+                if not self._queue:
+                    self._is_running = False
+                    return
+                name, version = self._queue.popleft()
+            if self._paused_until is None or time.monotonic() >= self._paused_until:
+                self._delete(name, version)
+
+    def _delete(self, name: str, version: str) -> None:
+        from agents.stores.s3_versions import delete_version, require_version
+
+        try:
+            bucket = self._open_bucket()
+            if not self._is_versioning_confirmed:
+                # A service that returns version IDs but ignores them in requests would delete the current object.
+                require_version(bucket, name, version)
+                self._is_versioning_confirmed = True
+            delete_version(bucket, name, version)
+        except (NotFoundError, TransientError) as error:
+            log.debug("failed to delete the previous version of %s: %s", name, error)
+        except AgentError as error:
+            log.log(
+                logging.WARNING if self._paused_until is None else logging.DEBUG,
+                "cannot delete the previous version of %s: %s; if the bucket is versioned, grant s3:GetObjectVersion "
+                "and s3:DeleteObjectVersion, or add a lifecycle rule that expires noncurrent versions",
+                name,
+                error,
+            )
+            self._paused_until = time.monotonic() + _PAUSE_SECONDS

@@ -1,0 +1,163 @@
+"""Tests for deleting old object versions and abandoned uploads in S3."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Iterator
+
+import pytest
+
+from agents.errors import AccessError, TransientError
+from agents.stores.old_versions import create_version_sweep, expire_deleted, prune_on_overwrite
+from agents.stores.url import open_store
+from etcdmanager.leader.version_sweeper import is_manager_document
+from tests.agents.stores.test_s3 import enable_versioning, error_document, list_version_keys, open_s3_store
+from tests.support.http import FakeResponse, Request, http_server
+from tests.support.s3 import s3_server
+
+
+def wait_for_pruner() -> None:
+    for thread in threading.enumerate():
+        if thread.name == "version-pruner":
+            thread.join(60)
+
+
+def format_listing(*entries: tuple[str, str, str, bool], following: str = "") -> FakeResponse:
+    body = "".join(
+        f"<{kind}><Key>prefix/{key}</Key><VersionId>{id_}</VersionId><IsLatest>{str(latest).lower()}</IsLatest></{kind}>"
+        for kind, key, id_, latest in entries
+    )
+    more = f"<IsTruncated>true</IsTruncated><NextKeyMarker>{following}</NextKeyMarker>" if following else ""
+    return FakeResponse(body=f"<ListVersionsResult>{more}{body}</ListVersionsResult>".encode())
+
+
+def test_overwriting_deletes_previous_version_of_manager_documents_only() -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        store = open_store(f"{server.url}/a b", environment=server.environment)
+        prune_on_overwrite(store.child("control"), is_manager_document)
+        version = store.create("control/_lock.json", b"first")
+        for content in (b"1", b"2"):
+            version = store.replace_if_unchanged("control/_lock.json", content, version)
+            for key in ("control/_leader.json", "control/etcd-cluster-spec", "backup/_etcd_backup.meta"):
+                store.write(key, content)
+        wait_for_pruner()
+
+        assert store.read("control/_lock.json") == b"2"
+        assert Counter(key.rpartition("/")[2] for key in list_version_keys(server)) == {
+            "_lock.json": 1,
+            "_leader.json": 1,
+            "etcd-cluster-spec": 2,
+            "_etcd_backup.meta": 2,
+        }
+
+
+@pytest.mark.parametrize("problem", ["denies deletions", "ignores version IDs"])
+def test_pruning_neither_delays_writes_nor_persists_if_service_refuses(
+    problem: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    versions, written = iter(range(100)), threading.Event()
+
+    def answer(request: Request) -> FakeResponse:
+        if request.method == "PUT":
+            return FakeResponse(headers={"ETag": '"1"', "x-amz-version-id": f"v{next(versions)}"})
+        written.wait(60)
+        if request.method == "HEAD":
+            return FakeResponse(headers={"x-amz-version-id": "v0" if problem == "denies deletions" else "v3"})
+        return FakeResponse(status=403)
+
+    with http_server(answer) as server:
+        store = open_s3_store(server)
+        prune_on_overwrite(store, is_manager_document)
+        for _ in range(4):
+            store.write("_lock.json", b"1")
+        written.set()
+        wait_for_pruner()
+
+    assert sum(request.method == "DELETE" for request in server.requests) == (problem == "denies deletions")
+    assert caplog.text.count("cannot delete the previous version") == 1
+
+
+def test_sweep_keeps_current_versions_and_history_of_upstream_documents() -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        control = open_store(f"{server.url}/a b/control", environment=server.environment)
+        for number in range(25):
+            control.write("_lock.json", b"%d" % number)
+        for key in ("etcd-cluster-spec", "t/_command.json", "t/_claim.json", "_probe-<&>") * 2:
+            control.write(key, b"1")
+        control.delete("t/_claim.json")
+        sweep = create_version_sweep(control, is_manager_document)
+
+        assert sweep is not None
+        assert not sweep.sweep_page()
+        assert control.read("_lock.json") == b"24"
+        counts = Counter(key.rpartition("/")[2].partition("-")[0] for key in list_version_keys(server))
+        assert counts == {"_lock.json": 1, "_probe": 1, "etcd": 2, "_command.json": 2}
+
+
+def test_sweep_pages_past_other_objects_and_keeps_marker_that_may_hide_versions() -> None:
+    pages = iter(
+        [
+            format_listing(("Version", "0", "kept", False), following="0"),
+            format_listing(("DeleteMarker", "_a", "m", True), ("Version", "_a", "v2", False), following="_a"),
+            format_listing(("DeleteMarker", "_a", "m", True), ("Version", "_a", "v1", False)),
+        ]
+    )
+    with http_server(lambda request: next(pages) if request.method == "GET" else FakeResponse()) as server:
+        sweep = create_version_sweep(open_s3_store(server), is_manager_document)
+        assert sweep is not None
+        assert [sweep.sweep_page() for _ in range(3)] == [True, True, False]
+
+    assert [r.path.partition("versionId=")[2] for r in server.requests if r.method == "DELETE"] == ["v2", "v1", "m"]
+    assert ["key-marker=0&" in r.path for r in server.requests if r.method == "GET"] == [False, True, True]
+
+
+def test_sweep_keeps_delete_marker_if_bulk_deletion_reports_a_locked_version() -> None:
+    listing = format_listing(("DeleteMarker", "_a", "m", True), *(("Version", "_a", f"v{n}", False) for n in range(30)))
+    locked = FakeResponse(body=b"<DeleteResult><Error><Key>_a</Key><Code>AccessDenied</Code></Error></DeleteResult>")
+    with http_server(lambda request: listing if request.method == "GET" else locked) as server:
+        sweep = create_version_sweep(open_s3_store(server), is_manager_document)
+        assert sweep is not None
+        with pytest.raises(AccessError):
+            sweep.sweep_page()
+
+    assert [request.method for request in server.requests] == ["GET", "POST"]
+
+
+def test_expiring_many_objects_needs_one_listing() -> None:
+    keys = [f"d/{number}" for number in range(30)]
+    listing = format_listing(
+        *((kind, key, kind + key, kind == "DeleteMarker") for key in keys for kind in ("DeleteMarker", "Version")),
+        ("Version", "d/merged", "current", True),
+    )
+    with http_server(lambda request: listing if request.method == "GET" else FakeResponse(body=b"<R/>")) as server:
+        expire_deleted(open_s3_store(server), keys)
+
+    _, versions, markers = server.requests
+    assert versions.body.count(b"<VersionId>Version") == markers.body.count(b"<VersionId>DeleteMarker") == 30
+    assert b"merged" not in versions.body + markers.body
+
+
+@pytest.mark.parametrize("failing", ["source", "part"])
+def test_denied_abort_of_an_upload_is_logged_once(failing: str, caplog: pytest.LogCaptureFixture) -> None:
+    def answer(request: Request) -> FakeResponse:
+        if request.method == "DELETE":
+            return FakeResponse(status=403, body=error_document("AccessDenied"))
+        if request.method == "POST":
+            return FakeResponse(body=b"<R><UploadId>u</UploadId></R>")
+        return FakeResponse(status=400 if failing == "part" else 200, headers={"ETag": '"1"'})
+
+    def chunks() -> Iterator[bytes]:
+        yield bytes(9 << 20)
+        if failing == "source":
+            raise TransientError("etcd stopped", code="etcd-unavailable")
+
+    with http_server(answer) as server:
+        store = open_s3_store(server)
+        for _ in range(2):
+            with pytest.raises(TransientError, match="etcd stopped" if failing == "source" else "upload a part"):
+                store.write("backup", chunks())
+
+    assert caplog.text.count("s3:AbortMultipartUpload") == 1
