@@ -57,6 +57,11 @@ class Severity(IntEnum):
     CRITICAL = 0
     #: The component works, but an operator should investigate.
     WARNING = 1
+    #: The component works as intended, but with a limitation that an operator should know.
+    INFO = 2
+
+
+_MARKS = {Severity.CRITICAL: "!!", Severity.WARNING: " !", Severity.INFO: " i"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,11 +121,16 @@ class Diagnosis:
     rules: int
 
     @property
+    def has_problems(self) -> bool:
+        """Whether any finding is more than information."""
+        return any(finding.found.severity is not Severity.INFO for finding in self.findings)
+
+    @property
     def lines(self) -> Iterator[str]:
         """The diagnosis as lines of human-readable text."""
         for finding in self.findings:
             found = finding.found
-            yield f"{'!!' if found.severity is Severity.CRITICAL else ' !'} {finding.rule}  {found.says}"
+            yield f"{_MARKS[found.severity]} {finding.rule}  {found.says}"
             yield f"     seen: {found.evidence}"
             yield f"     fix:  {found.fix}"
         for what, why in self.unseen:

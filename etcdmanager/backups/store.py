@@ -19,7 +19,7 @@ from agents.errors import (
     SpecError,
     TransientError,
 )
-from agents.stores.protocol import Store
+from agents.stores.protocol import ImmutableObjectError, Store
 from etcdmanager.backups.encryption import KeySource, no_keys
 from etcdmanager.backups.listing import MAX_CLOCK_SKEW, group_by_directory
 from etcdmanager.backups.listing import ListedBackup as ListedBackup  # noqa: PLC0414 - the result type of `list`
@@ -117,6 +117,12 @@ class BackupStore(BackupReader):
         """
         try:
             return self._discard_unless_pinned(name, now)
+        except ImmutableObjectError as error:
+            # Every expired backup gets here until it is old enough, so only the first one is worth reporting.
+            level = logging.DEBUG if self._undeletable else logging.INFO
+            log.log(level, "the bucket's retention policy keeps expired backups such as %s: %s", name, error)
+            self._undeletable[name] = now
+            return False
         except AccessError as error:
             raise_if_deletes_are_denied(self.store, error)
             log.warning("cannot delete expired backup %s, will retry in a day: %s", name, error)

@@ -7,10 +7,13 @@ hundred.
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 
-from agents.errors import AccessError, AgentError
+from agents.errors import AccessError, AgentError, none_on_error
+from agents.stores.protocol import ImmutableObjectError
 from etcdmanager.backups.listing import correct_timestamp
 from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.deltas.base_backups import check_base_readable, iter_base_backups
@@ -67,11 +70,17 @@ def compact_deltas(
             before = max(span.last for span in spans)
         old = {item.span for item in stored if now - item.modified > keep}
         expired = [span for span in find_superseded_spans(spans, before=before) if span in old]
-        deltas.delete(lineage, expired)
-        deleted += len(expired)
         small = [item for item in stored if item.span not in expired and now - item.modified > MERGE_AFTER]
-        for group in plan_merges(small):
-            merged += _try_merge(deltas, lineage, group)
+        try:
+            deltas.delete(lineage, expired)
+            deleted += len(expired)
+            finished = _finish_merges(deltas, lineage, [item.span for item in stored if item.span not in expired])
+            merged += len(finished)
+            for group in plan_merges([item for item in small if item.span not in finished]):
+                merged += _try_merge(deltas, lineage, group)
+        # A merge whose originals cannot be deleted only duplicates data, so no other starts until they can be.
+        except ImmutableObjectError as error:
+            log.debug("cannot compact the deltas of chain %s yet: %s", lineage, error)
     if merged or deleted:
         log.info("compacted deltas: %d merged, %d deleted", merged, deleted)
     return DeltaCompactionResult(merged=merged, deleted=deleted)
@@ -99,9 +108,28 @@ def plan_merges(stored: list[ListedDelta]) -> tuple[tuple[RevisionSpan, ...], ..
     return tuple(group for group in groups if len(group) > 1)
 
 
+def _finish_merges(deltas: DeltaStore, lineage: DeltaChainId, spans: list[RevisionSpan]) -> set[RevisionSpan]:
+    """Delete and return the originals that earlier merges left behind, provided that the merged delta is intact."""
+    originals: dict[RevisionSpan, list[RevisionSpan]] = defaultdict(list)
+    widest: RevisionSpan | None = None
+    for span in sorted(spans, key=lambda span: (span.first, -span.last)):
+        if widest is not None and span.last <= widest.last:
+            originals[widest].append(span)
+        else:
+            widest = span
+    finished: set[RevisionSpan] = set()
+    for merged, covered in originals.items():
+        if none_on_error(AgentError, partial(deltas.read, lineage, merged)) is not None:
+            deltas.delete(lineage, covered)
+            finished.update(covered)
+    return finished
+
+
 def _try_merge(deltas: DeltaStore, lineage: DeltaChainId, group: tuple[RevisionSpan, ...]) -> int:
     try:
         deltas.merge(lineage, group)
+    except ImmutableObjectError:
+        raise
     except AgentError as error:
         log.warning(
             "failed to merge the deltas for revisions %d to %d of chain %s, leaving them unchanged: %s",

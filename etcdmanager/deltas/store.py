@@ -15,7 +15,7 @@ from datetime import datetime
 
 from agents.errors import AccessError, ConflictError, NotFoundError, VerificationError
 from agents.stores.old_versions import expire_deleted
-from agents.stores.protocol import Store
+from agents.stores.protocol import ImmutableObjectError, Store
 from etcdmanager.backups.encryption import KeySource, decrypt_stream, encrypt_stream, no_keys, require_key_source
 from etcdmanager.control.access_errors import raise_if_deletes_are_denied, raise_if_reads_are_denied
 from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan, find_covering_spans
@@ -150,12 +150,15 @@ class DeltaStore:
 
         Raises:
             AccessError: If the store denies all deletions.
+            ImmutableObjectError: If a retention policy protects a delta. Later deltas are younger, so none is tried.
         """
         deleted: list[str] = []
         for span in spans:
             key = _object_key(lineage, span)
             try:
                 self._store.delete(key)
+            except ImmutableObjectError:
+                raise
             except AccessError as error:
                 raise_if_deletes_are_denied(self._store, error)
                 log.warning(

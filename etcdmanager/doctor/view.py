@@ -35,6 +35,8 @@ class ProbeFailureKind(Enum):
     NONE = "none"
     DENIED = "denied"
     FULL = "full"
+    #: The store cannot hold the leader lock, so the managers work without it.
+    NO_LOCK = "no-lock"
     #: Any other error. It may be transient, or the store may be corrupt.
     OTHER = "other"
 

@@ -13,21 +13,25 @@ which is harder to handle than the responses of the other two, because it looks 
 
 from __future__ import annotations
 
+import os
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 
+import pytest
 from werkzeug.wrappers import Request, Response
 
 from tests.support.azure_blob import azure_server
+from tests.support.garage import GARAGE, garage_server
 from tests.support.gcs import gcs_server
 from tests.support.s3 import Application, s3_server
 
 WITHOUT_CONDITIONS = ("b2", "garage", "hetzner")
 WITH_RETENTION = ("gcs-retention", "azure-immutable")
 RETENTION = timedelta(days=1)
+REAL_GARAGE = pytest.param("real-garage", marks=pytest.mark.skipif(GARAGE not in os.environ, reason=f"set {GARAGE}"))
 
 _CONDITIONS = ("HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH")
 _REJECTIONS = {
@@ -40,7 +44,10 @@ _LOCKED = (403, "AccessDenied", "Access Denied because object protected by objec
 @contextmanager
 def limited_bucket(kind: str) -> Iterator[tuple[str, dict[str, str]]]:
     """Run a bucket, and yield its URL and the environment variables needed to access it."""
-    if kind.startswith("gcs"):
+    if kind == "real-garage":
+        with garage_server() as bucket:
+            yield bucket
+    elif kind.startswith("gcs"):
         with gcs_server(retention=RETENTION if kind in WITH_RETENTION else timedelta(), page=1000) as gcs:
             yield gcs.url, dict(gcs.environment)
     elif kind == "azure-immutable":

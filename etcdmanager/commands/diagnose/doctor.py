@@ -61,7 +61,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ]
     document = {**target.identity_fields, "fixed": fixed, "notFixed": not_fixed, **diagnosis.document}
     print_result(get_common_options(arguments), "EtcdDiagnosis", document, "\n".join(lines))
-    return ExitCode.FINDING if diagnosis.findings else ExitCode.OK
+    return ExitCode.FINDING if diagnosis.has_problems else ExitCode.OK
 
 
 def _resolve_target_and_config(arguments: argparse.Namespace) -> tuple[Target, Observed[ManagerConfig | None]]:

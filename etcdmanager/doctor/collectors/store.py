@@ -22,7 +22,7 @@ from etcdmanager.control.store import CONTROL, CREATED_KEY, LOCK_KEY, ControlSto
 from etcdmanager.doctor.collectors.leader_clock import measure_leader_clock_offset
 from etcdmanager.doctor.view import CreatedMarkerState, ProbeFailureKind, StoreProbeStep, StoreView
 from etcdmanager.leadership.lock import decode_lock_record
-from etcdmanager.leadership.store_check import check_conditional_writes
+from etcdmanager.leadership.store_check import STORE_UNFIT, check_conditional_writes
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import STALE_AFTER
 
@@ -129,6 +129,8 @@ def _run_probe_steps(operations: list[tuple[str, Callable[[], None]]]) -> Iterat
 
 
 def _classify_probe_error(error: AgentError) -> ProbeFailureKind:
+    if error.code == STORE_UNFIT:
+        return ProbeFailureKind.NO_LOCK
     if isinstance(error, AccessError) and error.code != STORE_READ_ONLY:
         return ProbeFailureKind.DENIED
     return ProbeFailureKind.FULL if error.code == STORE_FULL else ProbeFailureKind.OTHER

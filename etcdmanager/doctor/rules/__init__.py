@@ -23,6 +23,7 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(id="EM011", title="permission denied in the backup store", check=store.check_store_permissions),
     DoctorRule(id="EM014", title="the backup store is full", check=store.check_store_full),
     DoctorRule(id="EM015", title="a backup store operation failed", check=store.check_store_operations),
+    DoctorRule(id="EM016", title="the backup store cannot hold the leader lock", check=store.check_store_supports_lock),
     DoctorRule(id="EM012", title="a machine's clock differs from the store's clock", check=store.check_clock_skew),
     DoctorRule(id="EM013", title="this machine's clock is not synchronized", check=node.check_time_sync),
     DoctorRule(

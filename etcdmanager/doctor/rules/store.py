@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
-from agents.diagnostics.diagnosis import DiagnosedProblem, Unknown, critical_problem, value_or_none, warning_problem
+from agents.diagnostics.diagnosis import (
+    DiagnosedProblem,
+    Severity,
+    Unknown,
+    critical_problem,
+    value_or_none,
+    warning_problem,
+)
 from agents.stores.protocol import STORE_FULL
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
@@ -55,10 +62,7 @@ def check_store_permissions(view: DoctorView) -> Iterator[DiagnosedProblem]:
         yield (critical_problem if view.is_control_plane_node else warning_problem)(
             f"permission denied: {actor} cannot {names} in {view.store.url}",
             evidence=evidence,
-            fix=(
-                "managers need permission to read, write, list and delete; "
-                "an object lock must not cover the control/ prefix"
-            ),
+            fix="managers need permission to read, write, list and delete",
         )
 
 
@@ -88,6 +92,18 @@ def check_store_operations(view: DoctorView) -> Iterator[DiagnosedProblem]:
             fix="; ".join(sorted(hints))
             or "the error may be transient, so run doctor again; if it persists, check the store's own logs",
         )
+
+
+def check_store_supports_lock(view: DoctorView) -> Iterator[DiagnosedProblem]:
+    """Report, as information, a store in which the leader lock cannot be kept."""
+    for step in _probe_steps(view):
+        if step.trouble is ProbeFailureKind.NO_LOCK:
+            yield DiagnosedProblem(
+                severity=Severity.INFO,
+                says="the backup store cannot hold the leader lock, so electing a leader needs a majority of managers",
+                evidence=step.error,
+                fix="no action is needed; docs/reference/stores.md lists the guarantees that are weaker",
+            )
 
 
 def _describe_failed_steps(view: DoctorView, trouble: ProbeFailureKind) -> tuple[str, str]:

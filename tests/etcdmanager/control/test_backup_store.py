@@ -19,7 +19,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.store import ControlStore
 from etcdmanager.leadership.store_check import ConditionalWriteCheck
-from tests.fakes.limited_buckets import RETENTION, WITH_RETENTION, WITHOUT_CONDITIONS, limited_bucket
+from tests.fakes.limited_buckets import REAL_GARAGE, RETENTION, WITH_RETENTION, WITHOUT_CONDITIONS, limited_bucket
 from tests.support.azure_blob import azure_server
 from tests.support.gcs import gcs_server
 
@@ -37,7 +37,7 @@ def supports_lock(store: Store, record: Path) -> bool:
     return ConditionalWriteCheck(store.child("control"), {}, LocalHost(), str(record)).supports_lock()
 
 
-@pytest.mark.parametrize("kind", [*WITHOUT_CONDITIONS, *WITH_RETENTION, "object-lock", "gcs"])
+@pytest.mark.parametrize("kind", [*WITHOUT_CONDITIONS, *WITH_RETENTION, "object-lock", "gcs", REAL_GARAGE])
 def test_document_can_be_created_replaced_and_deleted(connect: Callable[[], Store]) -> None:
     one, other = connect(), connect()
     first = one.create(KEY, b"1")
@@ -61,9 +61,9 @@ def test_document_can_be_created_replaced_and_deleted(connect: Callable[[], Stor
     assert one.read(KEY) == b""
 
 
-@pytest.mark.parametrize("kind", [*WITHOUT_CONDITIONS, "object-lock", "gcs"])
+@pytest.mark.parametrize("kind", [*WITHOUT_CONDITIONS, "object-lock", "gcs", REAL_GARAGE])
 def test_store_check_leaves_no_objects(kind: str, connect: Callable[[], Store], tmp_path: Path) -> None:
-    assert supports_lock(connect(), tmp_path / "record") == (kind not in WITHOUT_CONDITIONS)
+    assert supports_lock(connect(), tmp_path / "record") == (kind in {"object-lock", "gcs"})
     assert connect().list() == ()
 
 

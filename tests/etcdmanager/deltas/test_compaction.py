@@ -10,12 +10,14 @@ from hypothesis import strategies as st
 
 from agents.errors import NotFoundError
 from agents.stores.local import LocalStore
+from agents.stores.url import open_store
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan, last_reachable_revision
 from etcdmanager.deltas.compaction import MERGE_AFTER, DeltaCompactionResult, compact_deltas, plan_merges
 from etcdmanager.deltas.point_in_time import RestorePointFinder
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.deltas.store import DeltaStore, ListedDelta
+from tests.support.azure_blob import azure_server
 from tests.support.snapshot import sample_backups
 
 NOW = datetime.now(UTC)
@@ -148,3 +150,35 @@ def test_deltas_are_never_merged_across_a_revision_gap(stored: list[ListedDelta]
         assert last_reachable_revision(group, after=group[0].first - 1) == max(span.last for span in group)
     chosen = [span for group in groups for span in group]
     assert len(chosen) == len(set(chosen))
+
+
+def test_merging_waits_for_retention_policy_instead_of_duplicating_deltas(caplog: pytest.LogCaptureFixture) -> None:
+    with azure_server(retention=timedelta(days=1), page=100) as azure:
+        store = open_store(azure.url, environment=azure.environment)
+        deltas = DeltaStore(store)
+
+        def add_and_compact(revision: int, *, after: timedelta) -> None:
+            azure.bucket.age(after)
+            changes = (Change(revision=revision, key=b"k", value=b"v"),)
+            moments = (RevisionTime(at=NOW, revision=revision),)
+            segment = DeltaSegment(cluster_id=1, first=revision, last=revision, changes=changes, moments=moments)
+            deltas.write(CHAIN_ID, segment)
+            compact_deltas(deltas, BackupStore(store), now=datetime.now(UTC), keep=WEEK)
+
+        for revision in range(1, 11):
+            add_and_compact(revision, after=timedelta(hours=1))
+        assert [span for span in deltas.list()[CHAIN_ID] if span.first != span.last] == [RevisionSpan(first=1, last=2)]
+
+        add_and_compact(11, after=timedelta(days=1))
+        assert deltas.list()[CHAIN_ID] == (RevisionSpan(first=1, last=10), RevisionSpan(first=11, last=11))
+    assert not [record for record in caplog.records if record.levelname == "WARNING"]
+
+
+def test_originals_are_kept_if_merged_delta_is_corrupt(deltas: DeltaStore, tmp_path: Path) -> None:
+    for first, last in ((9, 10), (11, 12), (9, 12)):
+        add_delta(deltas, tmp_path, first, last, age=timedelta(hours=1))
+    (tmp_path / "deltas" / str(CHAIN_ID) / f"{9:020d}-{12:020d}.delta").write_bytes(b"corrupt")
+
+    compact_deltas(deltas, BackupStore(LocalStore(tmp_path)), now=NOW, keep=WEEK)
+
+    assert len(deltas.list()[CHAIN_ID]) == 3

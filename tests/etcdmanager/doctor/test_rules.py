@@ -208,6 +208,9 @@ CASES = {
     "EM014": view_with_store(
         probe=(StoreProbeStep(name="write", error="No space left on device", trouble=ProbeFailureKind.FULL),)
     ),
+    "EM016": view_with_store(
+        probe=(StoreProbeStep(name="hold a lock", error="no conditional writes", trouble=ProbeFailureKind.NO_LOCK),)
+    ),
     "EM015": view_with_store(
         probe=(StoreProbeStep(name="write"), StoreProbeStep(name="list", error="503", trouble=ProbeFailureKind.OTHER))
     ),
