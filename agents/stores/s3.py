@@ -45,7 +45,7 @@ _regions_lock = threading.Lock()
 
 def open_s3(settings: S3Settings, *, prefix: str = "", patience: timedelta = REQUEST_TIMEOUT) -> ObjectStore:
     """Open the store at a key prefix in a bucket. Conditional writes use `If-None-Match: *` and `If-Match: <etag>`."""
-    factory = _S3ClientFactory(settings)
+    factory = _S3ClientFactory(settings, patience)
     clients = BucketClients(
         make=factory,
         forget_place=factory.clear_cached_region,
@@ -71,6 +71,8 @@ class _S3ClientFactory:
     """A factory for the clients of one bucket."""
 
     settings: S3Settings
+    #: The timeout of the requests that are sent without obstore.
+    patience: timedelta = REQUEST_TIMEOUT
 
     def __call__(self, timeout: timedelta, retries: int) -> ObjectClient:
         return self._create_client(timeout, retries, acl=None)
@@ -139,7 +141,10 @@ class _S3ClientFactory:
 
         region = self._resolve_region()
         return S3BucketClient(
-            settings=self.settings, service=self.settings.endpoint or build_s3_endpoint(region), region=region
+            settings=self.settings,
+            service=self.settings.endpoint or build_s3_endpoint(region),
+            region=region,
+            timeout=self.patience,
         )
 
     def _resolve_region(self) -> str:

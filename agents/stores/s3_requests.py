@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 from xml.etree import ElementTree as ET
@@ -13,6 +14,7 @@ from agents.clouds.select import create_metadata_client
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, TransientError
 from agents.stores.http_request import send_store_request
+from agents.stores.protocol import REQUEST_TIMEOUT
 from agents.stores.s3_settings import ENDPOINT_VARIABLE, S3Settings
 
 if TYPE_CHECKING:
@@ -28,6 +30,7 @@ class S3BucketClient:
     #: URL of the S3 endpoint in the bucket's region.
     service: str
     region: str
+    timeout: timedelta = REQUEST_TIMEOUT
 
     def send_signed_request(self, method: str, below: str, *, needs: str, body: bytes = b"") -> Response:
         """Send a signed request and return the successful response.
@@ -48,7 +51,13 @@ class S3BucketClient:
             ).decode()
         S3SigV4Auth(resolve_s3_credentials(self.settings), "s3", self.region).add_auth(request)
         return send_store_request(
-            method, url, headers=dict(request.headers.items()), proxies=self.settings.proxies, needs=needs, body=body
+            method,
+            url,
+            headers=dict(request.headers.items()),
+            proxies=self.settings.proxies,
+            needs=needs,
+            body=body,
+            timeout=self.timeout,
         )
 
 
