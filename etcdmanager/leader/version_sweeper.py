@@ -41,10 +41,10 @@ async def sweep_old_versions(control: Store, *, is_leader: Callable[[], bool]) -
     """Sweep the control directory whenever this manager is the leader, until canceled."""
     sweep = create_version_sweep(control, is_manager_document)
     delay, level = _INITIAL_DELAY, logging.WARNING
-    while sweep is not None:
+    while True:
         await asyncio.sleep(delay.total_seconds())
         delay = _INITIAL_DELAY
-        if not is_leader():
+        if sweep is None or not is_leader():  # The daemon fails if one of its loops returns.
             continue
         try:
             delay = _PAGE_INTERVAL if await asyncio.to_thread(sweep.sweep_page) else _PASS_INTERVAL

@@ -16,7 +16,7 @@ from tests.support.managers import ManagerGroup, manager_group
 pytestmark = pytest.mark.etcd
 
 
-def run_command(group: ManagerGroup, *arguments: str, may_fail: bool = False) -> str:
+def run_command(group: ManagerGroup, *arguments: str, may_fail: bool = False) -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
         [*group.program, *arguments, f"--backup-store={group.store_url}"],
         env=os.environ | group.environment,
@@ -26,7 +26,11 @@ def run_command(group: ManagerGroup, *arguments: str, may_fail: bool = False) ->
         check=False,
     )
     assert may_fail or done.returncode == 0, f"{done.stdout}\n{done.stderr}\n{group.logs()}"
-    return done.stdout
+    return done
+
+
+async def wait_for_healthy_report(group: ManagerGroup) -> None:
+    await group.until(lambda: run_command(group, "status", may_fail=True).returncode == 0)
 
 
 async def read_key(group: ManagerGroup) -> bytes | None:
@@ -39,6 +43,8 @@ async def form_back_up_and_restore(group: ManagerGroup) -> None:
     group.start_all()
     await group.until_healthy()
     await group.until_written("etcd-a", b"key", b"first")
+    await group.until(lambda: bool(group.backups.list()))
+    await wait_for_healthy_report(group)
     run_command(group, "backup-now")
     backup = group.backups.list()[-1].text
     await group.until_written("etcd-a", b"key", b"second")
@@ -51,7 +57,9 @@ async def form_back_up_and_restore(group: ManagerGroup) -> None:
 def test_cluster_forms_backs_up_and_restores_under_retention_policy(tmp_path: Path) -> None:
     with (
         limited_bucket("gcs-retention") as (url, environment),
-        manager_group(tmp_path, 3, store_url=f"{url}/prod.example.com/backups/etcd/main", environment=environment) as group,
+        manager_group(
+            tmp_path, 3, store_url=f"{url}/prod.example.com/backups/etcd/main", environment=environment
+        ) as group,
     ):
         asyncio.run(form_back_up_and_restore(group))
         assert group.control.observe().open_commands == ()
@@ -62,7 +70,9 @@ def test_cluster_forms_backs_up_and_restores_under_retention_policy(tmp_path: Pa
 def test_restore_runs_once_and_cluster_keeps_working_after_managers_restart(kind: str, tmp_path: Path) -> None:
     with (
         limited_bucket(kind) as (url, environment),
-        manager_group(tmp_path, 3, store_url=f"{url}/prod.example.com/backups/etcd/main", environment=environment) as group,
+        manager_group(
+            tmp_path, 3, store_url=f"{url}/prod.example.com/backups/etcd/main", environment=environment
+        ) as group,
     ):
 
         async def scenario() -> None:
@@ -71,6 +81,7 @@ def test_restore_runs_once_and_cluster_keeps_working_after_managers_restart(kind
             for name in group.names:
                 group.kill(name)
             group.start_all()
+            await wait_for_healthy_report(group)
             run_command(group, "backup-now")
             assert await read_key(group) == b"third"
             assert len(group.control.list_receipts()) == 1
@@ -82,6 +93,6 @@ def test_restore_runs_once_and_cluster_keeps_working_after_managers_restart(kind
 
         asyncio.run(scenario())
         run_command(group, "status")
-        diagnosis = run_command(group, "doctor", may_fail=True)
+        diagnosis = run_command(group, "doctor", may_fail=True).stdout
         assert (" i EM016" in diagnosis) == (kind not in {"object-lock", "gcs"}), diagnosis
         assert not [rule for rule in ("EM011", "EM015", "EM031", "EM032") if rule in diagnosis], diagnosis
