@@ -5,12 +5,16 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from datetime import UTC, datetime
 
 import pytest
 
 from agents.errors import AccessError, TransientError
 from agents.stores.old_versions import create_version_sweep, expire_deleted, prune_on_overwrite
 from agents.stores.url import open_store
+from etcdmanager.deltas.chain import DeltaChainId
+from etcdmanager.deltas.segment import DeltaSegment
+from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.leader.version_sweeper import is_manager_document
 from tests.agents.stores.test_s3 import enable_versioning, error_document, list_version_keys, open_s3_store
 from tests.support.http import FakeResponse, Request, http_server
@@ -124,6 +128,20 @@ def test_sweep_keeps_delete_marker_if_bulk_deletion_reports_a_locked_version() -
             sweep.sweep_page()
 
     assert [request.method for request in server.requests] == ["GET", "POST"]
+
+
+def test_merging_deltas_leaves_one_version_in_the_bucket() -> None:
+    chain = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
+    with s3_server() as server:
+        enable_versioning(server)
+        deltas = DeltaStore(open_store(server.url, environment=server.environment))
+        for revision in range(1, 26):
+            deltas.write(chain, DeltaSegment(cluster_id=1, first=revision, last=revision, changes=(), moments=()))
+
+        merged = deltas.merge(chain, deltas.list()[chain])
+
+        assert deltas.read(chain, merged).last == 25
+        assert len(list_version_keys(server)) == 1
 
 
 def test_expiring_many_objects_needs_one_listing() -> None:
