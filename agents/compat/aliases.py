@@ -1757,7 +1757,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "etcdmanager.leader.state.observe": {
         "DESCRIBE_WITHIN": "DESCRIBE_TIMEOUT",
-        "DOCUMENTS_FRESH": "DOCUMENT_CACHE_TTL",
+        "DOCUMENTS_FRESH": "etcdmanager.leader.state.control_reader:DOCUMENT_CACHE_TTL",
         "MEMBERS_WITHIN": "MEMBER_LIST_TIMEOUT",
         "Observer": "ClusterObserver",
         "PROBE_WITHIN": "PROBE_TIMEOUT",

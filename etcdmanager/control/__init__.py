@@ -17,6 +17,7 @@ Most documents have their own module in this package, named in the second column
     _member_requests/<id>.json          member_requests    a request about one member, and its result
     _incarnations/<token>[.replaced]    (store)            empty markers for used and replaced cluster tokens
     _pause.json                         pause              a temporary pause of automatic actions
+    _doorbell                           doorbell           rewritten to make the leader list this directory
     _drill.json                         drills             the result of the last restore drill
     _unhealthy.json                     unhealthy          when members became unhealthy, for the next leader
     _history/<day>.jsonl                history            the log of actions and their actors

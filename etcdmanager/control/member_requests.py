@@ -21,6 +21,7 @@ from enum import Enum
 from agents.errors import NotFoundError, none_on_error
 from agents.stores.protocol import Store
 from etcdmanager.control.backup_name import require_valid_name
+from etcdmanager.control.doorbell import ring_doorbell
 from etcdmanager.control.protojson import parse_protojson, render_protojson
 
 MEMBER_REQUESTS_DIR = "_member_requests"
@@ -74,6 +75,7 @@ class MemberRequestStore:
     def submit(self, request: MemberRequest) -> None:
         """Store a new request. Raise ConflictError if its ID has been used before."""
         self._store.create(f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request.id)}.json", render_protojson(request))
+        ring_doorbell(self._store)
 
     def write_response(self, answer: MemberResponse) -> None:
         """Store the response to a request, which closes the request."""

@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from agents.codec.decode import decode
 from agents.errors import NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
+from etcdmanager.control.doorbell import ring_doorbell
 from etcdmanager.control.protojson import parse_mapping, render_protojson
 
 PAUSE_KEY = "_pause.json"
@@ -53,10 +54,12 @@ class PauseFile:
     def write(self, pause: LeaderPause) -> None:
         """Start a pause, or replace the current pause."""
         self._control.write(PAUSE_KEY, render_pause(pause))
+        ring_doorbell(self._control)
 
     def delete(self) -> None:
         """End the pause by deleting its file. Do nothing if there is no pause."""
         self._control.delete(PAUSE_KEY)
+        ring_doorbell(self._control)
 
 
 def parse_pause(content: bytes, *, where: str) -> LeaderPause:

@@ -2,7 +2,7 @@
 
 This module reads tolerantly and writes strictly. It never waits, retries or makes decisions. Each document is defined
 in its own module (`etcdmanager.control` lists them). Like those of a Store, the methods block, so call them through
-asyncio.to_thread from an event loop.
+asyncio.to_thread from an event loop. Every method that changes what the leader should do also rings the doorbell.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from etcdmanager.control.backup_name import require_valid_name
 from etcdmanager.control.backup_request import BackupRequest, BackupResponse
 from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.control.created_marker import render_created_marker
+from etcdmanager.control.doorbell import read_doorbell, ring_doorbell
 from etcdmanager.control.formation import ClusterFormation
 from etcdmanager.control.leader_report import LeaderReport
 from etcdmanager.control.member_requests import MemberRequest, MemberRequestStore, find_open_requests
@@ -157,6 +158,14 @@ class ControlStore:
         """The store for operators' requests about individual members."""
         return MemberRequestStore(self._store)
 
+    def ring_doorbell(self) -> None:
+        """Make the leader read the store in its next reconcile pass. A failure is only logged."""
+        ring_doorbell(self._store)
+
+    def read_doorbell(self) -> bytes:
+        """Return a value that changes whenever the doorbell is rung."""
+        return read_doorbell(self._store)
+
     # --- the three documents shared with upstream
 
     def read_spec(self) -> ClusterSpec | None:
@@ -166,6 +175,7 @@ class ControlStore:
     def write_spec(self, spec: ClusterSpec) -> None:
         """Replace the desired spec."""
         self._store.write(SPEC_KEY, render_protojson(spec))
+        self.ring_doorbell()
 
     def is_created(self) -> bool:
         """Return whether the cluster has ever been created. Raise VerificationError if the marker is empty."""
@@ -215,6 +225,7 @@ class ControlStore:
                 self._store.create(f"{name}/{COMMAND_FILE}", render_restore_command(command))
             except ConflictError:
                 continue
+            self.ring_doorbell()
             return command
         raise ConflictError(
             f"cannot queue the restore: {_MAX_COMMANDS_PER_SECOND} commands were already queued in this second at "
@@ -224,6 +235,7 @@ class ControlStore:
     def delete_command(self, name: str) -> None:
         """Remove a command from the queue. Its related documents are kept as history."""
         self._store.delete(f"{require_valid_name(name)}/{COMMAND_FILE}")
+        self.ring_doorbell()
 
     # --- pending commands and requests
 
@@ -497,6 +509,7 @@ class ControlStore:
     def request_backup(self, request: BackupRequest) -> None:
         """Store a backup request. Raise ConflictError if its ID has been used before."""
         self._store.create(f"{_REQUESTS}/{require_valid_name(request.id)}.json", render_protojson(request))
+        self.ring_doorbell()
 
     def write_backup_response(self, answer: BackupResponse) -> None:
         """Store the response to a backup request, which closes the request."""

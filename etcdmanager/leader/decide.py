@@ -182,6 +182,13 @@ def decide_next_action(view: ClusterView) -> LeaderDecision:
     return replace(decision, remarks=(notice, *decision.remarks))
 
 
+def is_cluster_idle(view: ClusterView, decision: LeaderDecision) -> bool:
+    """Return True if the leader has nothing to do and nothing is in progress, so that it can poll the store less."""
+    return isinstance(decision.action, Rest) and not (
+        view.queue or view.requests or view.member_requests or view.is_backing_up
+    )
+
+
 def _decide_for_phase(view: ClusterView, held: list[str]) -> LeaderDecision:
     """Evaluate the rules for the cluster's current phase and return the decision.
 

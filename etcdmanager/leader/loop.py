@@ -23,7 +23,7 @@ from etcdmanager.config.spec import member_host_name
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.actions import describe_action
 from etcdmanager.leader.authority import LockAuthority, QuorumLeaseAuthority
-from etcdmanager.leader.decide import LeaderDecision, decide_next_action
+from etcdmanager.leader.decide import LeaderDecision, decide_next_action, is_cluster_idle
 from etcdmanager.leader.dependencies import LeaderDependencies
 from etcdmanager.leader.execution.executor import ActionExecutor
 from etcdmanager.leader.execution.member_calls import ActionContext
@@ -39,7 +39,7 @@ from etcdmanager.peering import messages as m
 
 log = logging.getLogger(__name__)
 
-#: Interval between reconcile passes when there is nothing to do. Each pass lists the control store, and the passes
+#: Interval between reconcile passes when there is nothing to do. Each pass reads the doorbell, and the passes
 #: account for most of the leader's CPU time. Commands that root runs on a control-plane node wake the loop immediately
 #: (`config.wake_socket`).
 IDLE_INTERVAL = timedelta(seconds=4)
@@ -177,6 +177,8 @@ class LeaderLoop:
         """Run reconcile passes until canceled, acting as the leader whenever this manager holds the lock."""
         try:
             while True:
+                if self._woken.is_set() and self._term is not None:
+                    self._term.memory.is_idle = False
                 self._woken.clear()
                 pause = await self.reconcile_once()
                 with suppress(TimeoutError):
@@ -318,11 +320,15 @@ class LeaderLoop:
             listener.leads(lease.epoch)
         return _LeadershipTerm(lease=lease, token=token, authority=authority, memory=LeaderMemory(former=lease.former))
 
-    async def _decide_and_execute(
+    async def _decide_and_execute(  # noqa: PLR0911 - each outcome has its own delay
         self, term: _LeadershipTerm, view: ClusterView, exclusive_supporters: frozenset[str]
     ) -> timedelta:
         """Decide on an action, publish the decision and execute it. Return the delay before the next pass."""
         decision = decide_next_action(view)
+        term.memory.is_idle = is_cluster_idle(view, decision)
+        if term.memory.is_view_cached and not term.memory.is_idle:
+            # The cache may lack a pause or a restore. The repeated pass is not idle, so it lists the store.
+            return await self.reconcile_once()
         self._publish_decision(term, view, decision)
         term.memory.expire_stale_failures(decision.rule, view.now)
         if self._should_step_down(view, decision):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import shutil
 import threading
@@ -118,9 +119,10 @@ def _find_nearby_manifests(
     return tuple(other for other in manifests if other is not None and other.gz_sha256 != manifest.gz_sha256)
 
 
-#: Interval between checks of the store. Each check is one small request, and the exact time of spooling is not
-#: important.
+#: Interval between spool steps. The exact time of spooling is not important.
 POLL_INTERVAL = timedelta(seconds=30)
+#: Number of checks of an available store per backup interval. Each check is a billed request from every manager.
+_CHECKS_PER_BACKUP_INTERVAL = 5
 #: The key that is requested to check whether the store is reachable. It does not have to exist.
 _PROBE_KEY = "control/etcd-cluster-created"
 
@@ -198,6 +200,8 @@ class SpoolController:
         self._clock = clock
         self._away_since: datetime | None = None
         self._taken_at: datetime | None = None
+        #: Monotonic time until which the store is assumed to be available, if nothing suggests otherwise.
+        self._assume_available_until = -math.inf
         self._stop = threading.Event()
         self.news = SpoolStatus(directory=directory)
 
@@ -212,6 +216,8 @@ class SpoolController:
 
     async def run_step(self) -> bool:
         """Run one step, and return whether the next step should follow immediately."""
+        if self._can_skip_step():
+            return False
         try:
             view = await self._observe()
             step = decide_spool_step(view)
@@ -226,8 +232,20 @@ class SpoolController:
             return False
         return True
 
+    def _can_skip_step(self) -> bool:
+        """Return whether a recent step found nothing to do, and nothing has suggested an outage since."""
+        return (
+            self._clock.monotonic() < self._assume_available_until
+            and self.news == SpoolStatus(directory=self.news.directory)
+            and self._work.is_led()
+            and self._work.uploads().failed_at is None
+        )
+
     async def _observe(self) -> SpoolObservation:
         now = self._clock.now()
+        self._assume_available_until = (
+            self._clock.monotonic() + self._interval.total_seconds() / _CHECKS_PER_BACKUP_INTERVAL
+        )
         is_available = await asyncio.to_thread(self._is_store_available)
         self._away_since = None if is_available else self._away_since or now
         uploads = self._work.uploads()

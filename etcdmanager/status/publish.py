@@ -41,8 +41,9 @@ log = logging.getLogger(__name__)
 #: stuck.
 STATUS_FILE_INTERVAL = timedelta(seconds=10)
 #: Maximum interval between the leader's writes of its status to the control store. If the status has changed, it is
-#: written after the minimum interval instead.
-MAX_PUBLISH_INTERVAL = timedelta(seconds=60)
+#: written after the minimum interval instead. Each write is billed, so the maximum is just below the 150 s after which
+#: the `status` and `check` commands of earlier releases report a stale status.
+MAX_PUBLISH_INTERVAL = timedelta(seconds=135)
 MIN_PUBLISH_INTERVAL = timedelta(seconds=3)
 
 

@@ -19,9 +19,9 @@ from etcdmanager.status.model import AlarmStatus, ClusterStatus, DeltasStatus, M
 
 #: Key of the leader's status document in the control store.
 STATUS_KEY = "_status.json"
-#: Age at which the leader's report counts as stale. The leader writes at least once a minute, so after more than two
-#: missed writes it is stuck, disconnected or gone.
-STALE_AFTER = timedelta(seconds=150)
+#: Age at which the leader's report counts as stale. The leader writes within seconds of a change and at least every
+#: 135 s, so after this long it is stuck, disconnected or gone.
+STALE_AFTER = timedelta(seconds=180)
 #: Grace period after an unreleased leader lock expires before the cluster counts as leaderless. It allows for clock
 #: skew, because the lock's timestamps come from another machine.
 _LOCK_EXPIRY_GRACE = timedelta(seconds=30)

@@ -75,6 +75,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for warning in source.warnings:
             log.warning("%s", warning)
         name, stats = (_import_data_directory if source.directory else _import_snapshot_file)(source, target, arguments)
+    target.control.ring_doorbell()
     target.record_event("add-backup", f"imported {source.name} as backup {name}")
     text = (
         f"imported {source.name} as pinned backup {name}: revision {stats['revision']}, "

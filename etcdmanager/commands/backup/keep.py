@@ -65,6 +65,7 @@ def _set_pinned(arguments: argparse.Namespace, *, kept: bool, until: datetime | 
     else:
         backups.unpin(name)
     end = format_timestamp(until) if until is not None else None
+    target.control.ring_doorbell()
     target.record_event("keep" if kept else "unkeep", f"{name} until {end}" if end else name)
     text = f"{name} is pinned until {end or 'you run unkeep'}" if kept else f"{name} is subject to retention again"
     print_result(get_common_options(arguments), "Backup", {"name": name, "kept": kept, "keptUntil": end}, text)

@@ -113,6 +113,7 @@ def _delete_backups(target: Target, backups: BackupStore, expired: Sequence[str]
                 deleted.append(name)
     finally:
         if deleted:
+            target.control.ring_doorbell()
             target.record_event(
                 "prune",
                 f"deleted {len(deleted)} backups, {deleted[0]} to {deleted[-1]}"

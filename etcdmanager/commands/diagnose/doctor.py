@@ -89,6 +89,7 @@ def _apply_fixes(target: Target, view: DoctorView, diagnosis: Diagnosis) -> tupl
             not_fixed.append(outcome.text if target.kops_cluster else strip_kops_hints(outcome.text))
             continue
         fixed.append(outcome.text)
+        target.control.ring_doorbell()
         target.record_event("doctor", outcome.text)
     return fixed, not_fixed
 

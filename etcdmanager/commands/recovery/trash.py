@@ -180,6 +180,7 @@ def _create_backup(arguments: argparse.Namespace, config: ManagerConfig, trashed
     taken = asyncio.run(salvager.back_up_stopped(chosen.path, order))
     stats = f"revision {taken.revision}, {format_count(taken.keys)} keys"
     text = f"saved data-trashcan/{chosen.name} as pinned backup {taken.name}: {stats}"
+    target.control.ring_doorbell()
     target.record_event("trash", text)
     hint = f"etcd-manager restore-backup {target.etcd} {taken.name} {target.options}"
     content = {"trash": chosen.name, "backup": taken.name, **encode_attributes(taken, "revision", "keys", "verified")}

@@ -183,7 +183,7 @@ def check_leader_reporting(view: DoctorView) -> Iterator[DiagnosedProblem]:
         yield warning_problem(
             "the leader's status report cannot be read",
             evidence=report.unreadable,
-            fix="wait for the leader to rewrite the report, which it does within a minute",
+            fix="wait for the leader to rewrite the report, which it does within three minutes",
         )
     elif report.is_stale(view.leader_time) and view.leader_time - lock.acquired_at > timedelta(minutes=3):
         last_written = "never" if report.told_at is None else format_timestamp(report.told_at)

@@ -24,6 +24,9 @@ _PERMANENT_ERRORS = (SpecError, RefusedError, NotFoundError, VerificationError, 
 
 #: Maximum age of the cached backup listing. The leader's own backups and deletions invalidate the cache immediately.
 BACKUP_LISTING_TTL = timedelta(minutes=1)
+#: The same limit for a view that no action is based on. It is longer than the default backup interval, so an idle
+#: leader normally lists the backups only before and after it takes one.
+_IDLE_BACKUP_LISTING_TTL = timedelta(minutes=20)
 
 #: Maximum time for a new backup to appear in a store listing. Most stores list it immediately, and reachable Swift
 #: replicas do so within seconds.
@@ -92,7 +95,13 @@ class LeaderMemory:
     #: IDs of the requests that this leader has responded to, and names of the restore commands that it saw finish. The
     #: store may list them for a little longer, or forever if it does not allow deletion.
     answered: set[str] = field(default_factory=set)
+    #: True if the last reconcile pass found nothing to do, and the loop has not been woken since.
+    is_idle: bool = False
+    #: True if the last view may contain outdated contents of the store. The leader must not act on such a view.
+    is_view_cached: bool = False
     last_cleanup: datetime | None = None
+    #: Time of the last search for expired backups, or None if that search found some or there has been none.
+    nothing_expired_at: datetime | None = None
     backups: tuple[ObservedBackup, ...] = ()
     #: Completion time of the newest backup, by the store's clock.
     stored_at: datetime | None = None
@@ -110,6 +119,7 @@ class LeaderMemory:
         self.absent = {peer: replace(absent, since=absent.since + by) for peer, absent in self.absent.items()}
         self.taken = {name: at + by for name, at in self.taken.items()}
         self.last_cleanup, self.blind_since = shift_time(self.last_cleanup, by), shift_time(self.blind_since, by)
+        self.is_idle, self.nothing_expired_at = False, None
         self.invalidate_backup_listing()
         self.maintenance = self.maintenance.shift_times(by)
 
@@ -216,4 +226,5 @@ class LeaderMemory:
         """Return True if the cached backup listing is recent and lacks no backup that should be listed by now."""
         listed = {backup.name for backup in self.backups}
         is_overdue = any(name not in listed and now - at >= MAX_LISTING_DELAY for name, at in self.taken.items())
-        return self.backups_seen is not None and now - self.backups_seen < BACKUP_LISTING_TTL and not is_overdue
+        lifetime = _IDLE_BACKUP_LISTING_TTL if self.is_view_cached else BACKUP_LISTING_TTL
+        return self.backups_seen is not None and now - self.backups_seen < lifetime and not is_overdue

@@ -10,25 +10,22 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
 
-from agents.errors import AccessError, AgentError, SpecError, TransientError, VerificationError
-from agents.stores.protocol import StoreEntry
+from agents.errors import AgentError
 from agents.values.versions import Version
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.control.access_errors import raise_if_reads_are_denied
-from etcdmanager.control.formation import ClusterFormation
-from etcdmanager.control.store import CREATED_KEY, ControlStoreView, InvalidControlObject
-from etcdmanager.control.unhealthy import UnhealthyMembers
+from etcdmanager.control.store import ControlStoreView
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
 from etcdmanager.leader.dependencies import LeaderDependencies
 from etcdmanager.leader.rules.versions import get_minor_version_if_upgrading
 from etcdmanager.leader.rules.versions_path import try_parse_version
 from etcdmanager.leader.state.backup_stats import find_latest_backups
+from etcdmanager.leader.state.control_reader import ControlReader
 from etcdmanager.leader.state.maintenance import DEFAULT_MAINTENANCE, MaintenancePolicy
 from etcdmanager.leader.state.memory import LeaderMemory
 from etcdmanager.leader.state.view import (
@@ -63,36 +60,9 @@ MEMBER_LIST_TIMEOUT = timedelta(seconds=2)
 PROBE_AFTER = timedelta(seconds=20)
 PROBE_TIMEOUT = timedelta(seconds=2)
 
-#: Cache lifetime of the spec, the created-marker and the formation record while the store listing shows them unchanged.
-#: Some stores have timestamps with one-second resolution, so a second change within the same second is detected only
-#: when the cache expires. Doubling this value doubles that delay.
-DOCUMENT_CACHE_TTL = timedelta(seconds=30)
-
 #: Member error codes which mean that the disk has data that the state file does not account for (see
 #: `etcdmanager.member.step`).
 _UNEXPLAINED_DATA_CODES = ("EM-M0", "EM-M1", "EM-M2", "EM-M6")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _ControlDocuments:
-    """The control store's singleton documents: the spec, the created-marker and the formation record."""
-
-    spec: ClusterSpec | None
-    spec_problem: str
-    is_spec_unreadable: bool
-    marker: bool
-    formation: ClusterFormation | None
-    #: The time at which the documents were read, and their entries in the listing that preceded the read.
-    read_at: datetime
-    listed: tuple[StoreEntry, ...]
-
-    def is_fresh(self, listed: tuple[StoreEntry, ...], now: datetime) -> bool:
-        """Return True if the cached documents can be reused.
-
-        They rarely change once the cluster has been created. Until then, every observation reads them again.
-        """
-        is_formed = self.marker and self.formation is None
-        return is_formed and listed == self.listed and timedelta() <= now - self.read_at < DOCUMENT_CACHE_TTL
 
 
 class ClusterObserver:
@@ -112,14 +82,10 @@ class ClusterObserver:
         `static_spec` overrides the spec in the control store, as in upstream's static mode.
         """
         self._dependencies = around
-        self._static_spec = static_spec
+        self._control = ControlReader(around, static_spec=static_spec)
         self._retention = retention
         self._policy = policy
         self._maintenance = upkeep
-        self._invalid_objects: tuple[InvalidControlObject, ...] = ()
-        self._last_stored: tuple[ControlStoreView, _ControlDocuments] | None = None
-        #: The leader epoch in which the cached store contents (`_last_stored`) were read.
-        self._last_stored_epoch = 0
         #: Unreachable peers that are no longer part of the cluster. The set is kept across elections, because it cannot
         #: be recomputed without a quorum.
         self._departed: frozenset[str] = frozenset()
@@ -129,18 +95,26 @@ class ClusterObserver:
     ) -> ClusterView:
         """Return a view of the cluster's current state.
 
-        If `store_away` is True, the store is not read and its last known contents are used instead.
+        If `store_away` is True, the store is not read and its last known contents are used instead. If
+        `memory.is_idle` is True, the store's contents may come from a cache, and `memory.is_view_cached` is then set.
 
         Raises:
             AgentError: If the store cannot be read.
             TransientError: If `store_away` is True and the store has never been read.
         """
-        read_store = self._get_cached_store_state if store_away else lambda: self._read_store_state(now, epoch)
+        was_idle, memory.is_idle = memory.is_idle, False
+        read_store = (
+            self._control.get_last_state
+            if store_away
+            else lambda: self._control.read_state(now, epoch=epoch, is_idle=was_idle)
+        )
         described, stored = await asyncio.gather(self._describe_all_peers(memory, now), asyncio.to_thread(read_store))
         if memory.watched is None and not store_away:
-            memory.inherit_health_record(await asyncio.to_thread(self._read_health_record))
-        self._last_stored, self._last_stored_epoch = stored, epoch
-        (peers, absent), (control, documents) = described, stored
+            memory.inherit_health_record(await asyncio.to_thread(self._control.read_health_record))
+        memory.is_view_cached = stored.is_cached and not store_away
+        if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
+            memory.invalidate_backup_listing()
+        (peers, absent), control, documents = described, stored.control, stored.documents
         control = replace(
             control,
             commands=tuple(q for q in control.commands if not q.is_finished or q.command.name not in memory.answered),
@@ -347,86 +321,6 @@ class ClusterObserver:
             return tuple(sorted(response.members, key=lambda m: m.id))
         return None
 
-    def _get_cached_store_state(self) -> tuple[ControlStoreView, _ControlDocuments]:
-        if self._last_stored is None:
-            raise TransientError(
-                "the store is unavailable and has not been read since this manager became the leader", code="store-away"
-            )
-        return self._last_stored
-
-    def _read_store_state(self, now: datetime, epoch: int) -> tuple[ControlStoreView, _ControlDocuments]:
-        control = self._dependencies.control.observe()
-        if control.bad != self._invalid_objects:
-            for bad in control.bad:
-                log.warning("ignoring invalid control store object %s: %s", bad.key, bad.reason)
-            self._invalid_objects = control.bad
-        before = self._last_stored[1] if self._last_stored is not None and self._last_stored_epoch == epoch else None
-        if before is not None and before.is_fresh(control.single, now):
-            return control, before
-        return control, self._read_documents(control.single, now)
-
-    def _read_documents(self, listed: tuple[StoreEntry, ...], now: datetime) -> _ControlDocuments:
-        """Read the spec, the `etcd-cluster-created` marker and the formation record from the control store.
-
-        An invalid or unreadable document blocks only the operations that depend on it.
-        """
-        control = self._dependencies.control
-        spec, problem, is_unreadable = self._static_spec, "", False
-        if spec is None:
-            try:
-                spec = control.read_spec()
-            except SpecError as error:
-                problem = str(error)
-            except AccessError as error:
-                raise_if_reads_are_denied(self._dependencies.backups.store, error)
-                problem, is_unreadable = str(error), True
-        marker = self._has_created_marker(listed)
-        try:
-            stored = control.read_formation()
-        except SpecError:
-            # If the `etcd-cluster-created` marker exists, the cluster is already formed and an invalid
-            # `_formation.json` can be ignored. Without the marker, that file may describe a cluster that is being
-            # created, so it must be readable.
-            if not marker:
-                raise
-            stored = None
-        formation = stored.document if stored is not None else None
-        return _ControlDocuments(
-            spec=spec,
-            spec_problem=problem,
-            is_spec_unreadable=is_unreadable,
-            marker=marker,
-            formation=formation,
-            read_at=now,
-            listed=listed,
-        )
-
-    def _has_created_marker(self, listed: tuple[StoreEntry, ...]) -> bool:
-        """Return True if the created-marker exists, even if it is corrupt or unreadable."""
-        try:
-            return self._dependencies.control.is_created()
-        except VerificationError as error:
-            log.debug("%s", error)
-        except AccessError as error:
-            raise_if_reads_are_denied(self._dependencies.backups.store, error)
-            if not any(entry.key == CREATED_KEY for entry in listed):
-                raise
-        return True
-
-    def _read_health_record(self) -> UnhealthyMembers | None:
-        """Return the previous leaders' record of unhealthy members.
-
-        If the record is invalid, return None, which restarts the downtime count.
-        """
-        try:
-            return self._dependencies.control.read_unhealthy_members()
-        except SpecError as error:
-            log.warning(
-                "cannot parse the previous leader's record of unhealthy members, restarting the downtime count: %s",
-                error,
-            )
-            return None
-
     def _refresh_backup_listing(self, memory: LeaderMemory, control: ControlStoreView, now: datetime) -> None:
         listed = self._dependencies.backups.list()
         memory.backups = tuple(
@@ -442,13 +336,18 @@ class ClusterObserver:
                 self._dependencies.backups, listed, taken=memory.taken, until=until, behind=behind
             )
             memory.maintenance = replace(memory.maintenance, backups=last)
-        due = memory.last_cleanup is None or now - memory.last_cleanup >= self._policy.cleanup_interval
-        protected = [q.command.backup for q in control.commands]
-        backups = self._dependencies.backups
-        memory.expired = (
-            (*backups.find_orphans(), *backups.find_expired(now, self._retention, protected=protected)) if due else ()
-        )
+        memory.expired = self._find_expired_backups(memory, control, now)
         memory.backups_seen = now
+
+    def _find_expired_backups(self, memory: LeaderMemory, control: ControlStoreView, now: datetime) -> tuple[str, ...]:
+        """Return the backups to delete, or () if no cleanup is due. A search lists the whole store twice."""
+        recent = (memory.last_cleanup, memory.nothing_expired_at)
+        if any(at is not None and now - at < self._policy.cleanup_interval for at in recent):
+            return ()
+        backups, protected = self._dependencies.backups, [q.command.backup for q in control.commands]
+        expired = (*backups.find_orphans(), *backups.find_expired(now, self._retention, protected=protected))
+        memory.nothing_expired_at = None if expired else now
+        return expired
 
 
 def _find_departed_peers(

@@ -103,7 +103,7 @@ def make_store_writer(write: Callable[[Store], None]) -> Callable[[], bytes]:
     def written() -> bytes:
         store = MemoryStore()
         write(store)
-        (entry,) = store.list()
+        (entry,) = (entry for entry in store.list() if not entry.key.endswith("_doorbell"))
         return store.read(entry.key)
 
     return written
