@@ -48,7 +48,7 @@ async def form_back_up_and_restore(group: ManagerGroup) -> None:
     run_command(group, "backup-now")
     backup = group.backups.list()[-1].text
     await group.until_written("etcd-a", b"key", b"second")
-    run_command(group, "restore-backup", backup, "--yes", "--cluster=prod.example.com")
+    run_command(group, "restore-backup", backup, "--yes", "--discard-newer", "--cluster=prod.example.com")
     await group.until(lambda: bool(group.control.list_receipts()))
     await group.until_healthy()
     assert await read_key(group) == b"first"
