@@ -18,15 +18,18 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, TransientError
+from agents.stores.protocol import Store, generate_probe_name
 from etcdmanager.backups.listing import correct_timestamp
 from etcdmanager.backups.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.control.store import CONTROL
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
 from etcdmanager.deltas.buffer import FLUSH_BYTES as FLUSH_BYTES  # noqa: PLC0414 - a released name
 from etcdmanager.deltas.buffer import ChangeBuffer
@@ -346,12 +349,15 @@ class DeltaCollector:
     def _choose_clock(self) -> Callable[[], datetime]:
         """Return the clock for timestamping changes: the local clock, or the store's clock if the two differ.
 
-        The store's time is taken from the last write of the leader lock. With wrong timestamps, a point-in-time restore
-        would select the wrong data. A chain dated in the future would also have no full backup until that date, because
-        only backups taken after its start belong to it.
+        With wrong timestamps, a point-in-time restore would select the wrong data. A chain dated in the future would
+        also have no full backup until that date, because only backups taken after its start belong to it.
         """
+        locked = self._backups.read_lock_write_time()
+        if locked is None or abs(self._clock.now() - locked) < CLOCK_SKEW_TOLERANCE:
+            return self._clock.now
+        # The lock may just not have been renewed recently, so only a new write can prove that the clocks differ.
         now, started = self._clock.now(), self._clock.monotonic()
-        stored = self._backups.read_lock_write_time() or now
+        stored = _read_store_time(self._backups.store.child(CONTROL)) or now
         if abs(now - stored) < CLOCK_SKEW_TOLERANCE:
             return self._clock.now
         log.warning(
@@ -388,6 +394,17 @@ async def _read_linearized_status(client: EtcdClient) -> MemberStatus:
     """
     await client.get(b"health")
     return await client.status()
+
+
+def _read_store_time(control: Store) -> datetime | None:
+    """Return the store's modification time of a temporary object, or None if the listing does not show it yet."""
+    probe = generate_probe_name()
+    control.write(probe, b"clock")
+    try:
+        return next((entry.modified for entry in control.list() if entry.key == probe), None)
+    finally:
+        with suppress(AgentError):
+            control.delete(probe)
 
 
 def _is_dated_in_future(lineage: DeltaChainId, deltas: Iterable[ListedDelta]) -> bool:

@@ -6,6 +6,7 @@ Each resulting backup is compared with the data that etcd held at that revision.
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -242,6 +243,19 @@ def enable_store_clock(it: DeltaHarness) -> None:
     """Make the store's current time readable from the leader lock, as it is while a leader renews that lock."""
     it.backups = BackupStore(_FreshLockStore(it.scratch.parent / "store"))
     it.backups.store.write(f"control/{LOCK_KEY}", b"of a moment ago")
+
+
+def test_old_lock_is_not_mistaken_for_clock_skew(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running_harness(tmp_path) as harness:
+            started = datetime.now(UTC).replace(microsecond=0)
+            harness.backups.store.write(f"control/{LOCK_KEY}", b"renewed 45 s ago")
+            os.utime(tmp_path / "store/control" / LOCK_KEY, (started.timestamp() - 45,) * 2)
+            async with running_collector(harness.collector()) as collector:
+                assert collector.news.lineage is not None
+                assert collector.news.lineage.started_at >= started
+
+    asyncio.run(scenario())
 
 
 class _ClockAhead(SystemClock):
