@@ -45,6 +45,7 @@ V = TypeVar("V", NoCluster, Restoring, Running)
 NO_CLUSTER_RULES: tuple[Callable[[NoCluster], RuleResult], ...] = (
     lifecycle.refuse_damaged_peer,
     lifecycle.refuse_twins,
+    lifecycle.wait_for_possible_data_holders,
     lifecycle.refuse_after_marker,
     lifecycle.refuse_over_data,
     lifecycle.refuse_over_backups,

@@ -28,12 +28,19 @@ _FOREIGN_MEMBER_CODES = ("other-incarnation", "twins", "unlisted-member")
 def check_cluster_not_running(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report a cluster that was created earlier but no longer runs on any reachable machine.
 
-    This happens if all data disks are new or not mounted.
+    This happens if all data disks are new or not mounted, or if the managers that have the data do not respond.
     """
     report = view.report
     if report is None or report.cluster.phase != "NoCluster" or not report.created:
         return
     blocker = next((problem for problem in report.problems if problem.reason.startswith("S1-")), None)
+    if blocker is not None and blocker.reason.startswith("S1-peer-may-hold-data"):
+        yield critical_problem(
+            "the cluster was created, but the managers that may hold its data do not respond",
+            evidence=blocker.reason,
+            fix=blocker.hint,
+        )
+        return
     restore = blocker.hint if blocker is not None else "etcd-manager restore-backup --at latest"
     yield critical_problem(
         "the cluster was created, but no reachable machine is running it: the disks are new or do not hold its data",

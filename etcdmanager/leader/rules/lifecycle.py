@@ -63,6 +63,29 @@ def wait_for_duplicate_peers(seen: ClusterView) -> Wait | None:
     )
 
 
+def wait_for_possible_data_holders(view: NoCluster) -> RuleResult:
+    """Wait for peers that did not respond, if there is a trace of an earlier cluster.
+
+    The rules that find such a trace advise a restore. That advice is unsafe while a peer that is only slow may still
+    have the data, or may even be serving it, so this rule must run before them.
+    """
+    absent = view.seen.absent
+    if not absent or not (refuse_after_marker(view) or refuse_over_data(view) or refuse_over_backups(view)):
+        return None
+    return Wait(
+        code="S1-peer-may-hold-data",
+        reason=(
+            "a cluster existed before; waiting for peers that do not respond and may hold its data: "
+            f"{', '.join(f'{peer.id} ({peer.reason})' for peer in absent)}"
+        ),
+        hint=(
+            "do not restore a backup yet: check the load, the network and the manager on those machines; "
+            f"only if their volumes are permanently lost: {_RESTORE_HINT} "
+            f"{' '.join(f'--gone {peer.id}' for peer in absent)}"
+        ),
+    )
+
+
 def refuse_over_data(view: NoCluster) -> RuleResult:
     """Do not create a cluster while any peer holds etcd data, archived data or another cluster's state."""
     formation = view.seen.formation if is_formation_in_progress(view.seen) else None

@@ -555,6 +555,15 @@ def test_loss_of_all_disks_is_reported_first_with_restore_command() -> None:
     assert "etcd-manager restore-backup latest" in found[0].found.fix
 
 
+def test_disks_are_not_reported_as_empty_while_a_manager_does_not_respond() -> None:
+    silent = make_cluster_status(phase="NoCluster", hasQuorum=False, voters=0)
+    why = ReportedProblem(reason="S1-peer-may-hold-data: waiting for etcd-a", hint="do not restore a backup yet")
+
+    found = diagnose(RULES, view_with_store(report=make_report(silent, problems=(why,)))).findings
+
+    assert (found[0].rule, found[0].found.fix) == ("EM035", why.hint)
+
+
 def test_store_is_reported_full_if_backups_fail_but_probe_succeeds() -> None:
     assert [finding.rule for finding in diagnose(RULES, view_with_problem("store-full")).findings] == ["EM014"]
 

@@ -86,6 +86,32 @@ def test_creation_marker_in_store_prevents_cluster_from_being_created_again() ->
     assert world.formed == ["token-1"]
 
 
+@pytest.mark.parametrize("trace", ["marker", "backups", "trash"])
+def test_leader_waits_for_unresponsive_peer_before_it_advises_a_restore(trace: str) -> None:
+    world = running_world()
+    world.marker = trace == "marker"
+    world.disks["etcd-a"].token = world.disks["etcd-b"].token = ""
+    if trace == "trash":
+        world.disks["etcd-b"].trash.append("old")
+    world.disks["etcd-c"].up = False
+    wait = world.settle().action
+    assert isinstance(wait, a.Wait)
+    assert wait.code == "S1-peer-may-hold-data"
+    assert "etcd-c" in wait.reason
+    assert "restore" not in wait.reason
+    assert wait.hint.startswith("do not restore a backup yet")
+    assert wait.hint.endswith("etcd-manager restore-backup --at latest --gone etcd-c")
+
+
+def test_leader_does_not_advise_a_restore_if_the_only_member_responds_slowly() -> None:
+    view = running_world(1).view()
+    slow = AbsentPeer(id="etcd-a", since=view.now, reason="timed out")
+    wait = decide_next_action(replace(view, peers=(), members=None, absent=(slow,))).action
+    assert isinstance(wait, a.Wait)
+    assert wait.code == "S1-peer-may-hold-data"
+    assert wait.reason.endswith("etcd-a (timed out)")
+
+
 def test_lost_cluster_creation_marker_is_rewritten_if_cluster_is_running() -> None:
     world = running_world()
     world.marker = False

@@ -80,7 +80,9 @@ def test_empty_machines_form_no_cluster_until_backup_is_restored(play: ScenarioR
             group.terminate(name, delete_volume=True)
         returning = [name for name in group.names if name not in gone]
         boot_and_run(group, *returning)
-        await group.until(lambda: group.find_wait_reason("S1-cluster-was-created") != "", within=120)
+        # The new machines may or may not have discovered a peer that stays away.
+        codes = ("S1-cluster-was-created", *(("S1-peer-may-hold-data",) if gone else ()))
+        await group.until(lambda: any(group.find_wait_reason(code) for code in codes), within=120)
         assert [manager.etcd_pid() for manager in group.managers.values()] == [None] * len(returning)
 
         consent = ("--yes", "--cluster", kops_cluster_from_url(group.store_url))
