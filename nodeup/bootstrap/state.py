@@ -7,6 +7,7 @@ Only root can read these files:
     bootstrap/<name>.key         generated once, before the first request, and reused across retries and restarts
     bootstrap/<name>.crt         the certificate that kops-controller issued for that key
     bootstrap/request.json       the last request
+    bootstrap/warm-pool          exists while the certificates are the ones that were issued in an AWS warm pool
 
 Everything is verified before it is used. The copy is checked against the hash in user data and against its own digest.
 A certificate is checked against its key, the cluster's CA, the current time and this node's name.
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 CONFIG_COPY = f"{STATE_DIRECTORY}/config/node-config.json"
 BOOTSTRAP_DIRECTORY = f"{STATE_DIRECTORY}/bootstrap"
 REQUEST_FILE = f"{BOOTSTRAP_DIRECTORY}/request.json"
+WARM_POOL_MARKER = f"{BOOTSTRAP_DIRECTORY}/warm-pool"
 
 #: The common name (CN) that kops-controller puts in each certificate. "{node}" stands for the node's name. The CN of a
 #: certificate that is not listed here is not checked.

@@ -35,6 +35,7 @@ def plan_bootstrap_client(context: PlanContext) -> Iterator[AnyResource]:
         cluster_name=context.cluster_name,
         use_challenge_callback=context.cloud.uses_challenge_callback,
         node_name=context.node_name,
+        in_warm_pool=context.aws is not None and context.aws.lifecycle_state.startswith("Warmed:"),
     )
 
 

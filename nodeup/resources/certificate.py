@@ -8,7 +8,7 @@ from datetime import timedelta
 from enum import Enum
 from typing import TYPE_CHECKING
 
-from agents.errors import NotFoundError, VerificationError
+from agents.errors import ConflictError, NotFoundError, VerificationError
 from agents.host.protocol import Host
 from agents.secret import Secret
 from nodeup.paths import STATE_DIRECTORY
@@ -32,6 +32,8 @@ RENEW_BEFORE = VALIDITY / 3
 #: The status text (in the `defect` field) for valid certificates that upstream nodeup installed and that this nodeup
 #: has not stored yet. Such certificates are reused instead of reissued.
 ADOPTED_FROM_UPSTREAM = "adopting the valid certificates that upstream nodeup installed"
+#: The status text for valid certificates that must be replaced because the instance has left its warm pool.
+_ISSUED_IN_WARM_POOL = "the certificates were issued while the instance was in a warm pool"
 
 
 class CertificateType(Enum):
@@ -247,6 +249,10 @@ class BootstrapCertificates:
     """The certificates that a node without CA keys requests from kops-controller.
 
     The outputs are "<name>.cert" and "<name>.key" for each name.
+
+    The control plane renews a kubelet's first certificate only if the Node was registered soon after the certificate
+    was issued (see `protokube.renewal.registration`). An instance can wait in a warm pool for weeks, so it requests new
+    certificates when it leaves the pool, before kubelet starts.
     """
 
     #: Sorted certificate names ("kubelet", "kubelet-server", "kube-proxy").
@@ -261,6 +267,8 @@ class BootstrapCertificates:
     use_challenge_callback: bool
     #: The node that the certificates must be issued for. If empty, kops-controller decides.
     node_name: str = ""
+    #: Whether the instance is in an AWS warm pool.
+    in_warm_pool: bool = False
     #: The reason why the stored certificates are unusable. Only `read` sets this field, and it is empty in a plan.
     defect: str = ""
 
@@ -274,7 +282,7 @@ class BootstrapCertificates:
 
         If all certificates are valid, their outputs are made available to dependent resources.
         """
-        from nodeup.bootstrap.state import read_certificates, validate_certificates
+        from nodeup.bootstrap.state import WARM_POOL_MARKER, read_certificates, validate_certificates
 
         existing = read_certificates(host, self.names)
         if self.names and not existing:
@@ -282,6 +290,8 @@ class BootstrapCertificates:
         defects = validate_certificates(self._build_request(), existing, now=context.now()).defects
         if defects:
             return replace(self, defect="; ".join(f"{name}: {problem}" for name, problem in sorted(defects.items())))
+        if not self.in_warm_pool and host.stat(WARM_POOL_MARKER) is not None:
+            return replace(self, defect=_ISSUED_IN_WARM_POOL)
         for name, (certificate, key) in existing.items():
             context.keep_outputs(self.id, {f"{name}.cert": certificate, f"{name}.key": key.reveal()})
         return self
@@ -294,12 +304,31 @@ class BootstrapCertificates:
         from nodeup.bootstrap.state import write_certificates, write_keys, write_request
 
         if actual is None or actual.defect != ADOPTED_FROM_UPSTREAM:
-            context.obtain_certificates(self._build_request())
+            self._request(host, context, has_valid=actual is not None and actual.defect == _ISSUED_IN_WARM_POOL)
             return
         existing = self._find_installed_pairs(context)
         write_request(host, self._build_request())
         write_keys(host, {name: key for name, (_, key) in existing.items()})
         write_certificates(host, {name: certificate for name, (certificate, _) in existing.items()})
+
+    def _request(self, host: Host, context: RunContext, *, has_valid: bool) -> None:
+        """Request the certificates, and record whether they were issued in a warm pool.
+
+        The marker is written before the request and removed after it, so that a crash causes at most one extra request.
+        """
+        from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY, WARM_POOL_MARKER
+
+        if self.in_warm_pool:
+            host.make_directory(BOOTSTRAP_DIRECTORY, mode=0o700)
+            host.write(WARM_POOL_MARKER, b"", mode=0o600)
+        try:
+            context.obtain_certificates(self._build_request())
+        except ConflictError:
+            # kops-controller refuses a Node that is already Ready, which can keep running with its valid certificates.
+            if not has_valid:
+                raise
+        if not self.in_warm_pool:
+            host.remove(WARM_POOL_MARKER)
 
     def _read_adoptable(self, context: RunContext) -> BootstrapCertificates | None:
         """Return a copy of this resource that reuses the certificates that upstream nodeup installed.
