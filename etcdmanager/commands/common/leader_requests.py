@@ -111,6 +111,8 @@ def _backup_timeout_error(target: Target, within: timedelta) -> DeadlineError:
             if blocker is not None
             else f"the leader {report.leader} is still working on it (a large database takes longer)"
         )
+        if blocker is None and report.cluster.running_backup is not None:
+            cause = f"the leader last reported: {report.cluster.running_backup.describe()}"
     is_in_progress = report is not None and blocker is None
     return DeadlineError(
         f"timed out after {format_go_duration(within)} waiting for the backup: {cause}; the request stays queued",
@@ -139,6 +141,7 @@ def request_backup_and_wait(
         delay_reporter.report_if_due()
         return control.read_backup_response(request.id)
 
+    started_at = delay_reporter.advanced_at
     response = poll_for_response(read_response, within=within)
     while response is None and extend_on_progress:
         left = within - timedelta(seconds=time.monotonic() - delay_reporter.advanced_at)
@@ -146,7 +149,8 @@ def request_backup_and_wait(
             break
         response = poll_for_response(read_response, within=left)
     if response is None:
-        raise _backup_timeout_error(target, within)
+        extended_seconds = delay_reporter.advanced_at - started_at if extend_on_progress else 0
+        raise _backup_timeout_error(target, within + timedelta(seconds=int(extended_seconds)))
     if not response.backup:
         raise AgentError(
             f"the backup{f' of {request.member}' if request.member else ''} failed: {response.error}",
