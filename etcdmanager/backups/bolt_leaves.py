@@ -1,4 +1,4 @@
-"""Check and count the leaf pages of etcd's `key` bucket, which make up nearly all of a database. No I/O.
+"""Check and count the leaf pages of etcd's `key` bucket, which make up nearly all of a database.
 
 Each leaf is checked on its own and reduced to a summary, so its values are not needed again. `bolt` describes the page
 format.

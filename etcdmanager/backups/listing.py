@@ -1,4 +1,4 @@
-"""Interpret the listing of a backup store as backups. No I/O."""
+"""Interpret the listing of a backup store as backups."""
 
 from __future__ import annotations
 

@@ -147,9 +147,11 @@ class PageCheck:
                 def read_summary(page: int) -> bytes:
                     return data[offsets[page] : offsets[page + 1]] if page + 1 < len(offsets) else b""
 
-                contents = scan_contents(
-                    database, size_bytes=size_bytes, on_progress=on_progress, summaries=read_summary
-                )
+                def report(done_bytes: int) -> None:
+                    data.madvise(mmap.MADV_DONTNEED)  # Keep the summaries out of the resident memory.
+                    on_progress(done_bytes)
+
+                contents = scan_contents(database, size_bytes=size_bytes, on_progress=report, summaries=read_summary)
         return contents
 
     def close(self) -> None:
