@@ -18,7 +18,7 @@ from etcdmanager.etcd.client import EtcdClient
 from tests.support.etcd_binaries import etcd_binaries
 from tests.support.ports import free_ports
 
-_BOOT_SECONDS = 60
+_BOOT_SECONDS = 900
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +88,7 @@ def _start_etcd(
         f"--listen-peer-urls={peer}",
         f"--listen-client-urls={client}",
         f"--advertise-client-urls={client}",
+        "--quota-backend-bytes=-1",
     ]
     return subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
