@@ -23,6 +23,19 @@ def decide_restore_claim(view: ClusterView) -> a.ClaimRestore:
     return action
 
 
+def test_pre_restore_backup_is_taken_before_other_requested_backups() -> None:
+    view = running_world().view()
+    replaced = ReplacedData(token="old", member="etcd-a", etcd_version="3.5.16")
+    full = BackupRequest(id="deltas-1", requested_by="etcd-a", requested_at=view.now)
+    undo = replace(full, id="undo-1", reason=REASON_PRE_RESTORE, replaced=replaced)
+    view = replace(view, requests=(full, undo), peers=tuple(replace(p, trash=("old",)) for p in view.peers))
+
+    action = decide_next_action(view).action
+
+    assert isinstance(action, a.TakeBackup)
+    assert action.requests == (undo,)
+
+
 def test_pre_restore_backup_prefers_raft_leader() -> None:
     world = running_world()
     world.raft_leader = "etcd-b"
