@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
@@ -62,12 +63,21 @@ async def start_child(
     )
 
 
-async def run_child(argv: Sequence[str], *, environment: Mapping[str, str] | None = None) -> ProcessResult:
-    """Run a child process to completion. On cancellation, kill the child and wait for it to exit."""
+async def run_child(
+    argv: Sequence[str],
+    *,
+    environment: Mapping[str, str] | None = None,
+    watch: Callable[[int], AbstractAsyncContextManager[object]] = nullcontext,
+) -> ProcessResult:
+    """Run a child process to completion. On cancellation, kill the child and wait for it to exit.
+
+    `watch` receives the child's PID and returns a context that is active while the child runs.
+    """
     pipe = asyncio.subprocess.PIPE
     process = await start_child(argv, output=pipe, errors=pipe, environment=environment)
     try:
-        output, stderr = await process.communicate()
+        async with watch(process.pid):
+            output, stderr = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()

@@ -18,19 +18,21 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import IO
 
 from agents.codec.documents import as_int, as_mapping, load_json
 from agents.errors import DeadlineError, RefusedError, SpecError, TransientError, VerificationError
-from agents.host.child import run_child
+from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
 from agents.values.versions import Version
 from etcdmanager.backups.bolt import DatabaseSummary, read_summary
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
+from etcdmanager.backups.restore_space import free_blocks, require_restore_space
 from etcdmanager.backups.restore_tool import (
     RestoreArguments,
     RestoreTool,
@@ -38,20 +40,21 @@ from etcdmanager.backups.restore_tool import (
     choose_restore_tool,
     detect_writer_version,
 )
+from etcdmanager.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.backups.survey import disable_auth, read_settings, read_survey
-from etcdmanager.backups.verify import VerifiedBackup, download_and_verify, estimate_db_size, require_free_space
+from etcdmanager.backups.verify import VerifiedBackup, download_and_verify, estimate_db_size
 from etcdmanager.peering.messages import BinariesReport, OperationProgress, PreparedRestore
 
 log = logging.getLogger(__name__)
 
-#: Free disk space that a restore needs, as a multiple of the database size: the unpacked snapshot, the restored
-#: database, and half a database for the pages that the revision bump rewrites (restore safety rule S10).
-_FREE_SPACE_FACTOR = 2.5
-#: Space for two preallocated WAL files.
-_WAL_BYTES = 128 << 20
-#: Interval for polling the size of the database while the restore tool writes it.
-_POLL_SECONDS = 0.05
+#: Interval for polling the size of the database while the restore tool writes it. The tool copies up to 2 GB/s, so
+#: it gets about 40 MB ahead of the blocks that are freed.
+_POLL_SECONDS = 0.02
+#: The restore tool is stopped if less space than this is free, because the live etcd shares the volume.
+_MIN_FREE_BYTES = 32 << 20
+#: The SHA-256 at the end of a snapshot, which the tool removes from its copy.
+_TRAILER_BYTES = 32
 #: ETCDCTL_API stops etcdctl 3.4 from using the v2 API, and is harmless for other versions. GOGC is raised because the
 #: tool has a small heap and would otherwise spend a quarter of its time on garbage collection.
 _ENVIRONMENT = {"ETCDCTL_API": "3", "GOGC": "400"}
@@ -92,12 +95,13 @@ async def prepare_restore(
     """Build a new etcd data directory from a backup, and return the statistics of the restored data.
 
     The directory is created at the path `order.incoming`. The progress callback `report` is called from a thread as
-    well as from the event loop. Nothing is left on disk after an error or cancellation.
+    well as from the event loop. Nothing is left on disk after an error or cancellation. `deadline` limits the time
+    without progress, not the total time.
 
     Raises:
         NotFoundError, VerificationError: The backup is missing or corrupt.
         RefusedError: No compatible etcd is installed (S9), or the data exceeds the free disk space or the quota (S10).
-        DeadlineError: The restore timed out.
+        DeadlineError: The restore made no progress for the time `deadline`.
         TransientError: The restore tool or the store failed.
     """
     started = time.monotonic()
@@ -116,17 +120,24 @@ async def prepare_restore(
             code="restore-incoming-exists",
         )
     work = order.incoming.with_name(f".{order.incoming.name}.work")
-    stop, report_progress = threading.Event(), throttle_progress(report)
+    stop, throttled = threading.Event(), throttle_progress(report)
     try:
-        async with asyncio.timeout(deadline.total_seconds()):
+        async with timeout_on_stall(deadline) as record_progress:
+
+            def report_progress(progress: OperationProgress) -> None:
+                record_progress()
+                throttled(progress)
+
             verified, writer = await asyncio.to_thread(_download_snapshot, order, backups, work, stop, report_progress)
             tool = choose_restore_tool(binaries, run_as=version, written_by=writer)
             await _run_restore_tool(tool, order, work, verified, report_progress)
-            hashed = await _check_and_hash_database(tool, work / "data/member/snap/db")
+            hashed = await _check_and_hash_database(tool, work / "data/member/snap/db", report_progress)
             restored = await asyncio.to_thread(_finalize_data_dir, order, work, verified, tool)
     except TimeoutError as error:
         raise DeadlineError(
-            f"timed out after {deadline} preparing the restore of {order.backup}", code="restore-deadline"
+            f"timed out preparing the restore of {order.backup}: no progress for {deadline}",
+            code="restore-deadline",
+            hint="check the disk of this machine and its connection to the backup store",
         ) from error
     finally:
         stop.set()
@@ -162,14 +173,14 @@ def _download_snapshot(
     work.mkdir(mode=0o700, parents=True)
     listed = backups.resolve(order.backup)
     size = estimate_db_size(listed, backups.read_manifest(order.backup))
-    require_free_space(work, int(size * _FREE_SPACE_FACTOR) + _WAL_BYTES)
+    require_restore_space(work, size)
     with (work / "snapshot.db").open("w+b") as file:
         verified = download_and_verify(backups, order.backup, file, room=work, report=report_progress, reopen=False)
         unpacked = verified.snapshot.db_size_bytes
         if unpacked > size:
             # For a backup without a manifest, the earlier free space check used an estimated size. Check again with the
             # real size.
-            require_free_space(work, int(unpacked * (_FREE_SPACE_FACTOR - 1)) + _WAL_BYTES)
+            require_restore_space(work, unpacked, unpacked_bytes=unpacked)
         _require_within_quota(order, file, unpacked)
         settings = read_settings(file, size_bytes=unpacked)
         if settings.auth_enabled:
@@ -210,26 +221,74 @@ async def _run_restore_tool(
         token=order.token,
         bump_revision=order.bump_revision,
     )
-    running = asyncio.create_task(run_child(build_restore_command(tool, arguments), environment=_ENVIRONMENT))
-    total, database, flushed = verified.snapshot.db_size_bytes, work / "data/member/snap/db", 0
+    total, database = verified.snapshot.db_size_bytes, work / "data/member/snap/db"
+
+    def report_copied(copied: int) -> None:
+        # After the copy, the tool scans the database several times to change its members and revision.
+        report(
+            OperationProgress(stage="restore", done_bytes=copied, total_bytes=total)
+            if copied < total
+            else OperationProgress(stage="rewrite")
+        )
+
+    report_copied(0)
+    running = asyncio.create_task(
+        _run_tool(build_restore_command(tool, arguments), lambda: report_copied(_file_size_or_zero(database)))
+    )
+    followers = (
+        asyncio.create_task(_free_copied_blocks(snapshot, database, running, report_copied)),
+        asyncio.create_task(_flush_while_running(database, running)),
+    )
     try:
-        while not (await asyncio.wait({running}, timeout=_POLL_SECONDS))[0]:
-            written = _file_size_or_zero(database)
-            if written:
-                # The tool has the snapshot open, so unlink it now. Its space is freed as soon as the tool closes it,
-                # and its dirty pages are never written to the disk, which is busy with the copy.
-                await asyncio.to_thread(snapshot.unlink, missing_ok=True)
-            report(OperationProgress(stage="restore", done_bytes=min(written, total), total_bytes=total))
-            if written > flushed:
-                await asyncio.to_thread(_flush_database, database)
-                flushed = written
+        await asyncio.gather(running, *followers)
     finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+        for task in (running, *followers):
+            task.cancel()
+        await asyncio.gather(running, *followers, return_exceptions=True)
     result = running.result()
     if result.code != 0:
         raise TransientError(f"{tool} failed with exit code {result.code}: {result.said}", code="restore-tool")
-    report(OperationProgress(stage="restore", done_bytes=total, total_bytes=total))
+
+
+async def _run_tool(argv: Sequence[str], on_activity: Callable[[], None]) -> ProcessResult:
+    watch = partial(watch_process_activity, on_activity=on_activity)
+    return await run_child(argv, environment=_ENVIRONMENT, watch=watch)
+
+
+async def _free_copied_blocks(
+    snapshot: Path, database: Path, running: asyncio.Task[ProcessResult], report_copied: Callable[[int], None]
+) -> None:
+    """Free the part of the snapshot that the running restore tool has already copied to `database`.
+
+    Most of the snapshot is then never written to the disk, which is busy with the copy. If a tool did read a freed
+    block again, the check of the restored database would find a page of zeros.
+    """
+    freed = 0
+    with snapshot.open("r+b") as file:
+        size = os.fstat(file.fileno()).st_size
+        while freed < size - _TRAILER_BYTES and not (await asyncio.wait({running}, timeout=_POLL_SECONDS))[0]:
+            if (copied := _file_size_or_zero(database)) <= freed:
+                continue
+            if not freed:
+                # The tool has the snapshot open. Even without holes, its space is then freed when the copy ends.
+                await asyncio.to_thread(snapshot.unlink)
+            report_copied(copied)
+            await asyncio.to_thread(free_blocks, file, copied)
+            freed = copied
+            if shutil.disk_usage(snapshot.parent).free < _MIN_FREE_BYTES:
+                raise RefusedError(
+                    f"not enough disk space: the volume of {database} filled up during the restore",
+                    code="S10-disk-room",
+                    hint="grow the volume, or free space on it",
+                )
+
+
+async def _flush_while_running(database: Path, running: asyncio.Task[ProcessResult]) -> None:
+    flushed = 0
+    while not (await asyncio.wait({running}, timeout=_POLL_SECONDS))[0]:
+        if (written := _file_size_or_zero(database)) > flushed:
+            await asyncio.to_thread(_flush_database, database)
+            flushed = written
 
 
 def _flush_database(database: Path) -> None:
@@ -242,14 +301,14 @@ def _flush_database(database: Path) -> None:
         os.fdatasync(file.fileno())
 
 
-async def _check_and_hash_database(tool: RestoreTool, database: Path) -> int:
+async def _check_and_hash_database(tool: RestoreTool, database: Path, report: ProgressCallback) -> int:
     """Have the tool check every page of the restored database, and return its hash.
 
     The hash must be the same on all members.
     """
-    result = await run_child(
-        [str(tool.path), "snapshot", "status", str(database), "--write-out=json"], environment=_ENVIRONMENT
-    )
+    report_check = partial(report, OperationProgress(stage="check"))
+    report_check()
+    result = await _run_tool([str(tool.path), "snapshot", "status", str(database), "--write-out=json"], report_check)
     if result.code < 0:
         raise TransientError(
             f"{tool} was killed while checking the restored database: {result.said}", code="restore-tool"

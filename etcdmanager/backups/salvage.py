@@ -16,9 +16,9 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,7 +26,8 @@ from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError, VerificationError
 from etcdmanager.backups import verify
 from etcdmanager.backups.data_directory import DataDirectory, copy_files, replace_path_in_error
-from etcdmanager.backups.progress import ProgressCallback
+from etcdmanager.backups.progress import ProgressCallback, ignore_progress
+from etcdmanager.backups.restore_space import compute_salvage_space
 from etcdmanager.backups.scratch_directory import scratch_directory
 from etcdmanager.backups.scratch_etcd import find_etcd_binaries, run_scratch_etcd
 from etcdmanager.backups.store import BackupStore
@@ -34,20 +35,14 @@ from etcdmanager.backups.survey import disable_auth, read_settings
 from etcdmanager.backups.take import BackupParameters, BackupTaker
 from etcdmanager.backups.wal import commit_all_entries
 from etcdmanager.etcd.snapshot import SnapshotVerifier
-from etcdmanager.peering.messages import TakenBackup
+from etcdmanager.peering.messages import OperationProgress, TakenBackup
 
 if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
 
 log = logging.getLogger(__name__)
 
-#: Required free space is twice the data size (the copy and the backup's temporary file), plus a margin for etcd's own
-#: files.
-_FREE_SPACE_FACTOR = 2
-_FREE_SPACE_MARGIN_BYTES = 64 << 20
-#: etcd's startup timeout is this base plus the time to read the whole database, at the speed of a small shared disk.
-_BASE_STARTUP_TIMEOUT = timedelta(seconds=60)
-_READ_BYTES_PER_SECOND = 30 << 20
+_PROGRESS_SECONDS = 0.5
 #: Size of bbolt's two meta pages at the largest page size that machines use.
 _META_PAGES_BYTES = 2 * (64 << 10)
 
@@ -59,7 +54,7 @@ def read_last_write_time(data_dir: Path) -> datetime | None:
 
 def require_salvage_space(scratch: Path, size_bytes: int) -> None:
     """Raise RefusedError if `scratch` lacks the free space for a copy of the data and its backup."""
-    verify.require_free_space(scratch, _FREE_SPACE_FACTOR * size_bytes + _FREE_SPACE_MARGIN_BYTES)
+    verify.require_free_space(scratch, compute_salvage_space(size_bytes))
 
 
 class DataDirectorySalvager:
@@ -121,7 +116,7 @@ class DataDirectorySalvager:
         async with scratch_directory(self._scratch) as work_dir:
             require_salvage_space(work_dir, await asyncio.to_thread(source.size_bytes))
             copy, before = work_dir / "data", await asyncio.to_thread(_read_meta_pages, source)
-            await copy_files(source.list_snap_files(), copy / "member/snap")
+            await _copy_with_progress(source.list_snap_files(), copy / "member/snap", report or ignore_progress)
             await copy_files(source.list_wal_files(), copy / "member/wal")
             if await asyncio.to_thread(_read_meta_pages, source) != before:
                 raise TransientError(f"etcd wrote to {data_dir} while it was being copied", code="salvage-copy")
@@ -157,14 +152,27 @@ class DataDirectorySalvager:
         await asyncio.to_thread(_disable_auth_in, DataDirectory.from_path(copy))
         extra_entries = await asyncio.to_thread(commit_all_entries, copy / "member/wal")
         log.info("the backup includes %d raft log entries that were not known to be committed", extra_entries)
-        size_bytes = sum(path.stat().st_size for path in DataDirectory.from_path(copy).list_snap_files())
-        startup_timeout = _BASE_STARTUP_TIMEOUT + timedelta(seconds=size_bytes / _READ_BYTES_PER_SECOND)
-        arguments = ("--force-new-cluster",)
         async with run_scratch_etcd(
-            copy, etcd=Path(etcd.etcd), deadline=startup_timeout, arguments=arguments
+            copy, etcd=Path(etcd.etcd), arguments=("--force-new-cluster",), report=report
         ) as client:
             taker = BackupTaker(scratch=self._scratch, clock=self._clock, by=self._by)
             return await taker.take(client, self._backups, order, report=report)
+
+
+async def _copy_with_progress(sources: Sequence[Path], target: Path, report: ProgressCallback) -> None:
+    copying = asyncio.create_task(copy_files(sources, target))
+    try:
+        while not (await asyncio.wait({copying}, timeout=_PROGRESS_SECONDS))[0]:
+            done, total = _sum_sizes(target / source.name for source in sources), _sum_sizes(sources)
+            report(OperationProgress(stage="copy", done_bytes=done, total_bytes=total))
+    finally:
+        copying.cancel()
+        await asyncio.gather(copying, return_exceptions=True)
+    copying.result()
+
+
+def _sum_sizes(paths: Iterable[Path]) -> int:
+    return sum(path.stat().st_size for path in paths if path.exists())
 
 
 def _require_not_in_use(data_dir: Path) -> None:

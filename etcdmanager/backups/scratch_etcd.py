@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -26,9 +27,11 @@ from etcdmanager.backups.progress import ProgressCallback
 from etcdmanager.backups.restore import RestoreParameters, prepare_restore
 from etcdmanager.backups.restore_tool import build_binaries_report
 from etcdmanager.backups.scratch_directory import scratch_directory
+from etcdmanager.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
 from etcdmanager.etcd.log_line import find_exit_reason
+from etcdmanager.peering.messages import OperationProgress
 
 if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
@@ -37,7 +40,7 @@ _NAME = "scratch"
 _CLIENT_SOCKET = "client:1"
 #: etcd requires a port in unix URLs, and creates a socket with this name in its working directory.
 SCRATCH_PEER_URL = "unix://peer:1"
-_RESTORE_TIMEOUT = timedelta(minutes=30)
+_RESTORE_STALL_TIMEOUT = timedelta(minutes=5)
 #: Interval for polling whether etcd is ready.
 _POLL_INTERVAL = timedelta(milliseconds=100)
 _STOP_SECONDS = 10
@@ -72,7 +75,7 @@ async def run_etcd_from_backup(  # noqa: PLR0913 - the backup, the paths and the
             backups, backup, written_by=written_by, room=work_dir, directories=directories, report=report
         )
         async with run_scratch_etcd(
-            restored.data_dir, etcd=restored.etcd, name=restored.name, arguments=arguments
+            restored.data_dir, etcd=restored.etcd, name=restored.name, arguments=arguments, report=report
         ) as client:
             yield client
 
@@ -116,7 +119,7 @@ async def restore_to_scratch(
         bump_revision=0,
     )
     binaries = [build_binaries_report(installed) for installed in (selected, *inventory.find_all())]
-    await prepare_restore(order, backups=backups, binaries=binaries, deadline=_RESTORE_TIMEOUT, report=report)
+    await prepare_restore(order, backups=backups, binaries=binaries, deadline=_RESTORE_STALL_TIMEOUT, report=report)
     return RestoredDataDir(data_dir=order.incoming, etcd=Path(selected.etcd), name=_NAME)
 
 
@@ -128,6 +131,7 @@ async def run_scratch_etcd(
     name: str = _NAME,
     deadline: timedelta = timedelta(seconds=60),
     arguments: Sequence[str] = (),
+    report: ProgressCallback | None = None,
 ) -> AsyncIterator[EtcdClient]:
     """Run a temporary etcd for the duration of a `with` block, and yield a client for it.
 
@@ -138,7 +142,7 @@ async def run_scratch_etcd(
     Raises:
         VerificationError: If etcd exits before it is ready, which means that it cannot open the data.
         RefusedError: If etcd was killed. This does not imply that the data is bad.
-        DeadlineError: If etcd is not ready within `deadline`. This does not imply that the data is bad either.
+        DeadlineError: If etcd is neither ready nor loading data for the time `deadline`. The data may be good too.
     """
     from etcdmanager.etcd.client import EtcdClient
     from etcdmanager.etcd.inherited_alarms import disarm_inherited_alarms
@@ -159,12 +163,12 @@ async def run_scratch_etcd(
         with _short_path(work_dir) as short:
             async with EtcdClient([f"unix://{short}/{_CLIENT_SOCKET}"]) as client:
                 try:
-                    async with asyncio.timeout(deadline.total_seconds()):
+                    async with timeout_on_stall(deadline) as record, _watch_startup(process.pid, record, report):
                         await _wait_until_ready(client, process, log_path)
                 except TimeoutError as error:
                     raise DeadlineError(
                         (
-                            f"timed out after {deadline} waiting for etcd to serve the backup: "
+                            f"timed out waiting for etcd to serve the backup, with no progress for {deadline}: "
                             f"{_read_exit_reason(log_path)}"
                         ),
                         code="verify-deadline",
@@ -173,6 +177,19 @@ async def run_scratch_etcd(
                 yield client
     finally:
         await _stop_process(process)
+
+
+def _watch_startup(
+    pid: int, record_progress: Callable[[], None], report: ProgressCallback | None
+) -> AbstractAsyncContextManager[None]:
+    started = time.monotonic()
+
+    def on_activity() -> None:
+        record_progress()
+        if report is not None:
+            report(OperationProgress(stage="start etcd", message=f"loading for {time.monotonic() - started:.0f}s"))
+
+    return watch_process_activity(pid, on_activity)
 
 
 def _build_etcd_command(etcd: Path, data_dir: Path, name: str) -> list[str]:

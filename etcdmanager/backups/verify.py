@@ -95,14 +95,16 @@ def verify_light(
         return download_and_verify(backups, name, file, room=scratch, report=report, reopen=reopen)
 
 
-def verify_for_restore(backups: BackupStore, name: str, *, scratch: Path) -> VerifiedBackup:
+def verify_for_restore(
+    backups: BackupStore, name: str, *, scratch: Path, report: ProgressCallback | None = None
+) -> VerifiedBackup:
     """Verify a backup like `verify_light`, and check for conditions that would prevent clients from using it."""
     manifest = backups.read_manifest(name)
     scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryFile(dir=scratch) as file:
         # The manifest of an imported snapshot lists no members. They are read from the database.
         verified = download_and_verify(
-            backups, name, file, room=scratch, reopen=manifest is None or not manifest.cluster_id
+            backups, name, file, room=scratch, report=report, reopen=manifest is None or not manifest.cluster_id
         )
         return replace(verified, survey=read_survey(file, size_bytes=verified.snapshot.db_size_bytes))
 

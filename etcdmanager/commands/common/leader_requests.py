@@ -121,6 +121,25 @@ def _backup_timeout_error(target: Target, within: timedelta) -> DeadlineError:
     )
 
 
+def poll_for_backup(
+    target: Target, read: Callable[[], BackupResponse | None], *, within: timedelta, extend_on_progress: bool = True
+) -> BackupResponse | None:
+    """Poll for the response to a backup request while showing the backup's progress. Return None on timeout."""
+    delay_reporter = _BackupDelayReporter(target)
+
+    def read_response() -> BackupResponse | None:
+        delay_reporter.report_if_due()
+        return read()
+
+    response = poll_for_response(read_response, within=within)
+    while response is None and extend_on_progress:
+        left = within - timedelta(seconds=time.monotonic() - delay_reporter.advanced_at)
+        if left <= timedelta():
+            break
+        response = poll_for_response(read_response, within=left)
+    return response
+
+
 def request_backup_and_wait(
     target: Target, request: BackupRequest, *, within: timedelta, extend_on_progress: bool = True
 ) -> str:
@@ -135,21 +154,12 @@ def request_backup_and_wait(
     control = target.control
     control.request_backup(request)
     target.wake_leader()
-    delay_reporter = _BackupDelayReporter(target)
-
-    def read_response() -> BackupResponse | None:
-        delay_reporter.report_if_due()
-        return control.read_backup_response(request.id)
-
-    started_at = delay_reporter.advanced_at
-    response = poll_for_response(read_response, within=within)
-    while response is None and extend_on_progress:
-        left = within - timedelta(seconds=time.monotonic() - delay_reporter.advanced_at)
-        if left <= timedelta():
-            break
-        response = poll_for_response(read_response, within=left)
+    started_at = time.monotonic()
+    response = poll_for_backup(
+        target, lambda: control.read_backup_response(request.id), within=within, extend_on_progress=extend_on_progress
+    )
     if response is None:
-        extended_seconds = delay_reporter.advanced_at - started_at if extend_on_progress else 0
+        extended_seconds = time.monotonic() - started_at - within.total_seconds() if extend_on_progress else 0
         raise _backup_timeout_error(target, within + timedelta(seconds=int(extended_seconds)))
     if not response.backup:
         raise AgentError(

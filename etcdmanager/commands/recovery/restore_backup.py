@@ -28,6 +28,7 @@ from agents.cli.confirm import (
     prompt_for_confirmation,
 )
 from agents.cli.core import CommonOptions, get_common_options, print_result
+from agents.cli.progress import StepReporter
 from agents.codec.encode import encode_attributes
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import SpecError, VerificationError
@@ -41,6 +42,7 @@ from etcdmanager.backups.verify import (
     record_verification,
     verify_for_restore,
 )
+from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.backup_argument import (
     AUTO,
     add_backup_argument,
@@ -127,7 +129,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="wait for the restore to finish (the default)",
     )
     parser.add_argument(
-        "--timeout", default="30m", metavar="DURATION", help="wait at most DURATION for the restore (default 30m)"
+        "--timeout",
+        default="30m",
+        metavar="DURATION",
+        help="stop waiting after DURATION without progress (default 30m)",
     )
     parser.add_argument(
         "--progress",
@@ -278,7 +283,7 @@ def _build_plan(
         without_data=tuple(backup for backup in stored if not backup.size_bytes and backup.taken_at > listed.taken_at),
         own_store=_differing_local_store(target, arguments.config),
         beyond=_find_later_deltas(backups, listed, stored, chosen) if verify and point is None else None,
-        told=value_or_none(try_observe(lambda: read_report(target.store, target.etcd))) if verify else None,
+        told=value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
     )
 
 
@@ -320,7 +325,9 @@ def _verify_backup(
 ) -> VerifiedBackup:
     """Download and verify the backup. If it is corrupt, the error's hint names the newest other verified backup."""
     try:
-        return verify_for_restore(target.backups, listed.text, scratch=scratch)
+        return verify_for_restore(
+            target.backups, listed.text, scratch=scratch, report=show_backup_progress(StepReporter(), listed.text)
+        )
     except VerificationError as error:
         if alternatives := target.backups.find_newest_verified(
             [backup for backup in stored if backup is not listed], at_most=1

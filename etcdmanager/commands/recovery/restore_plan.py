@@ -11,6 +11,7 @@ from agents.codec.encode import encode_attributes
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.preflight import describe_newer_data, is_leader_report_fresh
+from etcdmanager.backups.restore_space import describe_space_shortage
 from etcdmanager.backups.store import ListedBackup
 from etcdmanager.backups.survey import build_restore_warnings
 from etcdmanager.backups.verify import VerifiedBackup
@@ -143,12 +144,27 @@ def format_restore_plan(plan: RestorePlan, arguments: argparse.Namespace, *, dec
 
 
 def format_data_warnings(plan: RestorePlan) -> list[str]:
-    """Return warnings about backup contents that may block clients or that the restore will change."""
+    """Return warnings about disk space, and about backup contents that may block clients or will be changed."""
     survey, target = plan.verified.survey, plan.target
-    if survey is None:
+    warnings = _find_space_shortages(plan)
+    if survey is not None:
+        expects_kubernetes = bool(target.kops_cluster) and target.etcd == "main" and not plan.judgement.chosen.cluster
+        warnings += build_restore_warnings(survey, expects_kubernetes=expects_kubernetes)
+    return [f"Warning: {text}" for text in warnings]
+
+
+def _find_space_shortages(plan: RestorePlan) -> list[str]:
+    if plan.told is None or plan.told.is_stale(plan.judgement.found.now):
         return []
-    expects_kubernetes = bool(target.kops_cluster) and target.etcd == "main" and not plan.judgement.chosen.cluster
-    return [f"Warning: {text}" for text in build_restore_warnings(survey, expects_kubernetes=expects_kubernetes)]
+    size_bytes = plan.verified.snapshot.db_size_bytes
+    shortages = (
+        describe_space_shortage(
+            m.name, free_bytes=m.disk_free_bytes, backup_bytes=size_bytes, live_bytes=m.db_size_bytes
+        )
+        for m in plan.told.members
+        if m.disk_free_bytes
+    )
+    return list(filter(None, shortages))
 
 
 def format_store_warnings(plan: RestorePlan) -> list[str]:

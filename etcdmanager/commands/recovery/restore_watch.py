@@ -8,8 +8,10 @@ restore is unknown, and the user is warned that it may still run.
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 import time
+from collections import defaultdict
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from enum import Enum
@@ -26,15 +28,16 @@ from agents.errors import (
     VerificationError,
     none_on_error,
 )
-from etcdmanager.commands.common.leader_requests import poll_for_response
+from agents.values.transfers import TransferEstimator
+from etcdmanager.commands.common.leader_requests import poll_for_backup, poll_for_response
 from etcdmanager.commands.common.target import Target
 from etcdmanager.commands.recovery.cancel_restore import cancel_queued_restore
 from etcdmanager.control.backup_request import BackupResponse
-from etcdmanager.control.progress import RESTORE_PHASES, MemberProgress, RestoreProgressReport, render_progress
+from etcdmanager.control.progress import RESTORE_PHASES, RestoreProgressReport, render_progress
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
-from etcdmanager.status.formatting import format_progress_bar, format_size
+from etcdmanager.status.formatting import format_progress_bar
 from etcdmanager.status.read import read_report
 
 _POLL_SECONDS = 0.4
@@ -45,6 +48,8 @@ _STORE_OUTAGE_LIMIT_SECONDS = 60.0
 _NO_LEADER_SECONDS = 20.0
 #: Interval between checks of the reason why the restore is not advancing.
 _STALL_CHECK_SECONDS = 4.0
+#: Interval between progress lines if stderr is not a terminal.
+_LOG_INTERVAL_SECONDS = 15.0
 _BAR_WIDTH = 24
 #: Description of the last restore step. This step runs after the restore is recorded as finished, while the new cluster
 #: already serves clients.
@@ -56,7 +61,7 @@ class RestoreProgressStyle(Enum):
 
     #: A progress bar on a single line that is redrawn in place.
     BAR = "bar"
-    #: One line per finished phase.
+    #: One line per finished phase, and an occasional line during a long phase.
     LINES = "lines"
     #: One JSON document per change.
     JSON = "json"
@@ -75,6 +80,8 @@ class RestoreWatcher:
         self._printed_phases: tuple[str, ...] = ()
         self._last_progress: RestoreProgressReport | None = None
         self._stall_reason = ""
+        self._estimators: defaultdict[str, TransferEstimator] = defaultdict(TransferEstimator)
+        self._logged_at = time.monotonic()
         self._stall_checked_at = time.monotonic()
         #: Monotonic time at which the restore last entered a phase or a member last reported progress.
         self._advanced_at = time.monotonic()
@@ -83,12 +90,12 @@ class RestoreWatcher:
         """Wait for the restore to finish and return the record of its success (the receipt).
 
         Raises:
-            DeadlineError: If `timeout` expires first.
+            DeadlineError: If the restore makes no progress for the time `timeout`.
             AgentError: If the restore was aborted. The subclass depends on the failure's code.
         """
-        started = time.monotonic()
+        self._advanced_at = time.monotonic()
         try:
-            return self._poll_until_finished(started + timeout.total_seconds())
+            return self._poll_until_finished(timeout)
         except KeyboardInterrupt:
             self._handle_interrupt()
             raise
@@ -111,7 +118,11 @@ class RestoreWatcher:
             return self._control.read_backup_response(receipt.undo_request)
 
         try:
-            response = poll_for_response(read_response, within=timeout)
+            response = (
+                poll_for_response(read_response, within=timeout)
+                if self._style is RestoreProgressStyle.JSON
+                else poll_for_backup(self._target, read_response, within=timeout)
+            )
         except KeyboardInterrupt:
             list_hint = f"etcd-manager list-backups {self._target.etcd} will show it as pre-restore"
             self._print_line(f"the restore is complete, but the replaced data is still being backed up ({list_hint})")
@@ -120,9 +131,9 @@ class RestoreWatcher:
             self._print_finished_phase("save", time.monotonic() - started)
         return response
 
-    def _poll_until_finished(self, deadline: float) -> RestoreReceipt:
+    def _poll_until_finished(self, timeout: timedelta) -> RestoreReceipt:
         unreachable_since: float | None = None
-        while time.monotonic() < deadline:
+        while time.monotonic() - self._advanced_at < timeout.total_seconds():
             outcome: RestoreReceipt | RestoreFailure | None = None
             try:
                 outcome = self._poll_once()
@@ -231,15 +242,20 @@ class RestoreWatcher:
             return
         for phase, seconds in progress.took.items():
             self._print_finished_phase(phase, seconds)
+        now = time.monotonic()
+        members = "  ".join(
+            f"{name} {self._estimators[name].describe(member.step, member.done, member.total, now=now)}"
+            for name, member in sorted(progress.members.items())
+        )
+        if self._style is RestoreProgressStyle.LINES and members and now - self._logged_at >= _LOG_INTERVAL_SECONDS:
+            self._logged_at = now
+            self._print_line(f" ▸ {progress.phase:<9} {members}")
         if self._style is RestoreProgressStyle.BAR:
-            members = "  ".join(
-                _format_member_progress(name, member) for name, member in sorted(progress.members.items())
-            )
             line = (
                 f" ▸ {progress.phase:<9} {format_progress_bar(progress.fraction, width=_BAR_WIDTH)} "
                 f"{progress.fraction:4.0%}  {members} {progress.message}"
             )
-            sys.stderr.write(f"\r\x1b[K{line[:150]}")
+            sys.stderr.write(f"\r\x1b[K{line[: shutil.get_terminal_size((150, 0)).columns - 1]}")
             sys.stderr.flush()
 
     def _print_finished_phase(self, phase: str, seconds: float) -> None:
@@ -292,12 +308,6 @@ class RestoreWatcher:
         self._print_line(
             "a manager is already running the restore; it continues in the background (see etcd-manager status)"
         )
-
-
-def _format_member_progress(name: str, member: MemberProgress) -> str:
-    if not member.total:
-        return f"{name} {member.step}"
-    return f"{name} {member.step} {format_size(member.done)}/{format_size(member.total)}"
 
 
 #: Maps the prefix of a failure code to an error class, which in turn determines the exit code.

@@ -16,12 +16,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agents.cli.core import format_table, get_common_options, print_result
+from agents.cli.progress import StepReporter
 from agents.codec.encode import encode_attributes
 from agents.errors import NotFoundError, VerificationError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
 from agents.values.durations import format_age
+from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.cluster.spec_checks import resolve_etcd_version
 from etcdmanager.commands.common.node_config import require_node_config
 from etcdmanager.commands.common.target import Target, add_cluster_arguments, current_user, resolve_node_target
@@ -177,7 +179,9 @@ def _create_backup(arguments: argparse.Namespace, config: ManagerConfig, trashed
     salvager = DataDirectorySalvager(
         target.backups, directories=binary_dirs, scratch=scratch, clock=SystemClock(), by=current_user()
     )
-    taken = asyncio.run(salvager.back_up_stopped(chosen.path, order))
+    taken = asyncio.run(
+        salvager.back_up_stopped(chosen.path, order, report=show_backup_progress(StepReporter(), chosen.name))
+    )
     stats = f"revision {taken.revision}, {format_count(taken.keys)} keys"
     text = f"saved data-trashcan/{chosen.name} as pinned backup {taken.name}: {stats}"
     target.control.ring_doorbell()

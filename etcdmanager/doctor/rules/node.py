@@ -14,8 +14,8 @@ from etcdmanager.doctor.view import DoctorView
 from etcdmanager.member.tls.inventory import MemberCertificate
 from etcdmanager.status.formatting import format_size
 
-#: Required free space as a multiple of the database size. With less, a snapshot and a restored copy do not fit next to
-#: the database. Safety rule S10 requires the same factor.
+#: Required free space as a multiple of the database size. With less, a restore and its pre-restore backup may not fit
+#: next to the database (safety rule S10).
 _FREE_SPACE_FACTOR = 2.5
 _MIN_FREE_SPACE_RATIO = 0.1
 _MIN_FREE_INODE_RATIO = 0.05

@@ -19,6 +19,7 @@ from agents.errors import (
     AccessError,
     AgentError,
     ConflictError,
+    DeadlineError,
     InvariantError,
     NotFoundError,
     RefusedError,
@@ -27,6 +28,7 @@ from agents.errors import (
 )
 from etcdmanager.backups.manifest import BackupManifest
 from etcdmanager.backups.revision_bump import BUMP, compute_revision_bump
+from etcdmanager.backups.stalls import timeout_on_stall
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
@@ -49,10 +51,15 @@ from etcdmanager.peering import messages as m
 
 log = logging.getLogger(__name__)
 
-#: Timeout for preparing a restore on one member. Downloading 8 GiB at 30 MB/s takes under five minutes, and unpacking
-#: and restoring take as long again.
+#: Time for which a member may report no progress while it prepares a restore. A member that is still reachable gives
+#: up sooner.
 PREPARE_TIMEOUT = timedelta(minutes=10)
+#: Every RPC needs a deadline. This one is out of reach for a restore that is making progress.
+_PREPARE_RPC_DEADLINE = timedelta(days=7)
+#: etcd reports no progress while it hashes or counts keys, so the timeout is this base plus the time to read the
+#: database at `_SLOWEST_READ_BYTES_PER_SECOND`, which is a tenth of the speed of the smallest gp3 volume.
 HASH_TIMEOUT = timedelta(seconds=60)
+_SLOWEST_READ_BYTES_PER_SECOND = 12 << 20
 #: Time for which the pre-restore backup is protected from deletion (pinned). The backup is dated by the last write to
 #: the old cluster. If that write was long ago, the retention policy would soon delete an unpinned backup.
 PRE_RESTORE_PIN_DURATION = timedelta(days=30)
@@ -223,10 +230,21 @@ class RestoreExecutor:
     async def _prepare_member(
         self, order: ActionContext, peer: str, request: m.PrepareRestoreRequest, claim: RestoreClaim
     ) -> None:
-        on_progress, header = self._get_progress_report(claim).make_member_callback(peer), order.authority.header
-        prepared = await self._calls.get_connection(peer).prepare_restore(
-            request, header, deadline=PREPARE_TIMEOUT, on_progress=on_progress
-        )
+        publish, header = self._get_progress_report(claim).make_member_callback(peer), order.authority.header
+        try:
+            async with timeout_on_stall(PREPARE_TIMEOUT) as record_progress:
+
+                def on_progress(update: m.OperationProgress) -> None:
+                    record_progress()
+                    publish(update)
+
+                prepared = await self._calls.get_connection(peer).prepare_restore(
+                    request, header, deadline=_PREPARE_RPC_DEADLINE, on_progress=on_progress
+                )
+        except TimeoutError as error:
+            raise DeadlineError(
+                f"timed out preparing the restore on {peer}: no progress for {PREPARE_TIMEOUT}", code="restore-deadline"
+            ) from error
         log.info(
             "peer %s prepared the restore of backup %s at revision %d in %d ms",
             peer,
@@ -256,9 +274,11 @@ class RestoreExecutor:
         statuses = await asyncio.gather(*(client.status(deadline=SHORT_TIMEOUT) for client in clients.values()))
         manifest = await asyncio.to_thread(self._dependencies.backups.read_manifest, claim.backup)
         revision = compute_restored_revision(manifest, claim, lowest=min(status.revision for status in statuses))
+        size_bytes = max(status.db_size_bytes for status in statuses)
+        timeout = HASH_TIMEOUT + timedelta(seconds=size_bytes // _SLOWEST_READ_BYTES_PER_SECOND)
         try:
-            await _require_equal_hashes(clients, revision)
-            keys = await next(iter(clients.values())).count(revision=revision, deadline=HASH_TIMEOUT)
+            await _require_equal_hashes(clients, revision, timeout)
+            keys = await next(iter(clients.values())).count(revision=revision, deadline=timeout)
         except NotFoundError as error:
             if error.code != "etcd-compacted":
                 raise
@@ -266,7 +286,7 @@ class RestoreExecutor:
             # before this check ran (there was no leader, or the store was unavailable). Compare the newest revision
             # that all members have instead. The members were already found to have identical data when they prepared
             # the restore.
-            await _require_equal_hashes(clients, min(status.revision for status in statuses))
+            await _require_equal_hashes(clients, min(status.revision for status in statuses), timeout)
             keys = manifest.keys if manifest is not None else 0
         if manifest is not None and manifest.has_statistics and (keys != manifest.keys or revision < manifest.revision):
             raise VerificationError(
@@ -458,11 +478,11 @@ def _add_supersede_hint() -> Iterator[None]:
         raise
 
 
-async def _require_equal_hashes(clients: Mapping[str, EtcdClient], revision: int) -> None:
+async def _require_equal_hashes(clients: Mapping[str, EtcdClient], revision: int, deadline: timedelta) -> None:
     """Raise `VerificationError` unless all members have the same key hash at `revision`."""
     member_clients = clients.values()
     hashes = await fetch_comparable_hashes(
-        lambda at: asyncio.gather(*(client.hash_kv(revision=at, deadline=HASH_TIMEOUT) for client in member_clients)),
+        lambda at: asyncio.gather(*(client.hash_kv(revision=at, deadline=deadline) for client in member_clients)),
         revision,
     )
     if len({h.compact_revision for h in hashes}) != 1:

@@ -14,7 +14,7 @@ from etcdmanager.leader.state.view import ClusterView
 from etcdmanager.peering.work import WorkExclusion, WorkKind, find_exclusion
 
 #: An operation on a member (such as a backup or a defragmentation) that has run this long is considered hung and no
-#: longer delays other actions. For comparison, a restore of 8 GiB is allowed ten minutes.
+#: longer delays other actions.
 HUNG_WORK_AGE = timedelta(hours=1)
 
 

@@ -45,9 +45,8 @@ from etcdmanager.leader.rules.restore_refusals import (
 )
 from etcdmanager.leader.state.view import DataDirState, ObservedPeer, Restoring, Running, find_majority_token
 
-#: Maximum time from the start of a restore until all members are ready to switch to the restored data. Preparing 400 MB
-#: takes seconds, and 8 GiB (etcd's largest recommended database) takes about five minutes at 30 MB/s. The value is
-#: twice that. A longer one would only delay the report of a failure.
+#: Maximum time for which a restore waits for a member that does not respond or stays open to clients. The time that the
+#: members spent preparing is added. Preparing itself has no deadline, and fails only if it stalls.
 PREPARE_DEADLINE = timedelta(minutes=10)
 
 #: Instructions for including a member with corrupt state in the restore. --gone does not help, because it applies only
@@ -266,7 +265,7 @@ def claim_restore(view: Restoring) -> a.RuleResult:
 
 
 def abort_hopeless(view: Restoring) -> a.RuleResult:
-    """Abort before the point of no return if a step failed permanently or too often, or time has run out."""
+    """Abort before the point of no return if a step failed permanently or too often, or a member blocks it."""
     claim = view.claim
     if claim is None or claim.committing_at is not None:
         return None
@@ -278,7 +277,9 @@ def abort_hopeless(view: Restoring) -> a.RuleResult:
     damaged = [p for p in view.target_peers if p.holds is DataDirState.DAMAGED]
     if damaged:
         return _build_abort_action(view, claim, "S1-damaged-state", f"{damaged[0].id}: {damaged[0].problem}")
-    if view.seen.now - claim.claimed_at > PREPARE_DEADLINE:
+    is_blocked = view.missing_members or any(p.quarantined and p.exposed for p in find_old_cluster_peers(view, claim))
+    preparing_ms = max((p.prepared.duration_ms for p in view.target_peers if p.prepared is not None), default=0)
+    if is_blocked and view.seen.now - claim.claimed_at > PREPARE_DEADLINE + timedelta(milliseconds=preparing_ms):
         return _build_abort_action(
             view,
             claim,

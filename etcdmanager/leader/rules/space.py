@@ -24,7 +24,8 @@ from etcdmanager.leader.rules.versions import sort_by_restart_order
 from etcdmanager.leader.rules.versions_gates import PendingRestart, check_all_members_serving, check_no_learner
 from etcdmanager.leader.state.view import ObservedPeer, Running
 
-#: Free disk space that a restore needs, as a multiple of the live database's size (safety rule S10).
+#: Free disk space for a restore and its pre-restore backup, as a multiple of the live database's size: the restored
+#: data, a copy of the replaced data, and half a database for logs and growth (safety rule S10).
 RESTORE_SPACE_FACTOR = 2.5
 #: Lower bound for the free space that a restore needs. Even a small cluster needs 200 MB for its log, regardless of the
 #: database's size.

@@ -50,9 +50,9 @@ from etcdmanager.replication.spool import UploadFailures
 
 log = logging.getLogger(__name__)
 
-#: Timeout for preparing a restore: three times what it takes to download and restore 8 GiB at 10 MB/s. The leader
-#: enforces its own deadline.
-_PREPARE_TIMEOUT = timedelta(minutes=60)
+#: Time without progress after which preparing a restore fails. It covers the final sync of a large database to a slow
+#: disk, and is shorter than the leader's limit so that the member reports the cause.
+_PREPARE_STALL_TIMEOUT = timedelta(minutes=5)
 
 
 class MemberJobs:
@@ -377,7 +377,7 @@ class MemberJobs:
                 order,
                 backups=await self._open_backup_store(request.storage),
                 binaries=tuple(build_binaries_report(installed) for installed in binaries),
-                deadline=_PREPARE_TIMEOUT,
+                deadline=_PREPARE_STALL_TIMEOUT,
                 report=report,
             )
             async with member.desire:

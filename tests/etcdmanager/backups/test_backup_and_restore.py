@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from agents.clock import SystemClock
-from agents.errors import AccessError, NotFoundError, RefusedError, TransientError, VerificationError
+from agents.errors import AccessError, DeadlineError, NotFoundError, RefusedError, TransientError, VerificationError
 from agents.stores.local import LocalStore
 from agents.values.versions import Version
 from etcdmanager.backups.bolt import read_contents
@@ -100,6 +100,7 @@ def restore_backup(
     version: str = VERSION,
     bump: int = 1_000_000,
     programs: Path | None = None,
+    deadline: timedelta = MINUTE,
 ) -> PreparedRestore:
     order = RestoreParameters(
         backup=name,
@@ -113,7 +114,7 @@ def restore_backup(
     seen: list[OperationProgress] = []
     binaries = [build_binaries_report(programs or etcd_binaries(version))]
     prepared = asyncio.run(
-        prepare_restore(order, backups=backups, binaries=binaries, deadline=MINUTE, report=seen.append)
+        prepare_restore(order, backups=backups, binaries=binaries, deadline=deadline, report=seen.append)
     )
     assert {progress.stage for progress in seen} >= {"download", "verify", "restore"}
     return prepared
@@ -399,6 +400,48 @@ def test_restore_preparation_fails_on_disk_error_while_etcdutl_runs(
     with pytest.raises(TransientError, match="Input/output error"):
         restore_backup(backups, taken.name, tmp_path / "data", programs=slow.parent)
     assert not list(tmp_path.glob("*data*"))
+
+
+def wrap_etcdutl(etcd: RunningEtcd, directory: Path, *, after_restore: str) -> Path:
+    """Install an etcdutl that runs a bash command after `snapshot restore`, and return its directory."""
+    tool = directory / VERSION / "etcdutl"
+    tool.parent.mkdir()
+    tool.write_text(
+        f'#!/bin/bash\nexec 9<"$3"\n{etcd.binaries}/etcdutl "$@" || exit\n'
+        f'[ "$2" = restore ] || exit 0\n{after_restore}\n'
+    )
+    tool.chmod(0o755)
+    return tool.parent
+
+
+def test_restore_preparation_outlasts_deadline_while_etcdutl_is_working(
+    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path
+) -> None:
+    taken = take_backup(etcd, backups, tmp_path / "scratch")
+    programs = wrap_etcdutl(etcd, tmp_path, after_restore="while ((SECONDS < 7)); do :; done")
+
+    prepared = restore_backup(backups, taken.name, tmp_path / "data", programs=programs, deadline=timedelta(seconds=5))
+
+    assert prepared.duration_ms > 5000
+
+
+def test_restore_preparation_times_out_if_etcdutl_hangs(
+    etcd: RunningEtcd, backups: BackupStore, tmp_path: Path
+) -> None:
+    taken = take_backup(etcd, backups, tmp_path / "scratch")
+    programs = wrap_etcdutl(etcd, tmp_path, after_restore="exec sleep 600")
+
+    with pytest.raises(DeadlineError, match="no progress"):
+        restore_backup(backups, taken.name, tmp_path / "data", programs=programs, deadline=timedelta(seconds=1))
+    assert not list(tmp_path.glob("*data*"))
+
+
+def test_snapshot_blocks_are_freed_while_etcdutl_runs(etcd: RunningEtcd, backups: BackupStore, tmp_path: Path) -> None:
+    taken = take_backup(etcd, backups, tmp_path / "scratch")
+    until_freed = "until (($(stat -Lc %b /dev/fd/9) < 200)); do ((SECONDS < 30)) || exit 1; sleep 0.05; done"
+    programs = wrap_etcdutl(etcd, tmp_path, after_restore=until_freed)
+
+    assert restore_backup(backups, taken.name, tmp_path / "data", programs=programs).keys == taken.keys
 
 
 def test_temporary_etcd_starts_in_directory_with_long_path(

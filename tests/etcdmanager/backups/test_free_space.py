@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 
 from agents.errors import RefusedError
-from etcdmanager.backups import salvage, verify
+from etcdmanager.backups import restore_space, salvage, verify
 
 
 @pytest.mark.parametrize(
-    "require_room", [verify.require_free_space, salvage.require_salvage_space], ids=["unpacking", "salvaging"]
+    "require_room",
+    [verify.require_free_space, salvage.require_salvage_space, restore_space.require_restore_space],
+    ids=["unpacking", "salvaging", "restoring"],
 )
 def test_copy_is_refused_if_disk_space_is_insufficient(
     require_room: Callable[[Path, int], None], tmp_path: Path
@@ -21,3 +23,22 @@ def test_copy_is_refused_if_disk_space_is_insufficient(
     with pytest.raises(RefusedError) as error:
         require_room(tmp_path, 1 << 60)
     assert error.value.code == "S10-disk-room"
+
+
+@pytest.mark.parametrize(
+    ("free_gib", "expected"),
+    [
+        (5, "the restore will be refused; grow its volume by 14 GiB"),
+        (
+            10,
+            "will only be in data-trashcan/; grow its volume by 8 GiB",
+        ),
+        (18, ""),
+    ],
+)
+def test_space_shortage_for_8_gib_database_names_outcome_and_size(free_gib: int, expected: str) -> None:
+    text = restore_space.describe_space_shortage(
+        "a", free_bytes=free_gib << 30, backup_bytes=8 << 30, live_bytes=8 << 30
+    )
+    assert expected in text
+    assert bool(text) == bool(expected)

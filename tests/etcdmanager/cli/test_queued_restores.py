@@ -6,6 +6,7 @@ import io
 import json
 import os
 import shutil
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -27,7 +28,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.control.history import ClusterHistory
 from etcdmanager.control.leader_report import LeaderReport
-from etcdmanager.control.progress import RestoreProgressReport
+from etcdmanager.control.progress import MemberProgress, RestoreProgressReport
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.restore_command import RestoreCommand, RestoreRequest
 from etcdmanager.control.store import ControlStore
@@ -136,6 +137,33 @@ def test_queued_restore_reports_why_it_is_waiting(
 
     assert code == ExitCode.TIMEOUT
     assert "still queued: restore-waits-for-peers: 1 of 3 peers are ready; start them" in err
+
+
+@pytest.mark.usefixtures("hurried")
+def test_watcher_outlasts_timeout_and_shows_time_left_while_restore_advances(
+    store: LocalStore, control: ControlStore, sample: SampleBackups, run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    del sample
+    run("restore-backup", "latest", *YES, "--no-wait")
+    command = control.observe().open_commands[0].command
+    receipt = RestoreReceipt(
+        command=command.name, backup=command.backup, finished_at=EARLIER, members=(), revision=1, keys=1
+    )
+    started = time.monotonic()
+
+    class AdvancingRestore(ControlStore):
+        def read_progress(self, _: str) -> RestoreProgressReport:
+            download = MemberProgress(step="download", done=int((time.monotonic() - started) * 1e8), total=8 << 30)
+            return RestoreProgressReport(phase="prepare", updated_at=EARLIER, members={"etcd-a": download})
+
+        def read_receipt(self, _: str) -> RestoreReceipt | None:
+            return receipt if "left" in capsys.readouterr().err and time.monotonic() - started > 2 else None
+
+    target = Target(cluster=CLUSTER, etcd="main", store=store)
+    style = restore_watch.RestoreProgressStyle.BAR
+    watcher = restore_watch.RestoreWatcher(target, AdvancingRestore(store), command, style=style)
+
+    assert watcher.wait_until_finished(timedelta(seconds=1.5)) == receipt
 
 
 def test_restore_deadline_uses_store_clock_if_local_clock_is_behind(

@@ -397,6 +397,15 @@ def test_old_cluster_keeps_serving_if_member_is_down_before_point_of_no_return()
     assert len(world.receipts) == 1
 
 
+def test_restore_completes_if_preparing_takes_hours() -> None:
+    world = running_world()
+    queue_restore(world)
+    world.run_round()
+    world.now += timedelta(hours=3)
+    world.settle()
+    assert (len(world.receipts), world.failed) == (1, {})
+
+
 def test_restore_times_out_if_member_never_returns() -> None:
     world = running_world()
     command = queue_restore(world)

@@ -1,0 +1,90 @@
+"""The disk space that a restore needs (safety rule S10), and how a restore gets by with one copy of the database.
+
+etcd's restore tool copies the unpacked snapshot from start to end, and never reads it again. The blocks that it has
+copied are freed while it runs, so the snapshot and the copy together take little more than one database.
+"""
+
+from __future__ import annotations
+
+import math
+import shutil
+import tempfile
+from pathlib import Path
+from typing import IO
+
+from agents.errors import RefusedError
+from agents.values.sizes import format_size
+
+#: Space for two preallocated WAL files, and a reserve for the etcd that is running on the same volume.
+_FIXED_BYTES = 256 << 20
+#: Maximum space for the blocks that the tool has copied but that are not freed yet.
+_MAX_OVERLAP_BYTES = 512 << 20
+#: Shares of an ext4 volume that are left after its metadata, and after the 5% that are reserved for root.
+_DATA_SHARE, _USABLE_SHARE = 0.98, 0.93
+#: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE. Source: fallocate(2).
+_PUNCH_HOLE = 0x01 | 0x02
+
+
+def compute_restore_space(db_size_bytes: int, *, can_free_blocks: bool = True) -> int:
+    """Return the free bytes that restoring a database of this size needs. No I/O."""
+    overlap = min(db_size_bytes, _MAX_OVERLAP_BYTES) if can_free_blocks else db_size_bytes
+    return db_size_bytes + overlap + _FIXED_BYTES
+
+
+def compute_salvage_space(data_bytes: int) -> int:
+    """Return the free bytes that backing up a stopped data directory needs. No I/O.
+
+    The directory is copied, and the backup's page check takes a few percent more.
+    """
+    return data_bytes + data_bytes // 8 + _FIXED_BYTES // 2
+
+
+def describe_space_shortage(member: str, *, free_bytes: int, backup_bytes: int, live_bytes: int) -> str:
+    """Describe a volume that is too small for a restore or its pre-restore backup, or return "". No I/O."""
+    to_restore = compute_restore_space(backup_bytes)
+    # The live member's write-ahead log is copied too.
+    to_undo = max(to_restore, backup_bytes + compute_salvage_space(live_bytes) + _FIXED_BYTES) if live_bytes else 0
+    if free_bytes >= max(to_restore, to_undo):
+        return ""
+    growth_gib = _compute_growth_gib(max(to_restore, to_undo) - free_bytes)
+    outcome = (
+        "the restore will be refused"
+        if free_bytes < to_restore
+        else "the restore fits but the pre-restore backup does not, so the replaced data will only be in data-trashcan/"
+    )
+    return f"{member} has {format_size(free_bytes)} free: {outcome}; grow its volume by {growth_gib} GiB"
+
+
+def require_restore_space(directory: Path, db_size_bytes: int, *, unpacked_bytes: int = 0) -> None:
+    """Raise RefusedError unless a database of this size can be restored in `directory`.
+
+    `unpacked_bytes` is the part of the snapshot that is already on the disk.
+    """
+    with tempfile.TemporaryFile(dir=directory) as probe:
+        needed = compute_restore_space(db_size_bytes, can_free_blocks=free_blocks(probe, 1 << 20)) - unpacked_bytes
+    usage = shutil.disk_usage(directory)
+    if usage.free < needed:
+        volume_gib = math.ceil(usage.total / _DATA_SHARE / (1 << 30)) + _compute_growth_gib(needed - usage.free)
+        raise RefusedError(
+            (
+                f"not enough disk space to restore a database of {db_size_bytes >> 20} MiB: "
+                f"{directory.parent} has {usage.free >> 20} MiB free, but {needed >> 20} MiB are needed"
+            ),
+            code="S10-disk-room",
+            hint=(
+                f"grow the volume to at least {volume_gib} GiB, "
+                f"or free {math.ceil((needed - usage.free) / (1 << 20))} MiB on it"
+            ),
+        )
+
+
+def free_blocks(file: IO[bytes], length: int) -> bool:
+    """Free the disk blocks of the first `length` bytes of a file. Return False if the file system cannot do so."""
+    import ctypes
+
+    fallocate = ctypes.CDLL(None).fallocate
+    return bool(fallocate(file.fileno(), _PUNCH_HOLE, ctypes.c_int64(0), ctypes.c_int64(length)) == 0)
+
+
+def _compute_growth_gib(missing_bytes: int) -> int:
+    return math.ceil(missing_bytes / _USABLE_SHARE / (1 << 30))
