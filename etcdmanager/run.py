@@ -4,6 +4,7 @@
                ├─ member loop      keeps the local etcd in its desired state (etcd outlives the manager)
                ├─ names            maintains the members' host names while no leader publishes them
                ├─ lock controller  renews or watches the leader lock
+               ├─ lease exchange   on the leader: renews its leases with the other managers
                ├─ wake relay       lets commands on this machine trigger an immediate reconcile pass
                ├─ leader loop      on the leader: observes, decides, executes
                ├─ deltas           on the leader: streams every change to the backup store
@@ -27,7 +28,7 @@ from contextlib import ExitStack
 from datetime import timedelta
 
 from agents.clock import SystemClock
-from agents.errors import AgentError, InvariantError
+from agents.errors import InvariantError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.host.protocol import Host
@@ -53,8 +54,9 @@ from etcdmanager.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import BackupPolicy
 from etcdmanager.leader.version_sweeper import is_manager_document, sweep_old_versions
-from etcdmanager.leadership.controller import LockController
-from etcdmanager.leadership.lock import LeaderLock
+from etcdmanager.leadership.election import Election
+from etcdmanager.leadership.elector import ElectionSetup, PeerGroup
+from etcdmanager.leadership.lease_exchange import LeaseExchange
 from etcdmanager.leadership.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate
 from etcdmanager.leadership.store_check import ConditionalWriteCheck
 from etcdmanager.member.handlers import MemberHandlers
@@ -80,6 +82,7 @@ from etcdmanager.member.tls.credentials import EtcdCredentials, ReloadableEtcdCa
 from etcdmanager.peering.client import LocalPeerClient, PeerClient
 from etcdmanager.peering.discovery import Discovery, FileDiscovery, ProtokubeDiscovery, StaticDiscovery
 from etcdmanager.peering.gossip import Gossip
+from etcdmanager.peering.leases import LEASES
 from etcdmanager.peering.messages import CAPABILITY, PROMISES, PeerInfo
 from etcdmanager.peering.renewal import ManagerTls, renew_periodically
 from etcdmanager.peering.server import PeerServer
@@ -205,7 +208,7 @@ class Manager:
         local_peer = PeerInfo(
             id=identity.peer_id,
             endpoints=(format_endpoint(identity.address, config.grpc_port),),
-            capabilities=(CAPABILITY, PROMISES),
+            capabilities=(CAPABILITY, PROMISES, LEASES),
         )
         gossip = Gossip(
             local_peer,
@@ -243,13 +246,9 @@ class Manager:
             is_restore_queued=is_restore_queued,
             look_now=wake_event.set,
         )
-        group = KnownManagers(gossip)
-        etcds = EtcdConnections(group, credentials=credentials, authorities=authorities)
-        lock = LeaderLock(
-            self._open_lock_store(),
-            _new_lock_candidate(identity, held),
-            reluctance=lambda: _lock_acquisition_delay(gossip),
-        )
+        etcds = EtcdConnections(group := KnownManagers(gossip), credentials=credentials, authorities=authorities)
+        lock = self._create_election(setup, _new_lock_candidate(identity, held), gossip, leadership)
+        exchange = LeaseExchange(lock, self._clock, send=gossip.request_lease, elected=wake_event.set)
         dependencies = LeaderDependencies(
             cluster_name=config.cluster_name,
             me=identity.peer_id,
@@ -276,12 +275,7 @@ class Manager:
             handlers=handlers,
             gossip=gossip,
             lock=lock,
-            lock_keeper=LockController(
-                lock,
-                self._clock,
-                require_store=self._create_store_check(store, setup.layout).require_supported,
-                taken=wake_event.set,
-            ),
+            lock_keeper=exchange.controller,
             leader=leader,
             store=store,
             identity=identity,
@@ -290,12 +284,17 @@ class Manager:
         await quarantine_if_replaced(member, dependencies.control)
         publisher = StatusPublisher(config, self._host, self._clock, sources, show=daemon.set_status)
         server = PeerServer(
-            gossip, handlers, endpoint=local_peer.endpoints[0], tls=tls.get_server_tls if tls is not None else None
+            gossip,
+            handlers,
+            endpoint=local_peer.endpoints[0],
+            tls=tls.get_server_tls if tls is not None else None,
+            leases=exchange.handle_request,
         )
         await server.start()
         try:
             loops = [
                 gossip.run(),
+                exchange.run(),
                 member.run(detach=False),
                 handlers.names.update_while_leaderless(gossip.list_healthy_peers),
                 sources.lock_keeper.run(),
@@ -312,7 +311,7 @@ class Manager:
             loops += _certificate_renewal_loops(tls, gossip, authorities, member)
             await self._supervise(daemon, loops, publisher)
         finally:
-            await self._release_leader_lock(lock)
+            await exchange.resign()
             await server.stop()
             await etcds.close()
             await _release_local_etcd(member, local_etcd, handlers, credentials)
@@ -352,7 +351,7 @@ class Manager:
             return LocalPeerClient(peer, address, tls=client_tls, tell=report, describe=local_handlers.describe)
         return PeerClient(peer, address, tls=client_tls, tell=report)
 
-    def _create_wake_relay(self, gossip: Gossip, lock: LeaderLock) -> WakeRelay:
+    def _create_wake_relay(self, gossip: Gossip, lock: Election) -> WakeRelay:
         path = self._host.local_path(
             wake_socket_path(manager_unit_name(self._config.cluster_name), self._config.status_file)
         )
@@ -361,7 +360,7 @@ class Manager:
         )
 
     def _create_leader_loop(
-        self, dependencies: LeaderDependencies, lock: LeaderLock, wake_event: asyncio.Event
+        self, dependencies: LeaderDependencies, lock: Election, wake_event: asyncio.Event
     ) -> LeaderLoop:
         config = self._config
         retention = RetentionPolicy(hourly=config.hourly_retention, daily=config.daily_retention)
@@ -388,20 +387,41 @@ class Manager:
         path = self._config.backup_encryption_key_file
         return self._host.local_path(path) if path.startswith("/") else path
 
-    async def _release_leader_lock(self, lock: LeaderLock) -> None:
-        """Release the leader lock so that other managers need not wait for it to expire. Failures are only logged."""
-        try:
-            async with asyncio.timeout(5):
-                await asyncio.to_thread(lock.release)
-        except (AgentError, TimeoutError) as error:
-            log.warning("failed to release the leader lock, leaving it to expire: %s", error)
-
     # --- stores, certificates and discovery
 
     def _open_backup_store(self) -> Store:
         store = open_backup_store(self._config.backup_store, environment=self._config.environment)
         prune_on_overwrite(store.child(CONTROL), is_manager_document)
         return store
+
+    def _create_election(
+        self, setup: MemberSetup, me: LockCandidate, gossip: Gossip, leadership: LeaderTracker
+    ) -> Election:
+        store, static = self._open_lock_store(), self._config.static
+
+        def read_member_count() -> int:
+            spec = static.cluster_spec if static is not None else ControlStore(store).read_spec()
+            return spec.member_count if spec is not None else 0
+
+        def accept_epoch(leader_id: str, epoch: int) -> bool:
+            setup.require_ground()
+            return leadership.accept_epoch(leader_id, epoch)
+
+        return Election(
+            ElectionSetup(
+                control=store.child(CONTROL),
+                me=me,
+                supports_lock=self._create_store_check(setup.layout).supports_lock,
+                group=lambda: PeerGroup(
+                    known_count=gossip.count_known_peers(),
+                    healthy=frozenset(peer.id for peer in gossip.list_healthy_peers() if peer.id != me.id),
+                ),
+                reluctance=lambda: _lock_acquisition_delay(gossip),
+                read_member_count=read_member_count,
+                highest_epoch=lambda: leadership.highest_epoch,
+                accept_epoch=accept_epoch,
+            )
+        )
 
     def _open_lock_store(self) -> Store:
         """Open a dedicated client for the store that holds the leader lock.
@@ -410,7 +430,7 @@ class Manager:
         """
         control = open_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
-        ).child(CONTROL)
+        )
         prune_on_overwrite(control, is_manager_document)
         return control
 

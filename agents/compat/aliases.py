@@ -196,9 +196,10 @@ MODULES: dict[str, tuple[str, ...]] = {
     "etcdmanager.leader.witness": ("etcdmanager.leader.reporting.recorder",),
     "etcdmanager.leadership.claim": ("etcdmanager.leadership.lock_record",),
     "etcdmanager.leadership.keeper": ("etcdmanager.leadership.controller",),
+    "etcdmanager.leadership.poll_schedule": ("agents.compat.adapters.poll_schedule",),
     "etcdmanager.leadership.promise": ("etcdmanager.leadership.quorum_lease",),
     "etcdmanager.leadership.proof": ("etcdmanager.leadership.store_check",),
-    "etcdmanager.leadership.rhythm": ("etcdmanager.leadership.poll_schedule",),
+    "etcdmanager.leadership.rhythm": ("agents.compat.adapters.poll_schedule",),
     "etcdmanager.measured": ("etcdmanager.status.counters", "agents.compat.adapters.status"),
     "etcdmanager.member.authorities": ("etcdmanager.member.tls.credentials",),
     "etcdmanager.member.binaries": ("etcdmanager.etcd.binaries",),
@@ -481,6 +482,12 @@ NAMES: dict[str, dict[str, str]] = {
         "TOO_DEEP": "TOO_DEEP_MESSAGE",
     },
     "agents.codec.versioned_json": {"parse": "load_versioned_json", "render": "dump_versioned_json"},
+    "agents.compat.adapters.poll_schedule": {
+        "LOOK_AGAIN": "FAST_POLL_INTERVAL",
+        "WATCH_EVERY": "IDLE_POLL_INTERVAL",
+        "next_look": "compute_poll_delay",
+        "written_after": "estimate_earliest_write",
+    },
     "agents.diagnostics.diagnosis": {
         "Finding": "DoctorFinding",
         "Found": "DiagnosedProblem",
@@ -1825,12 +1832,6 @@ NAMES: dict[str, dict[str, str]] = {
         "renewed": "build_renewed_record",
         "takeable_since": "compute_takeover_time",
         "taken": "build_acquired_record",
-    },
-    "etcdmanager.leadership.poll_schedule": {
-        "LOOK_AGAIN": "FAST_POLL_INTERVAL",
-        "WATCH_EVERY": "IDLE_POLL_INTERVAL",
-        "next_look": "compute_poll_delay",
-        "written_after": "estimate_earliest_write",
     },
     "etcdmanager.leadership.quorum_lease": {
         "GrantedLeases.left": "remaining_for_other_epochs",

@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from agents.errors import TransientError
-from etcdmanager.leadership.lock import LeaderLease, LeaderLock, boot_clock
+from etcdmanager.leadership.elector import LeaderLease, Leadership, boot_clock
 from etcdmanager.leadership.lock_record import SAFETY_MARGIN
 from etcdmanager.peering import messages as m
 
@@ -53,7 +53,7 @@ class LockAuthority(LeadershipAuthority):
 
     def __init__(
         self,
-        lock: LeaderLock,
+        lock: Leadership,
         lease: LeaderLease,
         *,
         cluster_name: str,

@@ -32,7 +32,7 @@ from etcdmanager.leader.state.health import build_health_record
 from etcdmanager.leader.state.memory import LeaderMemory
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import ClusterView
-from etcdmanager.leadership.lock import LeaderLease, LeaderLock, boot_clock
+from etcdmanager.leadership.elector import LeaderLease, Leadership, boot_clock
 from etcdmanager.leadership.lock_record import MINORITY_DELAY
 from etcdmanager.leadership.quorum_lease import QUORUM_LEASE_DURATION, has_voter_majority
 from etcdmanager.peering import messages as m
@@ -134,7 +134,7 @@ class LeaderLoop:
     def __init__(  # noqa: PLR0913 - the simulator injects both clocks
         self,
         around: LeaderDependencies,
-        lock: LeaderLock,
+        lock: Leadership,
         observer: ClusterObserver,
         executor: ActionExecutor,
         *,
@@ -231,6 +231,7 @@ class LeaderLoop:
                 view = await self._observer.observe(self._term.memory, epoch=lease.epoch, now=self._current_time())
         except AgentError as error:
             self._term.memory.record_failed_observation(self._current_time())
+            self._lock.verify_store_soon()
             self._publish_error(lease, error)
             return WAITING_INTERVAL
         await self._persist_member_health(self._term, view)

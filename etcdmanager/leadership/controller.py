@@ -1,4 +1,4 @@
-"""The background task that renews the leader lock as the leader, and polls it as a follower."""
+"""The background task that sends the election's store requests when they are due."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from datetime import datetime
 
 from agents.clock import Clock
 from agents.errors import AgentError
-from etcdmanager.leadership.lock import LeaderLock
+from etcdmanager.leadership.alarm import Alarm
+from etcdmanager.leadership.election import Election
+from etcdmanager.leadership.elector import Elector
+from etcdmanager.leadership.lock_record import FAST_POLL_INTERVAL
 
 log = logging.getLogger(__name__)
 
@@ -34,19 +37,22 @@ class LockController:
 
     def __init__(
         self,
-        lock: LeaderLock,
+        lock: Election | Elector,
         clock: Clock,
         *,
         require_store: Callable[[], None] = lambda: None,
         taken: Callable[[], None] = lambda: None,
+        stepped: Callable[[], None] = lambda: None,
     ) -> None:
         """Initialize the controller.
 
         The `require_store` callback raises an error if the store is unsuitable for a lock (see
         `leadership.store_check`), and the lock is then not accessed. The `taken` callback runs when this manager
-        acquires the lock.
+        acquires the lock, and the `stepped` callback after every step.
         """
         self._taken = taken
+        self._stepped = stepped
+        self._alarm = Alarm(lock.next_step_delay)
         self._lock = lock
         self._require_store = require_store
         self._clock = clock
@@ -56,7 +62,14 @@ class LockController:
         """Repeatedly acquire, renew or poll the leader lock until canceled."""
         while True:
             await self.step()
-            await asyncio.sleep(self._lock.next_step_delay().total_seconds())
+            self._stepped()
+            if self.news.since is not None:
+                await asyncio.sleep(FAST_POLL_INTERVAL.total_seconds())
+            await self._alarm.wait()
+
+    def reschedule(self) -> None:
+        """Recompute the time of the next step, which a lease message may have changed."""
+        self._alarm.reschedule()
 
     async def step(self) -> None:
         """Acquire, renew or poll the leader lock once, and record the outcome in the status attribute `news`."""

@@ -9,27 +9,43 @@ being suspended therefore cannot change anything.
 
 The clocks of two machines are never compared, because a machine that boots with a wrong clock would otherwise depose a
 live leader. As in Kubernetes' leader election, a manager considers another holder's lock expired only after it has seen
-the record stay unchanged for a full lifetime, measured on *its own* monotonic clock.
+the record stay unchanged for a full lifetime, measured on *its own* monotonic clock. A witness of the holder
+need not wait that long (`witness`).
 No I/O.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import Enum
 
 from agents.codec.fields import OffsetTime
 
-#: Lifetime of a leader lock that is not renewed. It covers one renewal interval, one request that hangs, and a retry
-#: (design decision 0008). A longer value delays failover. A failover takes this lifetime, plus up to half a second
-#: until the next poll, plus the requests that acquire the lock.
+#: The short lifetime of a lock record, used while a manager that is not a witness may have to take over. It covers one
+#: renewal interval, one request that hangs, and a retry (decision 0008).
 TTL = timedelta(seconds=7.25)
-
-#: Interval between renewals of the leader lock. A renewal is never written earlier, because followers time their polls
-#: by this interval (`leadership.poll_schedule`). A renewal that hangs or fails is retried after half a second. Halving
-#: the interval would double the number of store requests for the lock.
+#: Interval between renewals of a short-lived record. Released managers time their polls by this interval.
 RENEW_INTERVAL = timedelta(seconds=3.75)
+
+#: The long lifetime of a lock record. If the holder and all witnesses are lost, the next leader waits this long.
+LONG_TTL = timedelta(seconds=50)
+#: Interval between renewals of a long-lived record. At S3's list price, these writes cost $0.29 a month.
+LONG_RENEW_INTERVAL = timedelta(seconds=45)
+
+#: Duration of the lease that a peer grants to the leader. A failover takes at most this long, plus three requests.
+PEER_LEASE = timedelta(seconds=7)
+#: Interval between the leader's lease requests. It equals the gossip interval, because the requests replace the pings.
+PEER_LEASE_INTERVAL = timedelta(seconds=2)
+#: The longest time for which an action may rely on one check of the lease. It is less than `PEER_LEASE`, so that a new
+#: witness's first lease outlasts every action that is already running.
+MAX_ACTION_TIME = timedelta(seconds=5.75)
+
+#: Interval at which a failed renewal is retried, and at which a manager that is no witness polls a short-lived record.
+FAST_POLL_INTERVAL = timedelta(seconds=0.5)
+#: Poll interval of a manager that is no witness in all other cases.
+IDLE_POLL_INTERVAL = timedelta(seconds=3)
 
 #: Additional time that a manager which reaches fewer than half of the others waits before it acquires the lock, so that
 #: a better connected manager can go first.
@@ -61,6 +77,20 @@ class LockRecord:
     #: ID of the holder's data directory, which distinguishes two managers with the same peer ID. It is "" in records
     #: written by older versions.
     disk: str = ""
+    #: The tokens of the holder's witnesses, sorted. The holder acts only while each of them has a current lease.
+    witnesses: tuple[str, ...] = ()
+    #: True if a majority elected the holder. The record is then only informational and may be out of date.
+    by_majority: bool = False
+
+    @property
+    def lifetime(self) -> timedelta:
+        """The time for which the record is valid after it was written."""
+        return self.expires_at - self.renewed_at
+
+    @property
+    def is_long(self) -> bool:
+        """True if the record has the long lifetime, so that its next renewal may be most of a minute away."""
+        return self.lifetime >= LONG_TTL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,8 +103,7 @@ class ObservedLock:
     record: LockRecord
     version: str
     seen_since: float
-    #: The earliest local time at which the record can have been written. It is used only to schedule polls
-    #: (`leadership.poll_schedule`), never to decide whether to acquire the lock.
+    #: Unused. Released code passes this field.
     written_after: float = 0.0
 
 
@@ -98,7 +127,12 @@ class LockCandidate:
 
 
 def decide_lock_action(
-    sighting: ObservedLock | None, me: LockCandidate, *, elapsed: float, reluctance: timedelta = timedelta()
+    sighting: ObservedLock | None,
+    me: LockCandidate,
+    *,
+    elapsed: float,
+    reluctance: timedelta = timedelta(),
+    retired: Collection[str] = (),
 ) -> LockDecision:
     """Decide whether the candidate may renew the observed lock, acquire it, or must leave it alone.
 
@@ -108,6 +142,7 @@ def decide_lock_action(
         me: The candidate.
         elapsed: The local monotonic clock in seconds, comparable with `sighting.seen_since`.
         reluctance: Additional time to wait before acquiring another manager's lock, so that other candidates go first.
+        retired: The candidate's witness tokens under which no lease is valid, now or later.
     """
     if sighting is None:
         return LockDecision.TAKE
@@ -117,6 +152,8 @@ def decide_lock_action(
     # The holder is this manager's previous process. That process must have exited, because only one process can hold
     # the data directory. A manager with the same ID but a different disk may still be alive, so the disk must match.
     if record.holder == me.id and record.disk == me.disk:
+        return LockDecision.TAKE
+    if any(token in retired for token in record.witnesses):
         return LockDecision.TAKE
     since = compute_takeover_time(sighting, reluctance=reluctance)
     if not record.holder:
@@ -131,7 +168,7 @@ def compute_takeover_time(sighting: ObservedLock, *, reluctance: timedelta) -> f
     managers may run different versions.
     """
     record = sighting.record
-    lifetime = max(record.expires_at - record.renewed_at, TTL) if record.holder else timedelta()
+    lifetime = max(record.lifetime, TTL) if record.holder else timedelta()
     return sighting.seen_since + (lifetime + reluctance).total_seconds()
 
 
@@ -162,7 +199,7 @@ def build_renewed_record(record: LockRecord, *, now: datetime, ttl: timedelta = 
 
 def build_released_record(record: LockRecord, *, now: datetime) -> LockRecord:
     """Build the record that releases the lock immediately. It keeps the epoch, which must never decrease."""
-    return replace(record, holder="", instance="", disk="", renewed_at=now, expires_at=now)
+    return replace(record, holder="", instance="", disk="", witnesses=(), renewed_at=now, expires_at=now)
 
 
 def is_held_by(record: LockRecord, me: LockCandidate) -> bool:

@@ -119,6 +119,22 @@ class LeaderTracker:
             promised=self._promises.remaining_for_other_epochs(view.epoch, now=self._elapsed()),
         )
 
+    @property
+    def highest_epoch(self) -> int:
+        """The highest epoch that this member has accepted."""
+        return self.accepted.epoch
+
+    def accept_epoch(self, leader_id: str, epoch: int) -> bool:
+        """Record on disk a vote for a candidate. Return False if the epoch is stale or belongs to another manager."""
+        accepted = self.accepted
+        if (accepted.leader_id, accepted.epoch) == (leader_id, epoch):
+            self._accept_leader(accepted)
+        elif epoch > accepted.epoch:
+            self._accept_leader(AcceptedLeader(leader_id=leader_id, epoch=epoch, is_ours=True))
+        else:
+            return False
+        return True
+
     def authorize(self, header: RequestHeader, *, caller: str | None) -> None:
         """Check that a request comes from the accepted leader and is not out of order.
 

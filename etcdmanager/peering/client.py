@@ -26,6 +26,7 @@ from agents.errors import DeadlineError, InvariantError, NotFoundError
 from agents.net.grpc_services import build_stub, translate_channel_closed
 from etcdmanager.peering import messages as m
 from etcdmanager.peering.errors import UNIMPLEMENTED, from_rpc_error
+from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 from etcdmanager.peering.proto import manager_pb2
 from etcdmanager.peering.tls import PeerTls, build_channel_credentials, format_server_name
 from etcdmanager.peering.wire import SERVICES, description_from_wire, from_wire, leadership_response_from_wire, to_wire
@@ -90,6 +91,13 @@ class PeerClient:
     async def ping(self, info: m.PeerInfo, *, deadline: timedelta) -> m.PeerInfo:
         """Send this manager's identity to the peer and return the peer's identity."""
         return from_wire(m.PeerInfo, (await self._call_unary("Ping", deadline, info=info)).info)
+
+    async def ping_with_lease(
+        self, info: m.PeerInfo, request: LeaseRequest, *, deadline: timedelta
+    ) -> tuple[m.PeerInfo, LeaseResponse]:
+        """Ping the peer with a lease request, and return the peer's identity and its response."""
+        response = await self._call_unary("Ping", deadline, info=info, lease=request)
+        return from_wire(m.PeerInfo, response.info), from_wire(LeaseResponse, response.lease)
 
     async def notify_leadership(self, view: m.LeadershipClaim, *, deadline: timedelta) -> m.LeadershipResponse:
         """Claim or reassert the leadership. A rejection is returned in the response rather than raised."""

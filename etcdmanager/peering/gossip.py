@@ -25,6 +25,7 @@ from agents.clock import Clock
 from agents.errors import AgentError
 from etcdmanager.peering.client import PeerClient
 from etcdmanager.peering.discovery import Discovery
+from etcdmanager.peering.leases import LEASES, LeaseRequest, LeaseResponse
 from etcdmanager.peering.messages import PeerInfo
 
 log = logging.getLogger(__name__)
@@ -269,6 +270,31 @@ class Gossip:
         """Mark a peer as healthy because it has just called this manager."""
         if info.id != self.local_peer_info.id:
             self._record_contact(self._get_or_add_peer(info.id), info)
+
+    def count_known_peers(self) -> int:
+        """Return the number of other managers that have ever been known."""
+        return len(self._peers)
+
+    async def request_lease(self, peer_id: str, request: LeaseRequest) -> LeaseResponse | None:
+        """Ping a peer with a lease request, and return None if the peer does not respond or does not support leases.
+
+        The exchange counts as contact for both managers, so it replaces their regular ping.
+        """
+        known = self._peers.get(peer_id)
+        if known is None or known.info is None or LEASES not in known.info.capabilities:
+            return None
+        client = self._get_client(known)
+        if client is None:
+            return None
+        try:
+            info, response = await client.ping_with_lease(self._own, request, deadline=FAST_TIMERS.ping_deadline)
+        except AgentError as error:
+            log.debug("failed to request a lease from %s: %s", peer_id, error)
+            return None
+        if info.id != peer_id:
+            return None
+        self._record_contact(known, info)
+        return response
 
     def add_reported_peers(self, peers: Collection[PeerInfo]) -> None:
         """Add peers that another manager has reported. They are pinged, and become healthy only once they respond."""

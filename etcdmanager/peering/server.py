@@ -24,6 +24,7 @@ from etcdmanager.peering import messages as m
 from etcdmanager.peering.errors import build_trailing_metadata, error_to_status_code
 from etcdmanager.peering.gossip import Gossip
 from etcdmanager.peering.handlers import MemberRpcHandlers, ProgressCallback
+from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 from etcdmanager.peering.proto import cluster_pb2, manager_pb2, member_pb2
 from etcdmanager.peering.tls import PeerTls, build_server_credentials, parse_client_name
 from etcdmanager.peering.wire import (
@@ -46,6 +47,8 @@ _SERVER_OPTIONS: tuple[tuple[str, int], ...] = (
 )
 
 Context = grpc.aio.ServicerContext[object, object]
+#: Callback that receives the sender's peer ID and its lease request.
+LeaseHandler = Callable[[str, LeaseRequest], LeaseResponse]
 _T = TypeVar("_T")
 _Servicer = TypeVar("_Servicer")
 _Request = TypeVar("_Request")
@@ -171,20 +174,24 @@ async def _abort_on_error(context: Context) -> AsyncIterator[None]:
 class ClusterServicer:
     """The privateapi.ClusterService, which handles gossip and leadership."""
 
-    def __init__(self, group: Gossip, handlers: MemberRpcHandlers) -> None:
+    def __init__(self, group: Gossip, handlers: MemberRpcHandlers, *, leases: LeaseHandler | None = None) -> None:
         self._group = group
+        self._leases = leases
         self._handlers = handlers
 
     @unary_rpc
     async def Ping(self, request: cluster_pb2.PingRequest, caller: str | None) -> cluster_pb2.PingResponse:
-        """Record the caller as healthy and return this manager's identity."""
+        """Record the caller as healthy, and return this manager's identity and its response to any lease request."""
         info = from_wire(m.PeerInfo, request.info)
         if not info.id or (caller is not None and caller != info.id):
             raise AccessError(
                 f"the caller {caller or 'without a certificate'} claims to be {info.id!r}", code="identity"
             )
         self._group.record_incoming_ping(info)
-        return to_wire(cluster_pb2.PingResponse, info=self._group.local_peer_info)
+        if self._leases is None or not request.HasField("lease"):
+            return to_wire(cluster_pb2.PingResponse, info=self._group.local_peer_info)
+        response = self._leases(info.id, from_wire(LeaseRequest, request.lease))
+        return to_wire(cluster_pb2.PingResponse, info=self._group.local_peer_info, lease=response)
 
     @unary_rpc
     async def LeaderNotification(
@@ -339,10 +346,20 @@ class PeerServer:
     """
 
     def __init__(
-        self, group: Gossip, handlers: MemberRpcHandlers, *, endpoint: str, tls: Callable[[], PeerTls] | None
+        self,
+        group: Gossip,
+        handlers: MemberRpcHandlers,
+        *,
+        endpoint: str,
+        tls: Callable[[], PeerTls] | None,
+        leases: LeaseHandler | None = None,
     ) -> None:
         self._server = grpc.aio.server(options=_SERVER_OPTIONS)
-        servicers = (ClusterServicer(group, handlers), ManagerServicer(handlers), MemberServicer(handlers))
+        servicers = (
+            ClusterServicer(group, handlers, leases=leases),
+            ManagerServicer(handlers),
+            MemberServicer(handlers),
+        )
         self._server.add_generic_rpc_handlers(
             [build_service_handler(*each) for each in zip(SERVICES, servicers, strict=True)]
         )

@@ -19,7 +19,7 @@ from etcdmanager.control.store import CONTROL
 from etcdmanager.leader.delta_controller import DeltaController
 from etcdmanager.leader.loop import LeaderLoop
 from etcdmanager.leadership.controller import LockController
-from etcdmanager.leadership.lock import LeaderLock
+from etcdmanager.leadership.election import Election
 from etcdmanager.member.handlers import MemberHandlers
 from etcdmanager.member.operations.replication import BackupReplication
 from etcdmanager.member.tls.inventory import MemberCertificate, inspect_certificates, iter_expected_certificates
@@ -45,7 +45,7 @@ class StatusSources:
 
     handlers: MemberHandlers
     gossip: Gossip
-    lock: LeaderLock
+    lock: Election
     lock_keeper: LockController
     leader: LeaderLoop
     deltas: DeltaController

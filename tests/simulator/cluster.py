@@ -134,6 +134,9 @@ class SimulatedLock:
         self.above = max(self.above, epoch)
         self._world.holder = ""
 
+    def verify_store_soon(self) -> None:
+        pass
+
     def step_down_for(self, pause: timedelta) -> None:
         self.abstains_until = self._world.loop.time() + pause.total_seconds()
         self._world.holder = ""

@@ -15,7 +15,7 @@ from agents.stores.protocol import Store
 from agents.values.timestamps import parse_timestamp
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.leadership.lock import decode_lock_record
-from etcdmanager.leadership.lock_record import TTL
+from etcdmanager.leadership.lock_record import LONG_TTL
 from etcdmanager.status.read import STATUS_KEY
 
 #: Maximum number of attempts to read the lock and the status without a concurrent write. About a hundred reads fit
@@ -54,7 +54,7 @@ def _compute_agreed_clock_offset(
     recorded: Mapping[str, datetime | None], written: Mapping[str, datetime], now: datetime
 ) -> timedelta | None:
     by_lock, by_status = (None if at is None else at - written[key] for key, at in recorded.items())
-    if by_lock is None or by_status is None or now - written[LOCK_KEY] > TTL:
+    if by_lock is None or by_status is None or now - written[LOCK_KEY] > LONG_TTL:
         return None
     return by_lock if abs(by_lock - by_status) <= _OFFSET_TOLERANCE else None
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'etcdmanager/peering/proto/cluster.proto\x12\nprivateapi\"1\n\x0bPingRequest\x12\"\n\x04info\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\"2\n\x0cPingResponse\x12\"\n\x04info\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\"@\n\x08PeerInfo\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tendpoints\x18\x02 \x03(\t\x12\x15\n\x0c\x63\x61pabilities\x18\xe8\x07 \x03(\t\"\x9d\x01\n\x04View\x12$\n\x06leader\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\x12\x18\n\x10leadership_token\x18\x02 \x01(\t\x12%\n\x07healthy\x18\x03 \x03(\x0b\x32\x14.privateapi.PeerInfo\x12\x19\n\x10leadership_epoch\x18\xe8\x07 \x01(\x03\x12\x13\n\npromise_ms\x18\xe9\x07 \x01(\x03\";\n\x19LeaderNotificationRequest\x12\x1e\n\x04view\x18\x01 \x01(\x0b\x32\x10.privateapi.View\"\x8e\x01\n\x1aLeaderNotificationResponse\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x1e\n\x04view\x18\x02 \x01(\x0b\x32\x10.privateapi.View\x12\x16\n\rhighest_epoch\x18\xe8\x07 \x01(\x03\x12\x10\n\x07refusal\x18\xe9\x07 \x01(\t\x12\x14\n\x0bpromised_ms\x18\xea\x07 \x01(\x03\x32\xb0\x01\n\x0e\x43lusterService\x12\x39\n\x04Ping\x12\x17.privateapi.PingRequest\x1a\x18.privateapi.PingResponse\x12\x63\n\x12LeaderNotification\x12%.privateapi.LeaderNotificationRequest\x1a&.privateapi.LeaderNotificationResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'etcdmanager/peering/proto/cluster.proto\x12\nprivateapi\"[\n\x0bPingRequest\x12\"\n\x04info\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\x12(\n\x05lease\x18\xe8\x07 \x01(\x0b\x32\x18.privateapi.LeaseRequest\"]\n\x0cPingResponse\x12\"\n\x04info\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\x12)\n\x05lease\x18\xe8\x07 \x01(\x0b\x32\x19.privateapi.LeaseResponse\"e\n\x0cLeaseRequest\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x03\x12\x10\n\x08instance\x18\x03 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x04 \x01(\x03\x12\x11\n\twitnesses\x18\x05 \x03(\t\"F\n\rLeaseResponse\x12\x0f\n\x07granted\x18\x01 \x01(\x08\x12\r\n\x05token\x18\x02 \x01(\t\x12\x15\n\rhighest_epoch\x18\x03 \x01(\x03\"@\n\x08PeerInfo\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tendpoints\x18\x02 \x03(\t\x12\x15\n\x0c\x63\x61pabilities\x18\xe8\x07 \x03(\t\"\x9d\x01\n\x04View\x12$\n\x06leader\x18\x01 \x01(\x0b\x32\x14.privateapi.PeerInfo\x12\x18\n\x10leadership_token\x18\x02 \x01(\t\x12%\n\x07healthy\x18\x03 \x03(\x0b\x32\x14.privateapi.PeerInfo\x12\x19\n\x10leadership_epoch\x18\xe8\x07 \x01(\x03\x12\x13\n\npromise_ms\x18\xe9\x07 \x01(\x03\";\n\x19LeaderNotificationRequest\x12\x1e\n\x04view\x18\x01 \x01(\x0b\x32\x10.privateapi.View\"\x8e\x01\n\x1aLeaderNotificationResponse\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x08\x12\x1e\n\x04view\x18\x02 \x01(\x0b\x32\x10.privateapi.View\x12\x16\n\rhighest_epoch\x18\xe8\x07 \x01(\x03\x12\x10\n\x07refusal\x18\xe9\x07 \x01(\t\x12\x14\n\x0bpromised_ms\x18\xea\x07 \x01(\x03\x32\xb0\x01\n\x0e\x43lusterService\x12\x39\n\x04Ping\x12\x17.privateapi.PingRequest\x1a\x18.privateapi.PingResponse\x12\x63\n\x12LeaderNotification\x12%.privateapi.LeaderNotificationRequest\x1a&.privateapi.LeaderNotificationResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,17 +32,21 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'etcdmanager.peering.proto.c
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PINGREQUEST']._serialized_start=55
-  _globals['_PINGREQUEST']._serialized_end=104
-  _globals['_PINGRESPONSE']._serialized_start=106
-  _globals['_PINGRESPONSE']._serialized_end=156
-  _globals['_PEERINFO']._serialized_start=158
-  _globals['_PEERINFO']._serialized_end=222
-  _globals['_VIEW']._serialized_start=225
-  _globals['_VIEW']._serialized_end=382
-  _globals['_LEADERNOTIFICATIONREQUEST']._serialized_start=384
-  _globals['_LEADERNOTIFICATIONREQUEST']._serialized_end=443
-  _globals['_LEADERNOTIFICATIONRESPONSE']._serialized_start=446
-  _globals['_LEADERNOTIFICATIONRESPONSE']._serialized_end=588
-  _globals['_CLUSTERSERVICE']._serialized_start=591
-  _globals['_CLUSTERSERVICE']._serialized_end=767
+  _globals['_PINGREQUEST']._serialized_end=146
+  _globals['_PINGRESPONSE']._serialized_start=148
+  _globals['_PINGRESPONSE']._serialized_end=241
+  _globals['_LEASEREQUEST']._serialized_start=243
+  _globals['_LEASEREQUEST']._serialized_end=344
+  _globals['_LEASERESPONSE']._serialized_start=346
+  _globals['_LEASERESPONSE']._serialized_end=416
+  _globals['_PEERINFO']._serialized_start=418
+  _globals['_PEERINFO']._serialized_end=482
+  _globals['_VIEW']._serialized_start=485
+  _globals['_VIEW']._serialized_end=642
+  _globals['_LEADERNOTIFICATIONREQUEST']._serialized_start=644
+  _globals['_LEADERNOTIFICATIONREQUEST']._serialized_end=703
+  _globals['_LEADERNOTIFICATIONRESPONSE']._serialized_start=706
+  _globals['_LEADERNOTIFICATIONRESPONSE']._serialized_end=848
+  _globals['_CLUSTERSERVICE']._serialized_start=851
+  _globals['_CLUSTERSERVICE']._serialized_end=1027
 # @@protoc_insertion_point(module_scope)

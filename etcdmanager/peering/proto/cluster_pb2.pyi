@@ -7,16 +7,44 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PingRequest(_message.Message):
-    __slots__ = ("info",)
+    __slots__ = ("info", "lease")
     INFO_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
     info: PeerInfo
-    def __init__(self, info: _Optional[_Union[PeerInfo, _Mapping]] = ...) -> None: ...
+    lease: LeaseRequest
+    def __init__(self, info: _Optional[_Union[PeerInfo, _Mapping]] = ..., lease: _Optional[_Union[LeaseRequest, _Mapping]] = ...) -> None: ...
 
 class PingResponse(_message.Message):
-    __slots__ = ("info",)
+    __slots__ = ("info", "lease")
     INFO_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
     info: PeerInfo
-    def __init__(self, info: _Optional[_Union[PeerInfo, _Mapping]] = ...) -> None: ...
+    lease: LeaseResponse
+    def __init__(self, info: _Optional[_Union[PeerInfo, _Mapping]] = ..., lease: _Optional[_Union[LeaseResponse, _Mapping]] = ...) -> None: ...
+
+class LeaseRequest(_message.Message):
+    __slots__ = ("kind", "epoch", "instance", "duration_ms", "witnesses")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    INSTANCE_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    WITNESSES_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    epoch: int
+    instance: str
+    duration_ms: int
+    witnesses: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, kind: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[str] = ..., duration_ms: _Optional[int] = ..., witnesses: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LeaseResponse(_message.Message):
+    __slots__ = ("granted", "token", "highest_epoch")
+    GRANTED_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HIGHEST_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    granted: bool
+    token: str
+    highest_epoch: int
+    def __init__(self, granted: _Optional[bool] = ..., token: _Optional[str] = ..., highest_epoch: _Optional[int] = ...) -> None: ...
 
 class PeerInfo(_message.Message):
     __slots__ = ("id", "endpoints", "capabilities")

@@ -1,4 +1,4 @@
-"""Schedule a follower's polls of the leader lock just after each expected renewal. No I/O.
+"""The schedule by which released managers poll the leader lock. Current managers use witness leases instead.
 
 `lock_record` decides what may be done with the lock. In the diagram, w is a write, l and . are polls, and t is the
 takeover.
