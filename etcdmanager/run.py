@@ -247,7 +247,7 @@ class Manager:
             look_now=wake_event.set,
         )
         etcds = EtcdConnections(group := KnownManagers(gossip), credentials=credentials, authorities=authorities)
-        lock = self._create_election(setup, _new_lock_candidate(identity, held), gossip, leadership)
+        lock = self._create_election(store, setup, _new_lock_candidate(identity, held), gossip, leadership)
         exchange = LeaseExchange(lock, self._clock, send=gossip.request_lease, elected=wake_event.set)
         dependencies = LeaderDependencies(
             cluster_name=config.cluster_name,
@@ -395,9 +395,9 @@ class Manager:
         return store
 
     def _create_election(
-        self, setup: MemberSetup, me: LockCandidate, gossip: Gossip, leadership: LeaderTracker
+        self, store: Store, setup: MemberSetup, me: LockCandidate, gossip: Gossip, leadership: LeaderTracker
     ) -> Election:
-        store, static = self._open_lock_store(), self._config.static
+        static = self._config.static
 
         def read_member_count() -> int:
             spec = static.cluster_spec if static is not None else ControlStore(store).read_spec()
@@ -409,9 +409,9 @@ class Manager:
 
         return Election(
             ElectionSetup(
-                control=store.child(CONTROL),
+                control=self._open_lock_store(),
                 me=me,
-                supports_lock=self._create_store_check(setup.layout).supports_lock,
+                supports_lock=self._create_store_check(store, setup.layout).supports_lock,
                 group=lambda: PeerGroup(
                     known_count=gossip.count_known_peers(),
                     healthy=frozenset(peer.id for peer in gossip.list_healthy_peers() if peer.id != me.id),
@@ -430,7 +430,7 @@ class Manager:
         """
         control = open_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
-        )
+        ).child(CONTROL)
         prune_on_overwrite(control, is_manager_document)
         return control
 

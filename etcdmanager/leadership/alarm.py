@@ -21,17 +21,19 @@ class Alarm:
         self._waiter: asyncio.Future[None] | None = None
 
     async def wait(self) -> None:
-        """Return when no time is left."""
-        loop = asyncio.get_running_loop()
-        await asyncio.sleep(0)
-        while (delay := self._delay()) is None or delay > timedelta():
-            seconds = _MAX_SLEEP_SECONDS if delay is None else min(delay.total_seconds(), _MAX_SLEEP_SECONDS)
+        """Return when no time is left. It always yields to the event loop, so a caller in a loop cannot starve it."""
+        loop, delay = asyncio.get_running_loop(), self._delay()
+        while True:
+            seconds = _MAX_SLEEP_SECONDS if delay is None else min(max(delay.total_seconds(), 0), _MAX_SLEEP_SECONDS)
             self._waiter = loop.create_future()
             timer = loop.call_later(seconds + _OVERSHOOT_SECONDS, self.reschedule)
             try:
                 await self._waiter
             finally:
                 timer.cancel()
+            delay = self._delay()
+            if delay is not None and delay <= timedelta():
+                return
 
     def reschedule(self) -> None:
         """Make the waiting task compute the delay again."""

@@ -46,13 +46,20 @@ class LeaseExchange:
 
     async def run(self) -> None:
         """Send each round of requests when it is due, until canceled. A slow peer never delays the other peers."""
-        async with asyncio.TaskGroup() as tasks:
+        in_flight: list[asyncio.Task[None]] = []
+        try:
             while True:
                 await self._alarm.wait()
+                for task in [task for task in in_flight if task.done()]:
+                    in_flight.remove(task)
+                    task.result()  # Only a bug raises an exception here, and it must terminate the manager.
                 if (request := self._election.current.start_round()) is not None:
-                    for peer in self._election.list_healthy_peers():
-                        tasks.create_task(self._exchange(peer, request))
+                    peers = self._election.list_healthy_peers()
+                    in_flight.extend(asyncio.create_task(self._exchange(peer, request)) for peer in peers)
                 self._handle_change()
+        finally:
+            for task in in_flight:
+                task.cancel()
 
     def handle_request(self, sender: str, request: LeaseRequest) -> LeaseResponse:
         """Respond to a peer's request."""

@@ -1,4 +1,4 @@
-"""A simulated cluster that runs the real leader loop against simulated machines, network, raft and lock.
+"""A simulated cluster that runs the real election and leader loop against simulated machines, network and raft.
 
 The safety invariants are checked by `InvariantChecker`.
 """
@@ -24,9 +24,9 @@ from etcdmanager.leader.execution.member_calls import ActionContext
 from etcdmanager.leader.loop import IDLE_INTERVAL, LeaderLoop
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import BackupPolicy
-from etcdmanager.leadership.lock import LeaderLease, LeaderLock
-from etcdmanager.leadership.lock_record import SAFETY_MARGIN, TTL, LockRecord
+from etcdmanager.leadership.elector import Leadership
 from etcdmanager.peering import messages as m
+from tests.simulator.elections import SimulatedElections
 from tests.simulator.invariants import InvariantChecker
 from tests.simulator.machines import (
     NAME,
@@ -45,101 +45,14 @@ from tests.simulator.virtual_time import START, VirtualLoop
 _T = TypeVar("_T")
 #: Seconds within which gRPC's keepalive detects a dead connection (see peering.client).
 _KEEPALIVE_TIMEOUT = 15.0
-_TTL = TTL.total_seconds()
-#: Seconds between attempts to elect a leader.
-_ELECTION_INTERVAL = 2.0
+#: Seconds between client writes, and between checks for a new leader.
+_TICK_INTERVAL = 2.0
 #: Lower and upper bound, in seconds, on the time between reconcile passes while nothing changes. A change triggers a
 #: pass at once. Otherwise the wait grows with the time since the last change, which barely delays the rules because
 #: their timeouts are minutes long.
 _PASS_INTERVAL_BOUNDS = (20.0, 240.0)
 #: Seconds between the reconcile passes of an idle leader.
 _IDLE_SECONDS = IDLE_INTERVAL.total_seconds()
-
-
-class SimulatedLock:
-    """One machine's stand-in for `LeaderLock`.
-
-    The real lock and its polling schedule are simulated separately in leadership/test_poll_schedule.py.
-    """
-
-    def __init__(self, world: SimulatedCluster, machine: SimulatedMachine) -> None:
-        self._world, self._machine = world, machine
-        self.abstains_until = 0.0
-        self.above = 0
-        #: The last time at which the lock was renewed or could have been renewed.
-        self._renewed = 0.0
-        #: True if this manager process has acquired the lock. A restarted manager acquires its own lock again with the
-        #: next epoch.
-        self.was_taken = False
-
-    def _renew_and_get_expiry(self) -> float:
-        now = self._world.loop.time()
-        if self._world.can_reach_store(self._machine.id):
-            self._renewed, self._world.renewed_at = now, self._machine.clock.now()
-        return self._renewed + _TTL
-
-    @property
-    def is_own(self) -> bool:
-        return self.was_taken and self._world.holder == self._machine.id
-
-    @property
-    def is_held(self) -> bool:
-        """Return whether this manager holds a valid lease."""
-        return (
-            self.is_own
-            and self.abstains_until <= (now := self._world.loop.time())
-            and now < self._renew_and_get_expiry()
-        )
-
-    @property
-    def lease(self) -> LeaderLease | None:
-        if not self.is_held:
-            return None
-        return LeaderLease(
-            epoch=self._world.epoch, valid_until=self._renewed + _TTL, acquired_at=START, former=self._world.former
-        )
-
-    @property
-    def orphaned_epoch(self) -> int | None:
-        if (
-            not self.is_own
-            or self._world.loop.time() < self.abstains_until
-            or self._world.can_reach_store(self._machine.id)
-        ):
-            return None
-        return self._world.epoch
-
-    def take(self) -> None:
-        world = self._world
-        renewed = world.renewed_at
-        world.former = LockRecord(
-            holder=world.holder,
-            instance="",
-            epoch=world.epoch,
-            renewed_at=renewed,
-            expires_at=renewed + TTL,
-            acquired_at=renewed,
-        )
-        world.epoch = max(world.epoch, self.above) + 1
-        world.holder, self.was_taken = self._machine.id, True
-        self._renewed, world.renewed_at = world.loop.time(), self._machine.clock.now()
-
-    def require(self, epoch: int) -> timedelta:
-        left = self._renewed + _TTL - self._world.loop.time() if self.is_held else 0.0
-        if self._world.epoch != epoch or left < SAFETY_MARGIN.total_seconds():
-            raise TransientError(f"the leader lease of epoch {epoch} has expired", code="leadership-over")
-        return timedelta(seconds=left)
-
-    def raise_epoch_above(self, epoch: int) -> None:
-        self.above = max(self.above, epoch)
-        self._world.holder = ""
-
-    def verify_store_soon(self) -> None:
-        pass
-
-    def step_down_for(self, pause: timedelta) -> None:
-        self.abstains_until = self._world.loop.time() + pause.total_seconds()
-        self._world.holder = ""
 
 
 class _SimulatedPeerGroup(KnownManagers):
@@ -211,8 +124,6 @@ class SimulatedCluster:
             on_write=self._on_store_write,
         )
         self.etcds: dict[str, EtcdGeneration] = {}
-        #: The state of the leader lock. `renewed_at` is measured by the clock of the holder.
-        self.holder, self.epoch, self.renewed_at, self.former = "", 0, START, cast("LockRecord | None", None)
         self.store_away: set[str] = set()
         self.store_trouble = ""
         #: Directed (source, target) links that are cut, and links that lose, duplicate and delay requests.
@@ -256,8 +167,15 @@ class SimulatedCluster:
         #: The store as operators see it. It never fails, because operators retry.
         self.store = SimulatedStore(self.bucket, lambda: "")
         self.control = CachingControlStore(self.store)
-        self.leaders: dict[str, tuple[LeaderLoop, SimulatedLock]] = {}
+        self.leaders: dict[str, tuple[LeaderLoop, Leadership]] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        # With the longer time, the lock record has its long lifetime before the election is paused.
+        self.elections = SimulatedElections(self, settles_in=20.0 if seed % 4 == 1 else 4.0)
+
+    @property
+    def holder(self) -> str:
+        """The manager that most recently had the leader lease, or "" if none has had it."""
+        return self.elections.last_leader
 
     # Services for the simulated components
 
@@ -556,7 +474,7 @@ class SimulatedCluster:
         """Delete everything in the store, including the leader lock, and rewrite the spec as kops does."""
         self.bucket.clear()
         self.invariants.record_store_emptied()
-        self.holder, self.epoch, self.former = "", 0, None
+        self.elections.empty_store()
         self.control.write_spec(self.wanted)
 
     def on_action_start(self, me: str, action: Action) -> None:
@@ -576,7 +494,7 @@ class SimulatedCluster:
         machine = self.machines[name]
         if not machine.is_ours:
             return
-        store, lock = self.open_store_for(name), SimulatedLock(self, machine)
+        store, lock = self.open_store_for(name), self.elections.start(name)
         dependencies = LeaderDependencies(
             cluster_name=NAME,
             me=name,
@@ -589,14 +507,14 @@ class SimulatedCluster:
             dependencies, retention=RetentionPolicy(), policy=BackupPolicy(interval=timedelta(minutes=15))
         )
         executor = _MonitoredExecutor(self, name, dependencies)
-        real = cast("LeaderLock", lock)
         loop = LeaderLoop(
-            dependencies, real, observer, executor, now=machine.clock.now, elapsed=machine.clock.monotonic
+            dependencies, lock, observer, executor, now=machine.clock.now, elapsed=machine.clock.monotonic
         )
         self.leaders[name] = (loop, lock)
 
     def kill_manager(self, name: str) -> None:
         """Kill a manager and cancel all of its running work."""
+        self.elections.kill(name)
         task = self._tasks.pop(name, None)
         if task is not None:
             task.cancel()
@@ -609,7 +527,7 @@ class SimulatedCluster:
         """Advance the simulation by `seconds`. `hurry` stretches the idle intervals to make it faster."""
         end = self.loop.time() + seconds
         while self.loop.time() < end and not self.broken:
-            self._choose_leader()
+            self.elections.pause_if_settled()
             for name, (loop, _) in self.leaders.items():
                 task = self._tasks.get(name)
                 if (task is None or task.done()) and (loop.news.leading or name == self.holder):
@@ -619,7 +537,7 @@ class SimulatedCluster:
             else:
                 self.invariants.check_serving_clusters()
             self.broken += [f"the leader loop crashed: {problem}" for problem in self.loop.problems[:1]]
-            await asyncio.sleep(min(_ELECTION_INTERVAL * hurry, end - self.loop.time()))
+            await asyncio.sleep(min(_TICK_INTERVAL * hurry, end - self.loop.time()))
 
     async def _run_leader_pass(self, name: str, hurry: float) -> None:
         """Run one reconcile pass of a leader, then wait until the next one is due.
@@ -647,31 +565,9 @@ class SimulatedCluster:
             pause = max(pause, min(2 * pause, _IDLE_SECONDS))
             await asyncio.sleep(pause)
 
-    def _state_fingerprint(self, lock: SimulatedLock) -> tuple[int, int, bool]:
+    def _state_fingerprint(self, lock: Leadership) -> tuple[int, int, bool]:
         """Return a value that changes with every change that a leader can observe."""
-        return self.changes, self.bucket.versions, lock.is_held
-
-    def _choose_leader(self) -> None:
-        holder = self.leaders.get(self.holder)
-        if holder is not None and holder[1].is_held:
-            return
-        now = self.loop.time()
-        if holder is not None and not holder[1].was_taken and self.can_reach_store(self.holder):
-            holder[1].take()
-            return
-        if holder is not None and self.can_reach_store(self.holder) is False and now < holder[1]._renewed + _TTL:
-            return
-        able = [
-            name
-            for name, (_, lock) in self.leaders.items()
-            if self.can_reach_store(name) and now >= lock.abstains_until
-        ]
-        if able:
-            best = max(
-                able,
-                key=lambda name: (sum(self.are_in_contact(name, other) for other in self.machines), -ord(name[-1])),
-            )
-            self.leaders[best][1].take()
+        return self.changes, self.bucket.versions, lock.lease is not None
 
 
 def make_empty_cluster(names: str = "abc", *, seed: int = 0, go: str = "", spare: str = "") -> SimulatedCluster:

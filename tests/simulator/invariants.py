@@ -140,7 +140,7 @@ class InvariantChecker:
         """Check that a manager acts only while it leads, and starts no new operation during a pause."""
         world, (loop, lock) = self._world, self._world.leaders[me]
         self._began_under[me] = loop.news.epoch
-        if not lock.is_held and lock.orphaned_epoch is None:
+        if lock.lease is None and lock.orphaned_epoch is None:
             self.record_violation(f"{me} acted after its leadership ended: {a.describe_action(action)}")
         since, has_correct_clock = self.paused_since, not world.machines[me].clock.ahead
         holds = since is not None and _PAUSED_WITHIN < self._now - since < world.pauses_last - _PAUSED_WITHIN

@@ -210,6 +210,11 @@ class SimulatedMachine:
                 self.world.record_change()
 
     @property
+    def is_awake(self) -> bool:
+        """False while the machine is suspended."""
+        return self.stands_still_until <= self.world.loop.time()
+
+    @property
     def etcd(self) -> EtcdGeneration | None:
         """The cluster that this machine's etcd currently runs in, or None if etcd is not running."""
         found = self.world.etcds.get(self.disk.token)

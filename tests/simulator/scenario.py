@@ -64,6 +64,9 @@ class FaultScenario:
     is_new: bool = False
     #: True if the store has backups from the past few days.
     is_old: bool = False
+    #: The kind of store (see `ElectionBucket`), and the machines that run a released manager.
+    store: str = ""
+    released: str = ""
 
     def __str__(self) -> str:
         head = (
@@ -73,6 +76,8 @@ class FaultScenario:
         head += "; clients write continuously" if self.is_busy else ""
         head += "; the cluster is not created yet" if self.is_new else ""
         head += "; the store has days of backups" if self.is_old else ""
+        head += f"; the store is {self.store}" if self.store else ""
+        head += f"; released managers: {self.released}" if self.released else ""
         return "\n".join([f"seed {self.seed}: {head}", *(f"  {event}" for event in self.events)])
 
 
@@ -235,7 +240,7 @@ def generate_scenario(seed: int) -> FaultScenario:
         whom = lasting.choice((LEADER, *(f"etcd-{letter}" for letter in machines))) if what == "refuses" else ""
         event = ScenarioEvent(lasting.choice((0.0, 5.0, 90.0)), what, whom)
         events.insert(len(events) if what == "returns" else lasting.randint(0, len(events)), event)
-    age = random.random()
+    age, election = random.random(), lasting.random()
     return FaultScenario(
         seed=seed,
         machines=machines,
@@ -245,6 +250,8 @@ def generate_scenario(seed: int) -> FaultScenario:
         events=tuple(events),
         is_new=age < 0.1,
         is_old=age > 0.8,
+        store=lasting.choice(("unconditional", "immutable")) if election < 0.15 and not go else "",
+        released=lasting.choice(machines) if election > 0.9 else "",
     )
 
 
@@ -264,11 +271,16 @@ def run_scenario(story: FaultScenario) -> ScenarioOutcome:
     if story.is_old:
         add_old_backups(world)
     world.is_busy = story.is_busy
+    world.elections.bucket.kind = story.store
+    for letter in story.released:
+        world.elections.released.add(f"etcd-{letter}")
+        world.kill_manager(f"etcd-{letter}")
+        world.start_manager(f"etcd-{letter}")
     return world.loop.run(_run_scenario(world, story))
 
 
 async def _run_scenario(world: SimulatedCluster, story: FaultScenario) -> ScenarioOutcome:
-    await world.run_for(5)
+    await world.run_for(max(5 + 8 * bool(story.store), world.elections.settles_in * (not story.is_new)))
     for event in story.events:
         await _run_until_event(world, event)
         if world.broken:
@@ -277,6 +289,8 @@ async def _run_scenario(world: SimulatedCluster, story: FaultScenario) -> Scenar
     _end_faults(world)
     if not world.leaders:
         return ScenarioOutcome("", ("no manager is left",), world.rounds)
+    if story.store and len(world.leaders) < quorum_size(max(len(world.machines), world.wanted.member_count)):
+        return ScenarioOutcome(world.broken[0] if world.broken else "", ("no-majority",), world.rounds)
     notices = await _wait_for_healing(world)
     if notices and world.disaster and not world.broken:
         # After the loss of all disks, only an operator can recover the cluster, with the restore that the leader
@@ -361,6 +375,7 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
     machine = world.machines.get(world.holder if event.whom == LEADER else event.whom)
     if event.what not in OPERATOR_COMMANDS | {"write"}:
         world.fault_at = world.loop.time()
+        world.elections.disturb()
     others = [name for name in world.machines if machine is None or name != machine.id]
     match event.what:
         case "die" | "wipe" | "boot" | "kill" if machine is not None:

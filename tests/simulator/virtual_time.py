@@ -64,24 +64,38 @@ class VirtualLoop:
     def run(self, main: Coroutine[Any, Any, _T]) -> _T:
         """Run the loop until `main` is done. Other tasks stay suspended afterwards."""
         asyncio._set_running_loop(self._itself)
-        ready, timers = self._ready, self._timers
         try:
             task = self.create_task(main)
-            while not task.done():
-                if ready:
-                    callback, args = ready.popleft()
-                else:
-                    when, _, callback = heapq.heappop(timers)
-                    if callback.is_cancelled:
-                        continue
-                    args, self._now = (), max(self._now, when)
-                try:
-                    callback(*args)
-                except Exception as error:  # noqa: BLE001 - the scenario reports every error
-                    self.problems.append(f"{callback}: {error!r}")
+            self._run_until_done(task)
             return cast("_T", task.result())
         finally:
             asyncio._set_running_loop(None)
+
+    def block_for(self, seconds: float) -> None:
+        """Block the calling executor job for at least `seconds`, and run everything else meanwhile."""
+        task, alarm = asyncio.current_task(), self.create_future()
+        assert task is not None
+        self.call_later(seconds, alarm.set_result, None)
+        asyncio._leave_task(self._itself, task)
+        try:
+            self._run_until_done(alarm)
+        finally:
+            asyncio._enter_task(self._itself, task)
+
+    def _run_until_done(self, future: asyncio.Future[Any]) -> None:
+        ready, timers = self._ready, self._timers
+        while not future.done():
+            if ready:
+                callback, args = ready.popleft()
+            else:
+                when, _, callback = heapq.heappop(timers)
+                if callback.is_cancelled:
+                    continue
+                args, self._now = (), max(self._now, when)
+            try:
+                callback(*args)
+            except Exception as error:  # noqa: BLE001 - the scenario reports every error
+                self.problems.append(f"{callback}: {error!r}")
 
     def call_soon(
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
