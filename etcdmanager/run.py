@@ -35,7 +35,6 @@ from agents.host.protocol import Host
 from agents.service.daemon import Daemon, run_daemon
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import Store
-from agents.stores.url import open_store
 from etcdmanager.backups.encryption import create_key_source
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.backups.store import BackupStore
@@ -428,7 +427,7 @@ class Manager:
 
         The client carries no large transfers and uses a short request timeout.
         """
-        control = open_store(
+        control = open_backup_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
         ).child(CONTROL)
         prune_on_overwrite(control, is_manager_document)

@@ -1,7 +1,7 @@
 """Open a backup store so that control documents work on every kind of bucket.
 
 Managers and commands must all open the store here, because they have to agree on where the documents are. Only the
-leader lock uses `agents.stores.url.open_store` directly: it needs the service's own guarantees.
+leader lock and the store check bypass the emulation, with `unwrap_store`: they need the service's own guarantees.
 """
 
 from __future__ import annotations

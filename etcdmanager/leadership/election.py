@@ -17,7 +17,7 @@ from contextlib import suppress
 from datetime import timedelta
 
 from agents.errors import AgentError
-from agents.stores.protocol import ImmutableObjectError
+from agents.stores.protocol import ImmutableObjectError, unwrap_store
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.leadership.lock import LeaderLock
 from etcdmanager.leadership.lock_record import IDLE_POLL_INTERVAL, LockRecord
@@ -42,7 +42,7 @@ class Election:
         self._setup = setup
         self.elapsed = setup.elapsed
         self._lock = LeaderLock(
-            setup.control,
+            unwrap_store(setup.control),  # The lock needs the service's own conditional writes, not an emulation.
             setup.me,
             now=setup.now,
             elapsed=setup.elapsed,

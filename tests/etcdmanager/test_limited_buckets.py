@@ -78,6 +78,9 @@ def test_restore_runs_once_and_cluster_keeps_working_after_managers_restart(kind
         async def scenario() -> None:
             await form_back_up_and_restore(group)
             await group.until_written("etcd-a", b"key", b"third")
+            first = group.leader()
+            group.kill(first)
+            await group.until(lambda: group.leader() != first, within=30)
             for name in group.names:
                 group.kill(name)
             group.start_all()
