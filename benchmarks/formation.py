@@ -6,8 +6,8 @@
 Runs real manager and etcd processes over TLS on 127.0.0.1-3. Run packaging/fetch-etcd first.
 
 Prints a table and exits non-zero if a target is missed. The targets are a first write within 15s, idle RSS under 80 MB,
-idle CPU under 1% of a core, and a new leader within 8s. The leader is killed `--kills` times, at moments spread over
-the interval between two lock renewals.
+idle CPU under 0.7% of a core (0.3% for a follower), and a new leader within 8s. The leader is killed `--kills` times,
+at moments spread over the interval between two lock renewals.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ from etcdmanager.leadership.lock_record import RENEW_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group
 from tests.support.managers import NAMES, ManagerGroup, manager_group
 
+#: Idle CPU usage, in percent of a core.
+CPU_TARGETS = {"leader": 0.7, "follower": 0.3}
 WRITES_RESUME_LABEL = "leader and its etcd killed: writes resume after"
 NEW_LEADER_LABEL = "leader and its etcd killed: new leader after"
 
@@ -112,7 +114,7 @@ async def measure_idle_usage(group: ManagerGroup, seconds: float, *, leader: str
             memory = [processes[name].memory_full_info() for name in names]
             measurements += [
                 FormationMeasurement(
-                    what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core", target=1
+                    what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core", target=CPU_TARGETS[role]
                 ),
                 FormationMeasurement(
                     what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB", target=80

@@ -20,7 +20,9 @@ from etcdmanager.member.runtime.local_etcd import LocalEtcd, LocalEtcdAddress, b
 from etcdmanager.member.runtime.procfs import read_environment
 from etcdmanager.member.setup import HealthChecked
 from etcdmanager.member.step import check_unexplained_data
+from etcdmanager.member.storage.disk import DiskContents
 from etcdmanager.peering import messages as m
+from etcdmanager.peering.work import RunningWork
 
 #: Cache lifetime of the list of installed etcd versions. An upgrade that is waiting for a new binary can be delayed by
 #: this long. A listing takes 1 to 2 ms, and the leader polls every four seconds.
@@ -79,10 +81,8 @@ class MemberDescriber:
 
     async def _build_description(self) -> m.MemberDescription:
         member = self._member
-        observation = await member.observe()
-        disk = await asyncio.to_thread(member.disk.build_report, trash_bytes=member.trash_bytes)
-        binaries = await self._list_binaries()
-        await asyncio.to_thread(member.setup.require_ground)
+        # All disk reads share one call to a thread, because switching threads costs more CPU time than the reads.
+        observation, (disk, binaries, work) = await member.observe_and_read(self._read_disk)
         empty = not disk.has_cluster_traces
         intent = observation.view.intent
         return m.MemberDescription(
@@ -104,20 +104,24 @@ class MemberDescriber:
             leadership_epoch=self._leadership.accepted.epoch,
             prepared_token=self._preparation.reserved_token(member.setup.clock.monotonic()),
             now=member.setup.clock.now(),
-            work=await asyncio.to_thread(member.work.list_running),
+            work=work,
         )
 
-    async def _list_binaries(self) -> tuple[EtcdBinaries, ...]:
+    def _read_disk(
+        self, contents: DiskContents
+    ) -> tuple[m.DiskReport, tuple[EtcdBinaries, ...], tuple[RunningWork, ...]]:
+        member = self._member
+        report = member.disk.build_report(trash_bytes=member.trash_bytes, contents=contents)
+        return report, self._list_binaries(), member.work.list_running()
+
+    def _list_binaries(self) -> tuple[EtcdBinaries, ...]:
         """Return the installed etcd binaries.
 
         The list is cached, because building it checks every directory on the path to each binary.
         """
         now = self._member.setup.clock.monotonic()
         if self._binaries_listed_at is None or now - self._binaries_listed_at >= BINARIES_CACHE_TTL.total_seconds():
-            self._cached_binaries, self._binaries_listed_at = (
-                await asyncio.to_thread(self._member.binaries.find_all),
-                now,
-            )
+            self._cached_binaries, self._binaries_listed_at = self._member.binaries.find_all(), now
         return self._cached_binaries
 
     async def read_live_status(self) -> m.LiveStatus | None:

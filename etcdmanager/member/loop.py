@@ -101,6 +101,8 @@ class MemberController:
         #: The monotonic time until which the retry of a failed step is delayed.
         self._failed_until: float | None = None
         self._start_failures = 0
+        #: The latest observation by any caller, or None if the last one failed or the loop has already used it.
+        self._latest_view: MemberView | None = None
         self._woken = asyncio.Event()
         self._settled = asyncio.Condition()
         self._requested_pass = 0
@@ -146,11 +148,14 @@ class MemberController:
         layout = self.setup.layout
         await asyncio.to_thread(self.setup.host.make_directory, layout.base, mode=0o700)
         self.process.adopt(self.setup.host.local_path(layout.data))
+        self._latest_view = None
         try:
             while True:
                 requested = self._requested_pass
+                can_skip = not self._woken.is_set() and self._was_recently_found_settled()
                 self._woken.clear()
-                pause = await self._reconcile()
+                pause = IDLE_POLL_INTERVAL if can_skip else await self._reconcile()
+                self._latest_view = None
                 async with self._settled:
                     self._completed_pass = requested
                     self._settled.notify_all()
@@ -162,6 +167,13 @@ class MemberController:
             if detach:
                 self.process.detach()
 
+    def _was_recently_found_settled(self) -> bool:
+        """Return whether an observation since the last pass, made for the leader or the status, needs no step."""
+        view = self._latest_view
+        if view is None or self.hold is not None or self.next_start is not None:
+            return False
+        return not _is_first_start_pending(view.stored) and isinstance(next_step(view), steps.NothingToDo)
+
     def request_certificate_check(self) -> None:
         """Make the loop check etcd's certificates now instead of at the next hourly check. Called if the CAs change."""
         self._housekeeping_at = None
@@ -169,13 +181,25 @@ class MemberController:
 
     async def observe(self) -> MemberObservation:
         """Observe the disk and the etcd process, as input for deciding the next step."""
+        return (await self.observe_and_read(lambda _: None))[0]
+
+    async def observe_and_read(self, read: Callable[[DiskContents], _T]) -> tuple[MemberObservation, _T]:
+        """Observe the member, and call `read` in the same thread. Return both results."""
         running = self.process.record
         known = (
             RunningEtcd(token=running.token, settings=running.settings, quarantined=running.quarantined)
             if running
             else None
         )
-        return await asyncio.to_thread(self._with_volume_check, lambda: self._read_observation(known))
+
+        def read_both() -> tuple[MemberObservation, _T]:
+            observation = self._read_observation(known)
+            return observation, read(observation.disk)
+
+        self._latest_view = None
+        observation, result = await asyncio.to_thread(self._with_volume_check, read_both)
+        self._latest_view = observation.view
+        return observation, result
 
     async def read_state(self) -> StoredState:
         """Read the desired state from disk."""

@@ -43,6 +43,8 @@ _CHANNEL_OPTIONS: tuple[tuple[str, int | str], ...] = (
     ("grpc.min_reconnect_backoff_ms", 200),
     ("grpc.max_reconnect_backoff_ms", 2_000),
     ("grpc.enable_retries", 0),
+    # Messages are small. Bandwidth probes would add a ping and its response to most calls.
+    ("grpc.http2.bdp_probe", 0),
     ("grpc.enable_http_proxy", 0),
 )
 

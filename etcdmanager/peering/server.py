@@ -44,6 +44,8 @@ _SERVER_OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.keepalive_permit_without_calls", 1),
     # Two managers on the same address and port are a misconfiguration, so the second bind must fail.
     ("grpc.so_reuseport", 0),
+    # Messages are small. Bandwidth probes would add a ping and its response to most calls.
+    ("grpc.http2.bdp_probe", 0),
 )
 
 Context = grpc.aio.ServicerContext[object, object]

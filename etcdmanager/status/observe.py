@@ -135,7 +135,7 @@ class ManagerObserver:
                     self._drill = await asyncio.to_thread(self._read_drill)
                 locations = iter_expected_certificates(self._config, self._sources.identity, (token,) if token else ())
                 self._certificates = (await asyncio.to_thread(inspect_certificates, self._host, locations)).certificates
-            await asyncio.sleep(POLL_INTERVAL.total_seconds())
+            await asyncio.sleep((DESCRIBE_INTERVAL if token else POLL_INTERVAL).total_seconds())
 
     def _read_drill(self) -> DrillResult | None:
         try:

@@ -76,9 +76,9 @@ class MemberDisk:
             trash=frozenset(list_names_if_exists(self._host, self._layout.trash)),
         )
 
-    def build_report(self, *, trash_bytes: int = 0) -> DiskReport:
-        """Build the disk report for the leader, including the free space."""
-        view = self.read_contents()
+    def build_report(self, *, trash_bytes: int = 0, contents: DiskContents | None = None) -> DiskReport:
+        """Build the disk report for the leader, including the free space. `contents` is read if it is not given."""
+        view = contents or self.read_contents()
         stats = self._stat_file_system()
         return DiskReport(
             has_state=self._host.stat(self._layout.state) is not None,
