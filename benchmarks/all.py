@@ -21,6 +21,7 @@ PROGRAMS = (
     "fleet.py",
     "balancer.py",
     "formation.py",
+    "store_cost.py",
     "backup.py",
     "restore.py",
     "growth.py",
