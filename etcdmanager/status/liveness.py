@@ -1,6 +1,6 @@
 """Check that the manager that wrote a status report is still the leader.
 
-A report is rewritten only once a minute, but the leader lock is renewed every few seconds, so the lock shows much
+A report is rewritten only every 135 s, but the leader lock is renewed every few seconds, so the lock shows much
 sooner that the managers are gone. The lock's times come from the leader's clock, and this computer's clock may be
 wrong. A lock that appears invalid is therefore watched for one renewal. If it changes, a leader is alive, and the
 change also shows the offset between the two clocks.

@@ -1,8 +1,8 @@
 """Publish a manager's status to its status file, to systemd, and at /healthz, /readyz, /status and /metrics.
 
 The leader also writes its status to the control store, so that `etcd-manager status` works from any machine. Upstream
-ignores that object. The `observe` module collects a new `ObservedState` once a second, and all published data comes
-from the latest one.
+ignores that object. The `observe` module collects a new `ObservedState` every second or two, and all published
+data comes from the latest one.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from agents.codec.documents import dump_json
 from agents.errors import AgentError, ConflictError, NotFoundError
 from agents.host.protocol import Host
 from agents.service.metrics import EndpointResponse, Metrics, MetricsServer
-from agents.service.status import write_status
+from agents.service.status import AgentStatus, write_status
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.control.store import CONTROL, ControlStore
+from etcdmanager.leader.decide import is_cluster_idle
 from etcdmanager.status.counters import ManagerCounters
 from etcdmanager.status.gauges import LabelledGauges, register_free_space_gauge, register_gauges
 from etcdmanager.status.observe import POLL_INTERVAL, ManagerObserver, StatusSources
@@ -41,10 +42,14 @@ log = logging.getLogger(__name__)
 #: stuck.
 STATUS_FILE_INTERVAL = timedelta(seconds=10)
 #: Maximum interval between the leader's writes of its status to the control store. If the status has changed, it is
-#: written after the minimum interval instead. Each write is billed, so the maximum is just below the 150 s after which
-#: the `status` and `check` commands of earlier releases report a stale status.
-MAX_PUBLISH_INTERVAL = timedelta(seconds=135)
+#: written after the minimum interval instead.
+MAX_PUBLISH_INTERVAL = timedelta(seconds=60)
 MIN_PUBLISH_INTERVAL = timedelta(seconds=3)
+#: The maximum interval for a healthy, idle cluster, because each write is billed. It is just below the 150 s after
+#: which the `status` and `check` commands of earlier releases report a stale status.
+_IDLE_PUBLISH_INTERVAL = timedelta(seconds=135)
+#: Polling interval of a follower that reports no problem. Its own member is refreshed only every few seconds anyway.
+_FOLLOWER_POLL_INTERVAL = timedelta(seconds=2)
 
 
 class StatusPublisher:
@@ -87,7 +92,7 @@ class StatusPublisher:
                 shown, written_at = summary, now
             fingerprint = summary + _summarize_members(picture)
             fingerprint += str(picture.cluster.running_backup if picture.cluster is not None else None)
-            interval = MIN_PUBLISH_INTERVAL if fingerprint != published_fingerprint else MAX_PUBLISH_INTERVAL
+            interval = _choose_publish_interval(picture, headline, has_changed=fingerprint != published_fingerprint)
             if publishing is not None and publishing.done():
                 publishing.result()
                 publishing = None
@@ -99,7 +104,8 @@ class StatusPublisher:
                 # Do not await the write, so that the local status is still updated if the store hangs.
                 publishing = asyncio.create_task(asyncio.to_thread(self._write_to_control_store, picture))
                 published_fingerprint, published_at = fingerprint, now
-            await asyncio.sleep(POLL_INTERVAL.total_seconds())
+            is_calm_follower = not picture.leads and not headline.waiting and is_member_ready(picture)
+            await asyncio.sleep((_FOLLOWER_POLL_INTERVAL if is_calm_follower else POLL_INTERVAL).total_seconds())
 
     @contextlib.contextmanager
     def serve_http(self) -> Iterator[None]:
@@ -168,6 +174,15 @@ class StatusPublisher:
             return EndpointResponse(status=503, content=b"starting\n")
         document = build_manager_status_document(build_status(picture))
         return EndpointResponse(content=dump_json(document).encode(), content_type="application/json")
+
+
+def _choose_publish_interval(picture: ObservedState, headline: AgentStatus, *, has_changed: bool) -> timedelta:
+    """Return the time after the last write at which the status is written to the control store again."""
+    if has_changed:
+        return MIN_PUBLISH_INTERVAL
+    view, decision = picture.news.view, picture.news.decision
+    is_idle = view is not None and decision is not None and is_cluster_idle(view, decision)
+    return _IDLE_PUBLISH_INTERVAL if is_idle and not headline.waiting else MAX_PUBLISH_INTERVAL
 
 
 def _summarize_members(picture: ObservedState) -> str:

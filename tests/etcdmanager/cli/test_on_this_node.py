@@ -207,7 +207,7 @@ def test_diagnostic_subcommands_use_short_store_timeout(
         asked.append(patience)
         raise TransientError(f"{url} does not answer")
 
-    monkeypatch.setattr("etcdmanager.commands.common.target.open_store", open_unresponsive_store)
+    monkeypatch.setattr("etcdmanager.commands.common.target.open_backup_store", open_unresponsive_store)
 
     run_command_line([verb, "--backup-store", str(tmp_path)])
 
