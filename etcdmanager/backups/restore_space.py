@@ -50,7 +50,7 @@ def describe_space_shortage(member: str, *, free_bytes: int, backup_bytes: int, 
     outcome = (
         "the restore will be refused"
         if free_bytes < to_restore
-        else "the restore fits but the pre-restore backup does not, so the replaced data will only be in data-trashcan/"
+        else "the restore fits, but the pre-restore backup may not (the replaced data stays in data-trashcan/)"
     )
     return f"{member} has {format_size(free_bytes)} free: {outcome}; grow its volume by {growth_gib} GiB"
 

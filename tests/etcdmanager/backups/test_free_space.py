@@ -31,7 +31,7 @@ def test_copy_is_refused_if_disk_space_is_insufficient(
         (5, "the restore will be refused; grow its volume by 14 GiB"),
         (
             10,
-            "will only be in data-trashcan/; grow its volume by 8 GiB",
+            "stays in data-trashcan/); grow its volume by 8 GiB",
         ),
         (18, ""),
     ],
