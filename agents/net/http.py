@@ -1,7 +1,8 @@
 """A lightweight HTTP client built on the standard library, for code that cannot afford to import `requests`.
 
-`requests` needs twice the memory and four times the startup time, so only the cloud and object store clients use it.
-This module is used for metadata services, health checks, downloads, kops-controller and the Kubernetes API.
+`requests` needs twice the memory and four times the startup time, so only cloud APIs and Swift and HTTP stores use it.
+This module is used for metadata services, health checks, downloads, kops-controller and the Kubernetes API, and through
+`agents.net.exchange` for S3.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
-from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
 from urllib.error import HTTPError
 
 __all__ = [
@@ -18,6 +19,7 @@ __all__ = [
     "HTTPError",
     "HTTPException",
     "HTTPResponse",
+    "HTTPSConnection",
     "HttpClient",
     "IncompleteRead",
     "attach_connection",

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, SpecError, TransientError
-from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.connection_errors import make_connection_error
+from agents.net.exchange import EXCHANGE_ERRORS, WholeResponse, exchange
 from agents.net.proxies import ProxySettings
 from agents.stores.objects import CONNECT_TIMEOUT
 from agents.stores.protocol import REQUEST_TIMEOUT
-
-if TYPE_CHECKING:
-    from requests import Response
 
 
 def send_store_request(  # noqa: PLR0913 - the parts of one request
@@ -26,7 +22,7 @@ def send_store_request(  # noqa: PLR0913 - the parts of one request
     needs: str,
     timeout: timedelta = REQUEST_TIMEOUT,
     body: bytes = b"",
-) -> Response:
+) -> WholeResponse:
     """Send an authenticated request and return the successful response.
 
     Raises:
@@ -34,25 +30,19 @@ def send_store_request(  # noqa: PLR0913 - the parts of one request
         TransientError: If the request fails for a reason that may be temporary.
         SpecError: If the service returns any other error.
     """
-    import requests
-
     try:
-        with requests.Session() as session:
-            # Ignore the environment, because credentials from .netrc would replace the request's signature.
-            session.trust_env = False
-            response = session.request(
-                method,
-                url,
-                headers=dict(headers),
-                data=body,
-                proxies=proxies.build_requests_proxies(url),
-                timeout=(min(CONNECT_TIMEOUT, timeout).total_seconds(), timeout.total_seconds()),
-                allow_redirects=False,
-                verify=find_system_ca_bundle(),
-            )
-    except (requests.RequestException, UnicodeError) as error:  # UnicodeError means an undecodable Location header.
+        response = exchange(
+            method,
+            url,
+            headers=headers,
+            body=body,
+            proxies=proxies,
+            connect_timeout=min(CONNECT_TIMEOUT, timeout),
+            read_timeout=timeout,
+        )
+    except EXCHANGE_ERRORS as error:
         raise make_connection_error(url, error, code="store-transient") from error
-    if response.ok and not response.is_redirect:
+    if response.ok:
         return response
     message = f"{url}: {response.status_code} {response.reason}"
     if response.status_code in {401, 403}:

@@ -230,10 +230,10 @@ def _create_role_provider(settings: S3Settings, missing: str) -> object:
 
     obstore's built-in provider fails if the environment has only one half of a key pair.
     """
-    from agents.stores.s3_requests import resolve_s3_credentials
+    from agents.stores.s3_requests import resolve_s3_keys
 
     def fetch() -> dict[str, object]:
-        credentials = resolve_s3_credentials(settings)
+        credentials = resolve_s3_keys(settings)
         # Report that the credentials expire in eight minutes. obstore renews five minutes before expiry, so it fetches
         # them again every three minutes. That is often enough, because EC2 replaces credentials at least five minutes
         # before they expire.

@@ -13,7 +13,6 @@ from urllib.parse import quote
 
 from agents.clouds.aws_partitions import get_partition_domain
 from agents.errors import TransientError
-from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.connection_errors import make_connection_error
 from agents.net.proxies import ProxySettings
 from agents.stores.objects import CONNECT_TIMEOUT
@@ -42,23 +41,21 @@ def fetch_bucket_region(
     Raises:
         TransientError: If S3 is unreachable or busy.
     """
-    import requests
+    from agents.net.exchange import EXCHANGE_ERRORS, exchange
 
     where = f"{endpoint}/{quote(bucket)}"
     failure = f"cannot look up the region of bucket {bucket} at {endpoint}"
     hint = "if this machine has no access to that address, set S3_REGION to the bucket's region"
     try:
-        with requests.Session() as session:
-            # Ignore .netrc, because S3 rejects requests with password authentication.
-            session.trust_env = False
-            response = session.head(
-                where,
-                timeout=CONNECT_TIMEOUT.total_seconds(),
-                allow_redirects=False,
-                proxies=(proxies or ProxySettings()).build_requests_proxies(where),
-                verify=find_system_ca_bundle(),
-            )
-    except (requests.RequestException, UnicodeError) as error:  # UnicodeError means an undecodable Location header.
+        response = exchange(
+            "HEAD",
+            where,
+            headers={},
+            proxies=proxies or ProxySettings(),
+            connect_timeout=CONNECT_TIMEOUT,
+            read_timeout=CONNECT_TIMEOUT,
+        )
+    except EXCHANGE_ERRORS as error:
         raise make_connection_error(failure, error, code="store-transient", hint=hint) from error
     region = response.headers.get("x-amz-bucket-region")
     if region is None and (response.status_code in _BUSY_STATUS or response.status_code // 100 in {3, 5}):

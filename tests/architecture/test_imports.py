@@ -105,8 +105,8 @@ ALLOWED_IMPORTERS = {
     "prometheus_client": ("agents/service/metrics.py",),
     "psutil": ("agents/**", "nodeup/facts/observe.py", "protokube/**", "etcdmanager/member/**"),
     "requests": (
-        "agents/stores/http*.py",
-        "agents/stores/s3*.py",
+        "agents/net/exchange.py",
+        "agents/stores/http.py",
         "agents/stores/swift*.py",
         "agents/clouds/*.py",
         "nodeup/assets/*.py",
