@@ -86,6 +86,25 @@ class Site:
         first_line, rest = text.split("\n", 1)
         return f"{first_line}\n{before}\n{rest}"
 
+    def enable_versioning(self) -> None:
+        """Make the bucket keep old versions, as kops recommends."""
+        document = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+        url = f"{S3_ENVIRONMENT['S3_ENDPOINT']}/{BUCKET}?versioning"
+        assert self._curl("-X", "PUT", "-H", "Content-Type: text/xml", "--data-binary", document, url)
+
+    def write_object(self, key: str, content: str) -> None:
+        """Write an object in the cluster's store."""
+        program = (
+            "import os, sys; from agents.stores.url import open_store\n"
+            f"open_store('s3://{BUCKET}/{CLUSTER}', environment=os.environ).write(sys.argv[1], sys.argv[2].encode())"
+        )
+        self._python("-c", program, key, content)
+
+    def count_versions(self, key: str) -> int:
+        """Return the number of stored versions of an object in the cluster's store."""
+        url = f"{S3_ENVIRONMENT['S3_ENDPOINT']}/{BUCKET}?versions&prefix={CLUSTER}/{key}"
+        return self._bed.network.run("curl", "--silent", "--fail", "--noproxy", "*", url).stdout.count("<Version>")
+
     def list_objects(self, prefix: str) -> list[str]:
         """Return the keys of the cluster's store at or below `prefix`."""
         program = (
