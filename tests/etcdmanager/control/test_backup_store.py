@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -14,7 +15,8 @@ from agents.host.local import LocalHost
 from agents.stores.protocol import ImmutableObjectError, Store
 from agents.stores.url import open_store
 from etcdmanager.backups.manifest import MANIFEST
-from etcdmanager.backups.meta import KEEP
+from etcdmanager.backups.meta import KEEP, META
+from etcdmanager.backups.store import BackupStore
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.store import ControlStore
@@ -155,3 +157,19 @@ def test_pins_and_manifests_can_change_under_retention_but_snapshots_cannot(conn
         store.write("backup/etcd.backup.gz", b"2")
     with pytest.raises(ImmutableObjectError):
         store.expire("backup/etcd.backup.gz")
+
+
+def test_expired_backups_under_retention_are_reported_once_and_deleted_later(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    names = [f"2026-01-0{day}T00:00:00Z-000001" for day in (1, 2, 3)]
+    with azure_server(retention=RETENTION) as azure:
+        backups = BackupStore(open_backup_store(azure.url, environment=azure.environment))
+        for name in names:
+            backups.store.write(f"{name}/{META}", b"{}")
+
+        assert not any(backups.discard_expired(name, datetime.now(UTC)) for name in names)
+        assert [record.levelname for record in caplog.records] == ["INFO"]
+
+        azure.bucket.age(RETENTION)
+        assert all(backups.discard_expired(name, datetime.now(UTC)) for name in names)
+        assert backups.list() == ()
