@@ -16,8 +16,10 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
+from tests.simulator.election_scenarios import generate_script, run_election_scenario
 from tests.simulator.scenario import FaultScenario, ScenarioOutcome, generate_scenario, run_scenario, shrink_scenario
 
 #: Number of scenarios that a worker runs per task.
@@ -51,11 +53,12 @@ def _run_quietly(story: FaultScenario) -> ScenarioOutcome:
         return run_scenario(story)
 
 
-def run_block(first: int, count: int) -> tuple[Counter[str], dict[str, str]]:
+def run_block(first: int, count: int, *, elections: bool = False) -> tuple[Counter[str], dict[str, str]]:
     """Run a range of seeds, and return the code counts for unhealed clusters and the invariant violations."""
     told, broken = Counter[str](), {}
     for number in range(first, first + count):
-        outcome = _run_quietly(generate_scenario(number))
+        with _suppress_logging():
+            outcome = ScenarioOutcome(run_election_scenario(number)) if elections else run_scenario(generate_scenario(number))
         if outcome.broken:
             broken[str(number)] = outcome.broken
         elif outcome.codes:
@@ -76,6 +79,7 @@ def main() -> int:
     parser.add_argument("--scenarios", type=int, default=10_000)
     parser.add_argument("--first", type=int, default=0, help="start at this seed")
     parser.add_argument("--story", type=int, help="run only this seed, and shrink the scenario if it fails")
+    parser.add_argument("--elections", action="store_true", help="run scenarios for the election alone")
     parser.add_argument(
         "--progress",
         type=Path,
@@ -83,8 +87,11 @@ def main() -> int:
         help="save progress to this file, and resume from it",
     )
     options = parser.parse_args()
+    report = _report_election_scenario if options.elections else _report_scenario
     if options.story is not None:
-        return _report_scenario(options.story)
+        return report(options.story)
+    if options.elections:
+        options.progress = options.progress.with_suffix(".elections.json")
     progress = SimulationProgress(first=options.first)
     if options.progress.is_file():
         kept = json.loads(options.progress.read_text())
@@ -94,7 +101,7 @@ def main() -> int:
     options.progress.parent.mkdir(parents=True, exist_ok=True)
     with ProcessPoolExecutor(max_workers=len(os.sched_getaffinity(0))) as workers:
         blocks = list(_remaining_blocks(progress, options.scenarios))
-        for (_, count), (told, broken) in zip(blocks, workers.map(run_block, *zip(*blocks, strict=True)), strict=True):
+        for (_, count), (told, broken) in zip(blocks, workers.map(partial(run_block, elections=options.elections), *zip(*blocks, strict=True)), strict=True):
             progress.played += count
             progress.told += told
             progress.broken |= broken
@@ -108,8 +115,15 @@ def main() -> int:
     for codes, count in progress.told.most_common(20):
         print(f"{count:7} {codes}")
     for number in list(progress.broken)[:10]:
-        _report_scenario(int(number))
+        report(int(number))
     return 1 if progress.broken else 0
+
+
+def _report_election_scenario(number: int) -> int:
+    with _suppress_logging():
+        broken = run_election_scenario(number)
+    print(f"seed {number}: {generate_script(number)}\n  => {broken or 'elected'}")
+    return 1 if broken else 0
 
 
 def _report_scenario(number: int) -> int:

@@ -94,6 +94,9 @@ class ElectionStore:
 
         self._travel()
         roll = world.random.random() if world.store_trouble == "lossy" else 1.0
+        fault = world.elections.write_faults.get(self._name)
+        if fault == "unanswered":
+            roll = 0.0
         if roll < 0.15:
             _ignore_errors(put)
         elif roll < 0.3:
@@ -101,6 +104,8 @@ class ElectionStore:
         if roll < 0.4:
             raise TransientError("the store's response was lost", code="store-away")
         version = put()
+        if fault == "slow-replies":
+            world.loop.block_for(1.9)
         self._travel()
         return version
 

@@ -67,6 +67,8 @@ class SimulatedElections:
         self.misjudging: set[str] = set()
         #: Maximum one-way delay, in seconds, of a store request and of a lease message.
         self.store_latency = self.peer_latency = 0.0
+        #: Machines whose writes are applied, but get no response ("unanswered") or a late one ("slow-replies").
+        self.write_faults: dict[str, str] = {}
         #: The manager that most recently had a lease.
         self.last_leader = ""
         self._skipped = 0.0
@@ -116,6 +118,13 @@ class SimulatedElections:
             process.store.is_closed = True
             _cancel_tasks(process)
         self.disturb()
+
+    async def stop(self, name: str) -> None:
+        """Stop a manager's election in an orderly way."""
+        process = self.processes[name]
+        assert process.exchange is not None
+        _cancel_tasks(process)
+        await process.exchange.resign()
 
     def empty_store(self) -> None:
         self.bucket.history.clear()

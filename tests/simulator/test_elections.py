@@ -1,0 +1,197 @@
+"""Test the election in the simulator: random faults, failover time, request counts and each safety rule."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import logging
+import multiprocessing
+import sys
+from types import FunctionType, ModuleType
+
+import pytest
+
+from tests.simulator.election_scenarios import (
+    continue_script,
+    generate_script,
+    list_leaders,
+    run_election_scenario,
+    run_script,
+)
+
+STORES = ("", "unconditional", "immutable")
+
+
+@pytest.fixture(autouse=True)
+def _disable_logging(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.ERROR)
+
+
+def test_random_election_scenarios_violate_no_invariant() -> None:
+    broken = {seed: (law, generate_script(seed)) for seed in range(150) if (law := run_election_scenario(seed))}
+    assert broken == {}
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("fault", ["die @", "die @; die c", "store-cut @; apart @"])
+def test_failover_takes_under_8_seconds_at_any_time(store: str, fault: str) -> None:
+    machines = "abcde" if store and "die c" in fault else "abc"
+    for at in (9.0, 10.1, 11.9, 14.0, 19.0, 21.3, 22.01):
+        world = run_script(f"{at}; {fault}; 7.9", machines=machines, store=store)
+        assert [name for name, _ in list_leaders(world)] in (["etcd-b"], ["etcd-c"]), at
+        assert not world.broken
+
+
+@pytest.mark.parametrize("roles", ["downgrade b; downgrade c", "downgrade a", "downgrade c"])
+def test_failover_takes_under_8_seconds_with_released_managers(roles: str) -> None:
+    for at in (30.0, 31.0, 32.0, 33.0):
+        world = run_script(f"1; {roles}; {at}; die @; 7.9")
+        assert len(list_leaders(world)) == 1
+        assert not world.broken
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_orderly_stop_hands_over_within_a_second(store: str) -> None:
+    assert [epoch for _, epoch in list_leaders(run_script("30; stop a; 1", store=store))] == [2]
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("fault", ["die c", "kill c", "apart c", "cut a", "deaf c", "nap c", "store-cut c"])
+def test_leader_keeps_its_epoch_if_one_follower_fails(store: str, fault: str) -> None:
+    assert list_leaders(run_script(f"30; {fault}; 70; links; boot c; 20", store=store)) == [("etcd-a", 1)]
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_leader_without_store_makes_way_after_its_next_renewal(store: str) -> None:
+    assert [name for name, _ in list_leaders(run_script("30; store-cut a; 45", store=store))] in (
+        ["etcd-b"],
+        ["etcd-c"],
+    )
+
+
+@pytest.mark.parametrize(("machines", "store"), [("a", ""), ("abc", ""), ("abc", "unconditional")])
+def test_idle_election_sends_one_write_and_one_read_every_45_seconds(machines: str, store: str) -> None:
+    world = run_script("30", machines=machines, store=store)
+    bucket = world.elections.bucket
+    writes, reads = bucket.writes, bucket.reads
+    continue_script(world, "450.1")
+    assert (bucket.writes - writes, bucket.reads - reads) == (10, 10)
+
+
+def test_new_machines_wait_for_long_lifetime() -> None:
+    world = run_script("30; fire; 49")
+    assert list_leaders(world) == []
+    continue_script(world, "2")
+    assert len(list_leaders(world)) == 1
+
+
+def test_all_managers_switch_to_majority_if_one_finds_the_store_unfit() -> None:
+    world = run_script("30; misjudge c; 30")
+    assert len(list_leaders(world)) == 1
+    records = [process.leadership.last_seen_record for process in world.elections.processes.values()]
+    assert all(record is not None and record.by_majority for record in records)
+
+
+def test_managers_switch_to_majority_if_retention_policy_is_added() -> None:
+    world = run_script("30")
+    world.elections.bucket.kind = "immutable"
+    continue_script(world, "120")
+    assert [epoch for _, epoch in list_leaders(world)] == [2]
+
+
+#: Each safety rule: its module, its source text, the text without the rule, the kind of store, and a script.
+RULES = {
+    "the holder needs a lease from every witness": (
+        *("tenure", "min(expiry, leases.get(token, 0.0))", "expiry"),
+        *("", "22; store-cut a; apart a; 15"),
+    ),
+    "the holder stops when the record expires": (
+        *("tenure", "confirmed.record.lifetime.total_seconds()", "3600"),
+        *("", "1; downgrade b; downgrade c; 12; store-cut a; 15"),
+    ),
+    "an unconfirmed write limits the lifetime": (
+        *("tenure", "min(expiry, write.started + TTL.total_seconds())", "expiry"),
+        *("", "die c; 22; unanswered a; downgrade c; 15"),
+    ),
+    "the witnesses of an unconfirmed write count": (
+        *("tenure", "in (confirmed, *tenure.unconfirmed):", "in (confirmed,):"),
+        *("", "0.5; unanswered a; 1; apart a; 10"),
+    ),
+    "a witness waits for its lease to expire": (
+        *("witness", " and self._elapsed() > self._granted_until", ""),
+        *("", "latency; 30"),
+    ),
+    "a retired token is never used again": (
+        *("witness", "= _generate_token(), None, 0", "= self._token, None, 0"),
+        *("", "10; apart b; apart c; 10; latency; links; 15"),
+    ),
+    "the holder counts a lease from before its request": (
+        *("lock", "sent_at + request.duration", "self._elapsed() + request.duration"),
+        *("", "22; peer-latency; 5; store-cut a; apart a; 15"),
+    ),
+    "the holder counts the lifetime from before its write": (
+        *("lock", "seen_since=write.started), write", "seen_since=0), replace(write, started=self._elapsed())"),
+        *("", "1; downgrade b; downgrade c; 10; slow-replies a; 4.5; store-cut a; 15"),
+    ),
+    "other managers wait for the lifetime in the record": (
+        *("lock_record", "max(record.lifetime, TTL)", "TTL"),
+        *("", "die c; 22; cut a; boot c; 20"),
+    ),
+    "the holder checks for the marker after each write": (
+        *("lock", "            self._require_lock_in_use()", "            pass"),
+        *("", "1; apart a; 10; store-cut a; misjudge b; misjudge c; 20; store-well; 60"),
+    ),
+    "a majority waits for the lock to expire": (
+        *("majority", "return self._read_at <= compute_takeover_time(seen, reluctance=timedelta())", "return False"),
+        *("", "1; downgrade a; misjudge b; misjudge c; 15"),
+    ),
+    "a vote is exclusive": (
+        *("voter", "is_same_process or now > vote.until", "True"),
+        *("unconditional", "15; cut a; 15"),
+    ),
+    "a restarted manager assumes that it has voted": (
+        *("voter", "setup.elapsed() + PEER_LEASE.total_seconds()", "0.0"),
+        *("unconditional", "15; cut a; 15; apart a; kill b; 10"),
+    ),
+    "the leader needs current leases from a majority": (
+        *("majority", "expiries[quorum - 1]", "expiries[0]"),
+        *("unconditional", "15; apart a; 15"),
+    ),
+    "the leader counts a vote from before its request": (
+        *("majority", "until=sent_at + request.duration", "until=self._elapsed() + request.duration"),
+        *("unconditional", "15; peer-latency; 5; apart a; 3; store-well; 15"),
+    ),
+}
+_SEEDS = range(6)
+
+
+def has_two_leaders(store: str, script: str) -> bool:
+    return any("two leaders" in "".join(run_script(script, store=store, seed=seed).broken) for seed in _SEEDS)
+
+
+def _list_functions(module: ModuleType) -> dict[str, FunctionType]:
+    own = [value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__]
+    members = [*own, *(member for value in own if inspect.isclass(value) for member in vars(value).values())]
+    return {member.__qualname__: member for member in members if isinstance(member, FunctionType)}
+
+
+def _run_without_rule(name: str, rule: str, without: str, store: str, script: str) -> None:
+    """Replace a module's functions with those of its mutated source, and run the script. Call it in a child process."""
+    module = importlib.import_module(f"etcdmanager.leadership.{name}")
+    source, mutant = inspect.getsource(module), ModuleType(module.__name__)
+    assert source.count(rule) == 1
+    exec(source.replace(rule, without), vars(mutant))  # noqa: S102 - the project's own source
+    mutated = _list_functions(mutant)
+    for qualified_name, function in _list_functions(module).items():
+        if function.__code__.co_filename == module.__file__:
+            function.__code__ = mutated[qualified_name].__code__
+    sys.exit(42 if has_two_leaders(store, script) else 0)
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_simulator_finds_two_leaders_only_if_safety_rule_is_removed(rule: str) -> None:
+    assert not has_two_leaders(*RULES[rule][3:])
+    child = multiprocessing.get_context("fork").Process(target=_run_without_rule, args=RULES[rule])
+    child.start()
+    child.join()
+    assert child.exitcode == 42
