@@ -7,7 +7,7 @@ Runs real manager and etcd processes over TLS on 127.0.0.1-3. Run packaging/fetc
 
 Prints a table and exits non-zero if a target is missed. The targets are a first write within 15s, idle RSS under 80 MB,
 idle CPU under 0.7% of a core (0.3% for a follower), and a new leader within 8s. The leader is killed `--kills` times,
-at moments spread over the interval between two lock renewals.
+at moments spread over the interval between two lease renewals.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.core import format_table
 from etcdmanager.control.store import CONTROL, LOCK_KEY
-from etcdmanager.leadership.lock_record import RENEW_INTERVAL
+from etcdmanager.leadership.lock import decode_lock_record
+from etcdmanager.leadership.lock_record import PEER_LEASE_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group
 from tests.support.managers import NAMES, ManagerGroup, manager_group
 
@@ -152,16 +153,13 @@ async def measure_recovery(group: ManagerGroup) -> list[FormationMeasurement]:
 
 
 async def measure_failovers(group: ManagerGroup, kills: int) -> list[FormationMeasurement]:
-    """Measure leader failover time, killing each leader at a different moment between two lock renewals."""
+    """Measure leader failover time, killing each leader at a different moment between two lease renewals."""
     durations = []
     for turn in range(kills):
-        # Let all managers observe the lock for a while, as they would have in an idle group.
+        # Wait for the long-lived lock record of an idle group.
         await group.until_healthy()
-        await asyncio.sleep(8)
-        renewed = read_lock(group)
-        while read_lock(group) == renewed:  # noqa: ASYNC110 - polls another process
-            await asyncio.sleep(0.02)
-        await asyncio.sleep(RENEW_INTERVAL.total_seconds() * turn / kills)
+        await group.until(lambda: decode_lock_record(read_lock(group)).is_long)
+        await asyncio.sleep(PEER_LEASE_INTERVAL.total_seconds() * turn / kills)
         first = group.leader()
         group.kill(first)
         started = time.monotonic()
@@ -170,7 +168,7 @@ async def measure_failovers(group: ManagerGroup, kills: int) -> list[FormationMe
         durations.append(time.monotonic() - started)
         print(
             (
-                f"killed {RENEW_INTERVAL.total_seconds() * turn / kills:.2f} s after a renewal: "
+                f"killed {PEER_LEASE_INTERVAL.total_seconds() * turn / kills:.2f} s after the lock became long-lived: "
                 f"new leader after {durations[-1]:.2f} s"
             ),
             flush=True,

@@ -419,6 +419,7 @@ class Manager:
                 read_member_count=read_member_count,
                 highest_epoch=lambda: leadership.highest_epoch,
                 accept_epoch=accept_epoch,
+                retained_control=store.child(CONTROL),
             )
         )
 

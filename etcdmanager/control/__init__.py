@@ -22,6 +22,7 @@ Most documents have their own module in this package, named in the second column
     _unhealthy.json                     unhealthy          when members became unhealthy, for the next leader
     _history/<day>.jsonl                history            the log of actions and their actors
     _lock.json                          (leadership.lock)  the leader lock
+    _majority.json                      (leadership.election)  a marker: a majority elects the leader
     _status.json                        (status.publish)   the leader's status of itself and the cluster
 
 Upstream managers ignore all objects except the first three. `store` reads and writes the objects that leaders act on.

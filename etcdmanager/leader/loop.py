@@ -17,14 +17,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
-from agents.errors import AgentError, TransientError
-from agents.values.addresses import try_parse_ip
-from etcdmanager.config.spec import member_host_name
+from agents.errors import AgentError
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.actions import describe_action
+from etcdmanager.leader.assertion import LeadershipAssertion
 from etcdmanager.leader.authority import LockAuthority, QuorumLeaseAuthority
 from etcdmanager.leader.decide import LeaderDecision, decide_next_action, is_cluster_idle
 from etcdmanager.leader.dependencies import LeaderDependencies
+from etcdmanager.leader.endpoints import EndpointBroadcaster
 from etcdmanager.leader.execution.executor import ActionExecutor
 from etcdmanager.leader.execution.member_calls import ActionContext
 from etcdmanager.leader.reporting.recorder import LeaderListener
@@ -35,7 +35,6 @@ from etcdmanager.leader.state.view import ClusterView
 from etcdmanager.leadership.elector import LeaderLease, Leadership, boot_clock
 from etcdmanager.leadership.lock_record import MINORITY_DELAY
 from etcdmanager.leadership.quorum_lease import QUORUM_LEASE_DURATION, has_voter_majority
-from etcdmanager.peering import messages as m
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +57,6 @@ DELAY_AFTER_RESTORE_STEP = timedelta(milliseconds=10)
 #: immediately.
 FOLLOWER_INTERVAL = timedelta(seconds=2)
 
-NOTIFY_TIMEOUT = timedelta(seconds=3)
 #: A leader that sees no etcd quorum and at most half of the managers steps down after this long, so that a better
 #: connected manager can take over. The time doubles after each step-down, because there may be no such manager.
 STEP_DOWN_AFTER = timedelta(seconds=20)
@@ -80,10 +78,6 @@ CLOCK_STEP_THRESHOLD = timedelta(seconds=1)
 #: Time a reconcile pass waits for a backup before leaving it to run in the background. Most backups finish within
 #: this time.
 BACKUP_FOREGROUND_TIMEOUT = timedelta(seconds=2)
-#: Interval at which an idle leader reasserts its leadership. Leadership is also asserted before every action.
-ASSERT_INTERVAL = timedelta(seconds=10)
-#: Interval at which unchanged member addresses are sent again, in case a peer's hosts file was replaced.
-ENDPOINTS_RESEND_INTERVAL = timedelta(minutes=1)
 
 
 #: Interval after a `Wait` decision, by cluster phase.
@@ -108,19 +102,13 @@ class LeaderLoopStatus:
 
 @dataclass(slots=True, kw_only=True)
 class _LeadershipTerm:
-    """The state of one leadership term (epoch), including its token and the leader's in-memory state."""
+    """The state of one leadership term (epoch), including the leader's in-memory state."""
 
     lease: LeaderLease
-    token: str
     authority: LockAuthority
+    assertion: LeadershipAssertion
+    endpoints: EndpointBroadcaster
     memory: LeaderMemory = field(default_factory=LeaderMemory)
-    #: Last time at which all responding peers accepted this leadership.
-    asserted_at: datetime | None = None
-    #: Managers that have accepted this leader and whose lease to any previous leader (granted during a store outage)
-    #: has expired. These managers will never support a previous leader again.
-    exclusive_supporters: set[str] = field(default_factory=set)
-    sent_endpoints: tuple[m.MemberMapEntry, ...] = ()
-    endpoints_sent_at: datetime | None = None
     #: Last time at which an action requested by an operator was executed.
     operator_request_at: datetime | None = None
 
@@ -223,10 +211,9 @@ class LeaderLoop:
         self._handle_clock_step(self._term)
         self._term.memory.is_backing_up = self._backup is not None
         try:
-            asserted = self._term.asserted_at
-            if asserted is None or self._current_time() - asserted >= ASSERT_INTERVAL:
+            if self._term.assertion.is_due:
                 await self._assert_leadership(self._term)
-            exclusive_supporters = frozenset(self._term.exclusive_supporters)
+            exclusive_supporters = frozenset(self._term.assertion.exclusive_supporters)
             with self._measure_step_duration("observe"):
                 view = await self._observer.observe(self._term.memory, epoch=lease.epoch, now=self._current_time())
         except AgentError as error:
@@ -235,7 +222,7 @@ class LeaderLoop:
             self._publish_error(lease, error)
             return WAITING_INTERVAL
         await self._persist_member_health(self._term, view)
-        await self._broadcast_endpoints(self._term, view)
+        await self._term.endpoints.broadcast(view)
         return await self._decide_and_execute(self._term, view, exclusive_supporters)
 
     def _reap_finished_backup(self) -> None:
@@ -255,7 +242,7 @@ class LeaderLoop:
         if abs(by) > CLOCK_STEP_THRESHOLD:
             log.warning("the system clock was stepped by %+.0f s", by.total_seconds())
             term.memory.apply_clock_step(by)
-            term.asserted_at = term.endpoints_sent_at = term.operator_request_at = self._partitioned_since = None
+            term.endpoints.sent_at = term.operator_request_at = self._partitioned_since = None
 
     def _current_time(self) -> datetime:
         """Return the current time, ignoring any jump of the system clock during this reconcile pass.
@@ -273,7 +260,7 @@ class LeaderLoop:
         self._handle_clock_step(term)
         started = self._elapsed()
         try:
-            promised = await self._request_quorum_lease(term)
+            promised = await term.assertion.request_quorum_lease()
             view = await self._observer.observe(
                 term.memory, epoch=term.lease.epoch, now=self._current_time(), store_away=True
             )
@@ -281,7 +268,7 @@ class LeaderLoop:
             term.memory.record_failed_observation(self._current_time())
             self._publish_error(term.lease, error)
             return IDLE_INTERVAL
-        await self._broadcast_endpoints(term, view)
+        await term.endpoints.broadcast(view)
         decision = decide_next_action(view)
         self._publish_decision(term, view, decision)
         if isinstance(decision.action, a.Rest | a.Wait) or not has_voter_majority(view.members or (), promised):
@@ -293,23 +280,6 @@ class LeaderLoop:
             term, decision, ActionContext(action=decision.action, view=view, authority=authority, memory=term.memory)
         )
 
-    async def _request_quorum_lease(self, term: _LeadershipTerm) -> frozenset[str]:
-        """Request a lease from every peer, and return the IDs of the peers that grant it.
-
-        A peer that grants the lease makes any later leader wait until the lease expires.
-
-        Raises:
-            TransientError: If a peer has seen a higher epoch, which ends this leadership.
-        """
-        responses = await self._announce_leadership(term, promise=QUORUM_LEASE_DURATION)
-        for _, answer in responses:
-            if answer.highest_epoch > term.lease.epoch:
-                self._lock.raise_epoch_above(answer.highest_epoch)
-                raise TransientError(
-                    f"another manager is the leader, with epoch {answer.highest_epoch}", code="leadership-over"
-                )
-        return frozenset(info.id for info, answer in responses if info.grants_quorum_leases and answer.accepted)
-
     def _start_term(self, lease: LeaderLease) -> _LeadershipTerm:
         token = secrets.token_urlsafe(16)
         authority = LockAuthority(
@@ -319,7 +289,15 @@ class LeaderLoop:
         self._pass_started = (self._now(), self._elapsed())
         for listener in self._listeners:
             listener.leads(lease.epoch)
-        return _LeadershipTerm(lease=lease, token=token, authority=authority, memory=LeaderMemory(former=lease.former))
+        return _LeadershipTerm(
+            lease=lease,
+            authority=authority,
+            assertion=LeadershipAssertion(
+                self._dependencies, self._lock, epoch=lease.epoch, token=token, elapsed=self._elapsed
+            ),
+            endpoints=EndpointBroadcaster(self._dependencies.group, self._dns_suffix),
+            memory=LeaderMemory(former=lease.former),
+        )
 
     async def _decide_and_execute(  # noqa: PLR0911 - each outcome has its own delay
         self, term: _LeadershipTerm, view: ClusterView, exclusive_supporters: frozenset[str]
@@ -445,62 +423,8 @@ class LeaderLoop:
                 listener.stepped(step, timedelta(seconds=self._elapsed() - started))
 
     async def _assert_leadership(self, term: _LeadershipTerm) -> None:
-        """Request that every responding peer accept this leadership.
-
-        This also informs peers that have restarted or were never notified. If a peer has accepted a higher epoch, this
-        manager gives up its own epoch and later acquires one above the peer's.
-        """
         with self._measure_step_duration("assert"):
-            responses = await self._announce_leadership(term)
-        for info, answer in responses:
-            if answer.accepted:
-                if not answer.promised:
-                    term.exclusive_supporters.add(info.id)
-                continue
-            if answer.highest_epoch >= term.lease.epoch:
-                # The peer has seen a higher epoch. This can happen if the lock was lost together with the control
-                # store, because epochs then restart at 1.
-                self._lock.raise_epoch_above(answer.highest_epoch)
-            raise TransientError(
-                f"peer {info.id} did not accept this manager as the leader: {answer.refusal or 'no reason given'}",
-                code="leadership-refused",
-            )
-        term.asserted_at = self._current_time()
-
-    async def _announce_leadership(
-        self, term: _LeadershipTerm, *, promise: timedelta = timedelta()
-    ) -> list[tuple[m.PeerInfo, m.LeadershipResponse]]:
-        """Announce this leadership to all healthy peers, and return each responding peer with its response."""
-        infos = {
-            peer: info
-            for peer in self._dependencies.group.list_peer_ids()
-            if (info := self._dependencies.group.get_peer_info(peer)) is not None
-        }
-        own_info = infos.get(self._dependencies.me)
-        if own_info is None:
-            raise TransientError(
-                "this manager's own server for peer requests is not responding yet", code="self-unheard"
-            )
-        healthy = tuple(infos[p] for p in sorted(infos))
-        view = m.LeadershipClaim(
-            leader=own_info, leadership_token=term.token, healthy=healthy, epoch=term.lease.epoch, promise=promise
-        )
-        responses = await asyncio.gather(*(self._notify_peer(info.id, view) for info in healthy))
-        return [(info, answer) for info, answer in zip(healthy, responses, strict=True) if answer is not None]
-
-    async def _notify_peer(self, peer: str, view: m.LeadershipClaim) -> m.LeadershipResponse | None:
-        """Notify one peer of this leadership and return its response, or None if it does not respond.
-
-        A peer that does not respond counts as absent, and the leader does not change its etcd.
-        """
-        connection = self._dependencies.group.get_connection(peer)
-        if connection is None:
-            return None
-        try:
-            return await connection.notify_leadership(view, deadline=NOTIFY_TIMEOUT)
-        except AgentError as error:
-            log.debug("failed to notify %s that this manager is the leader: %s", peer, error)
-            return None
+            await term.assertion.assert_leadership()
 
     async def _persist_member_health(self, term: _LeadershipTerm, view: ClusterView) -> None:
         """Store which members are unhealthy and since when, so that the next leader knows their downtime."""
@@ -520,40 +444,6 @@ class LeaderLoop:
             log.debug("failed to store the record of unhealthy members: %s", error)
             return
         term.memory.kept = record
-
-    async def _broadcast_endpoints(self, term: _LeadershipTerm, view: ClusterView) -> None:
-        """Send all member names and addresses to every peer for its hosts file.
-
-        Do nothing if members have no DNS names.
-        """
-        if not self._dns_suffix:
-            return
-        entries = build_member_map(view, self._get_peer_addresses, self._dns_suffix)
-        fresh = term.endpoints_sent_at is not None and view.now - term.endpoints_sent_at < ENDPOINTS_RESEND_INTERVAL
-        if entries == term.sent_endpoints and fresh:
-            return
-        results = await asyncio.gather(*(self._send_endpoints(peer.id, entries) for peer in view.peers))
-        if all(results):
-            term.sent_endpoints, term.endpoints_sent_at = entries, view.now
-
-    def _get_peer_addresses(self, peer: str) -> tuple[str, ...]:
-        """Return a peer's current addresses or, if it has none, only its last known address.
-
-        Older addresses are left out because they may now belong to another machine.
-        """
-        info = self._dependencies.group.get_peer_info(peer)
-        return info.endpoints if info is not None else self._dependencies.group.list_addresses(peer)[:1]
-
-    async def _send_endpoints(self, peer: str, entries: tuple[m.MemberMapEntry, ...]) -> bool:
-        connection = self._dependencies.group.get_connection(peer)
-        if connection is None:
-            return False
-        try:
-            await connection.update_endpoints(entries, deadline=NOTIFY_TIMEOUT)
-        except AgentError as error:
-            log.debug("failed to send the member addresses to %s: %s", peer, error)
-            return False
-        return True
 
     def _publish_decision(self, term: _LeadershipTerm, view: ClusterView, decision: LeaderDecision) -> None:
         """Update the loop status with the decision, and log the decision if it has changed."""
@@ -580,26 +470,3 @@ class LeaderLoop:
         rounds = self.news.rounds + 1
         updated = replace(self.news, leading=True, epoch=lease.epoch, decision=None, rounds=rounds)
         self.news = replace(updated, error=str(error), error_code=error.code)
-
-
-def build_member_map(
-    view: ClusterView, where: Callable[[str], tuple[str, ...]], dns_suffix: str
-) -> tuple[m.MemberMapEntry, ...]:
-    """Build the list of member names and addresses that is sent to all peers. No I/O.
-
-    The list covers the responding peers and the members whose managers do not respond, because an etcd can outlive its
-    manager and the other members must still find it. If etcd's member list is unavailable, all absent peers are
-    included.
-    """
-    absent_members = (
-        absent.id
-        for absent in view.absent
-        if view.members is None or any(member.name == absent.id for member in view.members)
-    )
-    names = sorted({*(peer.id for peer in view.peers), *absent_members})
-    addresses = {
-        name: tuple(address for address in where(name) if try_parse_ip(address.rpartition(":")[0])) for name in names
-    }
-    return tuple(
-        m.MemberMapEntry(name=name, dns=member_host_name(name, dns_suffix), addresses=addresses[name]) for name in names
-    )

@@ -92,6 +92,16 @@ class Election:
         """See `Elector.verify_store_soon`."""
         self.current.verify_store_soon()
 
+    def get_takeover_delay(self) -> timedelta | None:
+        """See `LeaderLock.get_takeover_delay`."""
+        return self._lock.get_takeover_delay() if self.current is self._lock else None
+
+    def count_missing_voters(self) -> int:
+        """Return how many more managers must be reachable for an election by majority, or 0 if the lock is in use."""
+        if self.current is self._lock:
+            return 0
+        return max(self._majority.quorum - 1 - len(self._setup.group().healthy), 0)
+
     def list_healthy_peers(self) -> list[str]:
         """Return the IDs of the peers that receive lease requests."""
         return sorted(self._setup.group().healthy)

@@ -98,7 +98,7 @@ class LeaderLock(Elector):
         return self._observed.record if self._observed else None
 
     def get_takeover_delay(self) -> timedelta | None:
-        """Return the time until another manager's long-lived record expires, or None if no such wait is in progress."""
+        """Return the time until a long-lived record expires, or None unless this manager must wait for that."""
         seen = self._observed
         if seen is None or not seen.record.is_long or self._tenure is not None or self._get_watch_expiry() is not None:
             return None

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from agents.errors import AgentError, SpecError
+from agents.stores.protocol import ImmutableObjectError
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
@@ -188,7 +189,7 @@ class MajorityElection(Elector):
     def _may_campaign(self) -> bool:
         now = self._elapsed()
         return (
-            now > self._voter.bound_until
+            now >= self._voter.bound_until
             and now - self._read_at < TTL.total_seconds()
             and not self._store_unavailable
             and not self._is_lock_held()
@@ -245,9 +246,14 @@ class MajorityElection(Elector):
             log.debug("cannot read the member count for the election: %s", error)
 
     def _publish(self, term: _Term) -> None:
-        term.is_published = True
-        record = build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL)
+        is_first, term.is_published = not term.is_published, True
+        content = encode_lock_record(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL))
         try:
-            self._setup.control.write(LOCK_KEY, encode_lock_record(record))
+            try:
+                self._setup.control.write(LOCK_KEY, content)
+            except ImmutableObjectError:
+                # Each write now leaves an object that cannot be deleted, so the record is written once per epoch.
+                if is_first and self._setup.retained_control is not None:
+                    self._setup.retained_control.write(LOCK_KEY, content)
         except AgentError as error:
             log.debug("cannot publish the leader in %s: %s", LOCK_KEY, error)

@@ -45,7 +45,7 @@ class Voter:
         now, record = setup.elapsed(), vote.record
         is_same_process = record is not None and (record.holder, record.instance) == (sender, request.instance)
         is_same_epoch = is_same_process and record is not None and record.epoch == request.epoch
-        is_free = is_same_process or now > vote.until
+        is_free = is_same_process or now >= vote.until
         granted = False
         if request.kind is LeaseKind.PRE_VOTE:
             granted = is_free

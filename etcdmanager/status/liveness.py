@@ -1,9 +1,9 @@
 """Check that the manager that wrote a status report is still the leader.
 
-A report is rewritten only every 135 s, but the leader lock is renewed every few seconds, so the lock shows much
-sooner that the managers are gone. The lock's times come from the leader's clock, and this computer's clock may be
-wrong. A lock that appears invalid is therefore watched for one renewal. If it changes, a leader is alive, and the
-change also shows the offset between the two clocks.
+The leader lock shows sooner than the report's age that the managers are gone. The lock's times come from the leader's
+clock, and either that clock or this computer's may be wrong. A long-lived lock that appears invalid is therefore
+checked against the store's modification time. Any other such lock is watched for one short renewal. If it changes, a
+leader is alive, and the change also shows the offset between the two clocks.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from agents.stores.protocol import Store
+from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.leadership.lock_record import RENEW_INTERVAL, LockRecord
 from etcdmanager.status.read import ClusterReport, read_lock, read_report
 
@@ -46,6 +47,17 @@ def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterRep
         return report
     if lock.holder and lock.renewed_at - _CLOCK_TOLERANCE <= now <= lock.expires_at:
         return _mark_if_from_previous_leader(report)
+    return _check_apparently_invalid_lock(store, report, lock, now)
+
+
+def _check_apparently_invalid_lock(
+    store: Store, report: ClusterReport, lock: LockRecord, now: datetime
+) -> ClusterReport:
+    if lock.is_long and (offset := _measure_offset_if_fresh(store, lock, now)) is not None:
+        return _mark_if_from_previous_leader(replace(report, clock_offset=offset))
+    if lock.by_majority:
+        # A retention policy keeps the leader from renewing this record, so only the report's age counts.
+        return _mark_if_from_previous_leader(replace(report, led_until=None))
     changed = _wait_for_lock_change(store, lock) if now - lock.expires_at < _MAX_CLOCK_ERROR else None
     if changed is None or not changed.holder:
         return replace(report, leader="", leader_lost=True)
@@ -54,6 +66,14 @@ def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterRep
         read_report(store, report.etcd), clock_offset=offset if abs(offset) > _CLOCK_TOLERANCE else timedelta()
     )
     return _mark_if_from_previous_leader(report)
+
+
+def _measure_offset_if_fresh(store: Store, lock: LockRecord, now: datetime) -> timedelta | None:
+    """Return how far the leader's clock is ahead of this computer's, or None if the lock has expired in the store."""
+    modified = next((entry.modified for entry in store.child("control").list() if entry.key == LOCK_KEY), None)
+    if modified is None or now > modified + lock.lifetime:
+        return None
+    return lock.renewed_at - min(modified, now)
 
 
 def _mark_if_from_previous_leader(report: ClusterReport) -> ClusterReport:

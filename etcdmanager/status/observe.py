@@ -94,6 +94,8 @@ class ManagerObserver:
             leader_of_kops=self._sources.gossip.find_upstream_leader(),
             lock_news=self._sources.lock_keeper.news,
             leaderless_since=self._leaderless_since,
+            takeover_delay=lock.get_takeover_delay(),
+            missing_voters=lock.count_missing_voters(),
             leads=lock.lease is not None or (leader.news.leading and lock.orphaned_epoch is not None),
             news=leader.news,
             deltas=self._sources.deltas.collector_status,

@@ -58,6 +58,10 @@ class ObservedState:
     lock_news: LockAccessStatus = _HEALTHY_LOCK
     #: Time since which this manager has seen no holder of the leader lock, or None while the lock is held.
     leaderless_since: datetime | None = None
+    #: The time until this manager may take a long-lived lock of which it is no witness, or None if it is not waiting.
+    takeover_delay: timedelta | None = None
+    #: The number of additional managers that an election by majority needs.
+    missing_voters: int = 0
 
     @property
     def cluster(self) -> ClusterView | None:

@@ -45,7 +45,7 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
         *lock_wait_reasons(picture.lock_news, picture.leaderless_since, now),
     )
     if not picture.leads:
-        return (*local_reasons, *_isolation_wait_reasons(picture))
+        return (*local_reasons, *_election_wait_reasons(picture), *_isolation_wait_reasons(picture))
     since = leader_status.since or now
     failed = (
         [
@@ -76,6 +76,25 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
         *delta_wait_reasons(picture.deltas, now),
         *secondary_store_wait_reasons(picture.copies, now),
     )
+
+
+def _election_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
+    """Report that an election needs more managers, or that the lock of a leader that is gone has yet to expire."""
+    if picture.missing_voters and not picture.leader_of_kops:
+        reason = (
+            "majority-needed: the store cannot hold the leader lock, so a majority of the managers must elect the "
+            f"leader; {picture.missing_voters} more must be reachable"
+        )
+        hint = "start the other managers, even with empty volumes; if they were removed for good, restart this manager"
+        return (WaitingEntry(reason=reason, since=picture.leaderless_since or picture.now, hint=hint),)
+    lock, delay = picture.lock, picture.takeover_delay
+    if lock is None or delay is None or any(peer.id == lock.holder and peer.healthy for peer in picture.sights):
+        return ()
+    reason = (
+        f"lock-expiring: the leader lock of {lock.holder} expires in {delay.total_seconds():.0f} s, "
+        "unless that manager is still running and renews it"
+    )
+    return (WaitingEntry(reason=reason, since=picture.now, hint="wait; this manager then becomes the leader"),)
 
 
 def _isolation_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:

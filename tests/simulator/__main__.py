@@ -7,6 +7,7 @@ is shrunk, printed and recorded in the progress file, and the exit status is 1.
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import logging
 import os
@@ -48,6 +49,12 @@ def _suppress_logging() -> Iterator[None]:
         logging.disable(logging.NOTSET)
 
 
+def _tune_collector() -> None:
+    """Collect garbage rarely, and never scan the imported modules."""
+    gc.freeze()
+    gc.set_threshold(100_000)
+
+
 def _run_quietly(story: FaultScenario) -> ScenarioOutcome:
     with _suppress_logging():
         return run_scenario(story)
@@ -58,7 +65,9 @@ def run_block(first: int, count: int, *, elections: bool = False) -> tuple[Count
     told, broken = Counter[str](), {}
     for number in range(first, first + count):
         with _suppress_logging():
-            outcome = ScenarioOutcome(run_election_scenario(number)) if elections else run_scenario(generate_scenario(number))
+            outcome = (
+                ScenarioOutcome(run_election_scenario(number)) if elections else run_scenario(generate_scenario(number))
+            )
         if outcome.broken:
             broken[str(number)] = outcome.broken
         elif outcome.codes:
@@ -90,8 +99,7 @@ def main() -> int:
     report = _report_election_scenario if options.elections else _report_scenario
     if options.story is not None:
         return report(options.story)
-    if options.elections:
-        options.progress = options.progress.with_suffix(".elections.json")
+    options.progress = options.progress.with_suffix(".elections.json") if options.elections else options.progress
     progress = SimulationProgress(first=options.first)
     if options.progress.is_file():
         kept = json.loads(options.progress.read_text())
@@ -99,9 +107,13 @@ def main() -> int:
             progress = SimulationProgress(kept["first"], kept["played"], Counter(kept["told"]), kept["broken"])
             print(f"resuming after {progress.played} scenarios")
     options.progress.parent.mkdir(parents=True, exist_ok=True)
-    with ProcessPoolExecutor(max_workers=len(os.sched_getaffinity(0))) as workers:
+    with ProcessPoolExecutor(max_workers=len(os.sched_getaffinity(0)), initializer=_tune_collector) as workers:
         blocks = list(_remaining_blocks(progress, options.scenarios))
-        for (_, count), (told, broken) in zip(blocks, workers.map(partial(run_block, elections=options.elections), *zip(*blocks, strict=True)), strict=True):
+        for (_, count), (told, broken) in zip(
+            blocks,
+            workers.map(partial(run_block, elections=options.elections), *zip(*blocks, strict=True)),
+            strict=True,
+        ):
             progress.played += count
             progress.told += told
             progress.broken |= broken

@@ -19,7 +19,7 @@ from tests.simulator.scenario import ScenarioEvent, apply_event
 
 _MACHINE_EVENTS = (
     *("die", "boot", "boot", "kill", "wipe", "deaf", "mute", "apart", "noisy", "store-cut", "ahead", "behind"),
-    *("cut", "cut", "nap", "nap", "stop", "step-down", "unanswered", "slow-replies"),
+    *("cut", "cut", "nap", "nap", "stop", "step-down", "unanswered", "unwritable", "slow-replies"),
 )
 _OTHER_EVENTS = ("links", "links", "store-well", "store-well", "store-away", "store-lossy", "store-stale", "latency")
 #: Seconds within which a leader must be elected after the last fault has ended.
@@ -99,7 +99,7 @@ async def _apply_event(world: SimulatedCluster, what: str, name: str) -> None:  
             await _apply_event(world, "die", name)
         case "stop" | "step-down":
             pass
-        case "unanswered" | "slow-replies":
+        case "unanswered" | "unwritable" | "slow-replies":
             elections.write_faults[name] = what
         case "latency" | "peer-latency":
             elections.store_latency, elections.peer_latency = 0.4 if what == "latency" else 0.0, 0.7

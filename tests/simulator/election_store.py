@@ -95,8 +95,7 @@ class ElectionStore:
         self._travel()
         roll = world.random.random() if world.store_trouble == "lossy" else 1.0
         fault = world.elections.write_faults.get(self._name)
-        if fault == "unanswered":
-            roll = 0.0
+        roll = {"unanswered": 0.0, "unwritable": 0.35}.get(fault or "", roll)
         if roll < 0.15:
             _ignore_errors(put)
         elif roll < 0.3:

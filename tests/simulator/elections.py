@@ -67,7 +67,7 @@ class SimulatedElections:
         self.misjudging: set[str] = set()
         #: Maximum one-way delay, in seconds, of a store request and of a lease message.
         self.store_latency = self.peer_latency = 0.0
-        #: Machines whose writes are applied, but get no response ("unanswered") or a late one ("slow-replies").
+        #: Machines whose writes fail ("unwritable"), or get no response ("unanswered") or a late one ("slow-replies").
         self.write_faults: dict[str, str] = {}
         #: The manager that most recently had a lease.
         self.last_leader = ""
@@ -137,6 +137,10 @@ class SimulatedElections:
         self._disturbed_at = loop.time()
         if self._paused_at is not None:
             self._skipped, self._paused_at = self._skipped + loop.time() - self._paused_at, None
+        loop.call_soon(self._start_tasks)
+
+    def _start_tasks(self) -> None:
+        loop = self._world.loop
         for process in self.processes.values():
             if not process.tasks:
                 parts = (process.controller, process.exchange)

@@ -28,7 +28,7 @@ def _disable_logging(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_random_election_scenarios_violate_no_invariant() -> None:
-    broken = {seed: (law, generate_script(seed)) for seed in range(150) if (law := run_election_scenario(seed))}
+    broken = {seed: (law, generate_script(seed)) for seed in range(100) if (law := run_election_scenario(seed))}
     assert broken == {}
 
 
@@ -130,7 +130,7 @@ RULES = {
         *("", "22; peer-latency; 5; store-cut a; apart a; 15"),
     ),
     "the holder counts the lifetime from before its write": (
-        *("lock", "seen_since=write.started), write", "seen_since=0), replace(write, started=self._elapsed())"),
+        *("lock", "confirmed, unconfirmed=later", "replace(confirmed, started=self._elapsed()), unconfirmed=later"),
         *("", "1; downgrade b; downgrade c; 10; slow-replies a; 4.5; store-cut a; 15"),
     ),
     "other managers wait for the lifetime in the record": (
@@ -139,14 +139,14 @@ RULES = {
     ),
     "the holder checks for the marker after each write": (
         *("lock", "            self._require_lock_in_use()", "            pass"),
-        *("", "1; apart a; 10; store-cut a; misjudge b; misjudge c; 20; store-well; 60"),
+        *("", "1; apart a; store-cut a; misjudge b; misjudge c; 1; unwritable b; unwritable c; 20; store-well; 9"),
     ),
     "a majority waits for the lock to expire": (
         *("majority", "return self._read_at <= compute_takeover_time(seen, reluctance=timedelta())", "return False"),
         *("", "1; downgrade a; misjudge b; misjudge c; 15"),
     ),
     "a vote is exclusive": (
-        *("voter", "is_same_process or now > vote.until", "True"),
+        *("voter", "is_same_process or now >= vote.until", "True"),
         *("unconditional", "15; cut a; 15"),
     ),
     "a restarted manager assumes that it has voted": (

@@ -613,7 +613,7 @@ def test_backup_to_full_store_is_attempted_on_only_one_member(caplog: pytest.Log
         await world.run_for(6)
 
     world.loop.run(scenario())
-    assert len({record.args for record in caplog.records if "failed to take a backup from" in record.msg}) == 1
+    assert len({record.args[0] for record in caplog.records if "failed to take a backup from" in record.msg}) == 1
 
 
 def test_dead_voter_is_removed_so_that_wiped_member_can_rejoin() -> None:

@@ -67,6 +67,10 @@ class VirtualLoop:
         try:
             task = self.create_task(main)
             self._run_until_done(task)
+            # Start the tasks that were just created, because Python warns about a coroutine that never ran.
+            while self._ready:
+                self.call_soon((drained := self.create_future()).set_result, None)
+                self._run_until_done(drained)
             return cast("_T", task.result())
         finally:
             asyncio._set_running_loop(None)

@@ -154,7 +154,9 @@ def check_leader_exists(view: DoctorView) -> Iterator[DiagnosedProblem]:
     is_lost = not isinstance(report, Unknown) and report.leader_lost
     if lock is not None and lock.holder and not is_lost and lock.expires_at > view.leader_time - timedelta(seconds=30):
         return
-    if lock is None and not exists:
+    # The record of a leader that a majority elected is not renewed under a retention policy.
+    is_reporting = view.report is not None and not view.report.is_stale(view.leader_time)
+    if (lock is None and not exists) or (lock is not None and lock.by_majority and is_reporting):
         return
     lost_quorum = view.cluster.phase == "Running" and not view.cluster.has_quorum
     if lost_quorum and lock is not None and not lock.holder and lock.expires_at > view.leader_time - _MAX_ABSTENTION:

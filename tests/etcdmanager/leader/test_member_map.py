@@ -10,8 +10,9 @@ from typing import cast
 
 from agents.stores.memory import MemoryStore
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.leader.endpoints import build_member_map
 from etcdmanager.leader.execution.executor import ActionExecutor
-from etcdmanager.leader.loop import LeaderLoop, build_member_map
+from etcdmanager.leader.loop import LeaderLoop
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import AbsentPeer, ClusterView
 from etcdmanager.leadership.lock import LeaderLease, LeaderLock

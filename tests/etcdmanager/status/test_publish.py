@@ -43,7 +43,14 @@ class IdleFollower:
             SimpleNamespace(
                 handlers=self,
                 gossip=SimpleNamespace(list_peer_health=tuple, find_upstream_leader=str),
-                lock=SimpleNamespace(is_held=True, last_seen_record=LOCK, lease=None, orphaned_epoch=None),
+                lock=SimpleNamespace(
+                    is_held=True,
+                    last_seen_record=LOCK,
+                    lease=None,
+                    orphaned_epoch=None,
+                    get_takeover_delay=lambda: None,
+                    count_missing_voters=lambda: 0,
+                ),
                 lock_keeper=SimpleNamespace(news=LockAccessStatus()),
                 leader=SimpleNamespace(news=LeaderLoopStatus(leading=False)),
                 deltas=SimpleNamespace(collector_status=DeltaCollectorStatus()),
