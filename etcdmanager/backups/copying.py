@@ -8,10 +8,12 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from agents.errors import AccessError, NotFoundError, VerificationError
+from agents.stores.protocol import ImmutableObjectError
 from etcdmanager.backups.compression import inflate
 from etcdmanager.backups.manifest import MANIFEST
 from etcdmanager.backups.meta import META, SNAPSHOT
@@ -89,6 +91,10 @@ def copy_backup(
     except VerificationError:
         target.discard(name)
         raise
+    except ImmutableObjectError:
+        # A retention policy protects the snapshot of an interrupted copy. Keep it if it matches the source.
+        stored, read_back = read_source("verify"), True
+        deque(_stream_verified(source, name, stored), maxlen=0)
     if read_back:
         verify_stored_snapshot(
             target,
@@ -98,7 +104,8 @@ def copy_backup(
             on_progress=partial(advance, "read back"),
         )
     if (manifest := _read_raw_manifest(source, name)) is not None:
-        target.store.write(f"{name}/{MANIFEST}", manifest)
+        with suppress(ImmutableObjectError):
+            target.store.write(f"{name}/{MANIFEST}", manifest)
     target.store.write(key, meta)
     return BackupCopyResult(name=name, size_bytes=stored.size_bytes, was_copied=True)
 

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from agents.errors import ConflictError, NotFoundError, none_on_error
+from agents.errors import ConflictError, NotFoundError, TransientError, none_on_error
 from agents.host.local import LocalHost
 from agents.stores.protocol import ImmutableObjectError, Store
 from agents.stores.url import open_store
+from etcdmanager.backups.copying import copy_backup
 from etcdmanager.backups.manifest import MANIFEST
 from etcdmanager.backups.meta import KEEP, META
 from etcdmanager.backups.store import BackupStore
@@ -24,6 +25,7 @@ from etcdmanager.leadership.store_check import ConditionalWriteCheck
 from tests.fakes.limited_buckets import REAL_GARAGE, RETENTION, WITH_RETENTION, WITHOUT_CONDITIONS, limited_bucket
 from tests.support.azure_blob import azure_server
 from tests.support.gcs import gcs_server
+from tests.support.snapshot import sample_backups
 
 KEY = "control/document.json"
 
@@ -173,3 +175,20 @@ def test_expired_backups_under_retention_are_reported_once_and_deleted_later(cap
         azure.bucket.age(RETENTION)
         assert all(backups.discard_expired(name, datetime.now(UTC)) for name in names)
         assert backups.list() == ()
+
+
+@pytest.mark.parametrize("kind", ["azure-immutable"])
+def test_interrupted_copy_is_completed_under_retention_only_if_its_snapshot_is_intact(
+    connect: Callable[[], Store], tmp_path: Path
+) -> None:
+    sample = sample_backups(tmp_path)
+    source, target = BackupStore(open_store(str(tmp_path), environment={})), BackupStore(connect())
+    target.write_snapshot(sample.newest, source.stream_snapshot(sample.newest))
+    target.store.write(f"{sample.newest}/{MANIFEST}", source.store.read(f"{sample.newest}/{MANIFEST}"))
+    target.write_snapshot(sample.oldest, [b"corrupt"])
+
+    copy_backup(source, target, sample.newest)
+    with pytest.raises(TransientError):
+        copy_backup(source, target, sample.oldest)
+
+    assert [backup.text for backup in target.list()] == [sample.newest]
