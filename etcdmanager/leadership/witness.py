@@ -1,4 +1,4 @@
-"""A follower's role as a witness of the lock holder. No I/O.
+"""A follower's role as a witness of the lock holder.
 
 A witness grants the holder short leases under a random token, and the holder names that token in the lock record. The
 holder acts only while every named token has a current lease. A witness whose lease has expired therefore knows that

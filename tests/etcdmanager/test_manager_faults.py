@@ -49,10 +49,8 @@ def test_peer_with_duplicate_id_and_empty_disk_is_reported_and_never_replaces_li
             duplicated = next(name for name in group.names if name != leader)
             before = await group.members(leader)
             group.start("etcd-e", identity=duplicated)
-            await group.until(lambda: group.find_wait_reason("twins", leader) != "", within=60)
-            reason = group.find_wait_reason("twins", leader)
-            assert group.address(duplicated) in reason
-            assert group.address("etcd-e") in reason
+            addresses = (group.address(duplicated), group.address("etcd-e"))
+            await group.until(lambda: all(one in group.find_wait_reason("twins", leader) for one in addresses))
             # Stop the real manager, so that only the duplicate responds under this peer ID.
             group.kill(duplicated)
             await group.until(lambda: "does not run etcd member" in group.find_wait_reason("twins", leader), within=120)
