@@ -103,11 +103,16 @@ def copy_backup(
             size_bytes=stored.size_bytes,
             on_progress=partial(advance, "read back"),
         )
+    _copy_manifest(source, target, name)
+    target.store.write(key, meta)
+    return BackupCopyResult(name=name, size_bytes=stored.size_bytes, was_copied=True)
+
+
+def _copy_manifest(source: BackupStore, target: BackupStore, name: str) -> None:
+    """Copy the manifest, unless a retention policy protects the one that an interrupted copy wrote."""
     if (manifest := _read_raw_manifest(source, name)) is not None:
         with suppress(ImmutableObjectError):
             target.store.write(f"{name}/{MANIFEST}", manifest)
-    target.store.write(key, meta)
-    return BackupCopyResult(name=name, size_bytes=stored.size_bytes, was_copied=True)
 
 
 def _read_raw_manifest(source: BackupStore, name: str) -> bytes | None:
