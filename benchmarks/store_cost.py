@@ -1,13 +1,13 @@
 """Measure what the store requests of a three-member cluster cost per month.
 
-    python benchmarks/store_cost.py [--window 270] [--verbose]
+    python benchmarks/store_cost.py [--window 135] [--verbose]
 
 Runs two clusters of real manager and etcd processes, each against its own versioned bucket in moto. One cluster gets
 only Lease heartbeats, and the other a real change every second. Run packaging/fetch-etcd first.
 
 Requests are counted for `--window` seconds. A window that is shorter than the backup interval contains no full backup,
 so one backup is then requested, counted, and added once per interval. Only a window of an hour or more includes the
-hourly retention. Prices are the list prices of S3 Standard in us-east-1, without storage.
+hourly work, which starts after five minutes. Prices are those of S3 Standard in us-east-1, without storage.
 
 Prints a table and exits non-zero if a target is missed.
 """
@@ -170,7 +170,7 @@ async def measure_workloads(window: float) -> list[StoreUsage]:
 def main() -> int:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--window", type=float, default=270.0, help="seconds for which requests are counted")
+    parser.add_argument("--window", type=float, default=135.0, help="seconds for which requests are counted")
     parser.add_argument("--verbose", action="store_true", help="also print the requests per minute for each object")
     arguments = parser.parse_args()
     rows = []

@@ -35,8 +35,10 @@ log = logging.getLogger(__name__)
 POLL_INTERVAL = timedelta(seconds=1)
 #: Interval for refreshing the local member's status if nothing changes. Each refresh queries the disk and etcd.
 DESCRIBE_INTERVAL = timedelta(seconds=5)
-#: Polling interval for certificates, which are valid for months, and for drills, which run weekly.
+#: Polling interval for certificates, which are valid for months.
 SLOW_POLL_INTERVAL = timedelta(minutes=1)
+#: Polling interval for the result of drills, which run weekly. Each poll is a billed request.
+_DRILL_POLL_INTERVAL = timedelta(minutes=10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,13 +130,13 @@ class ManagerObserver:
 
     async def poll_certificates_and_drill(self) -> None:
         """Poll the certificates and the last restore drill until canceled. Both change rarely and are slow to read."""
-        polled_at, polled_token = -math.inf, ""
+        polled_at, polled_token, drill_read_at = -math.inf, "", -math.inf
         while True:
             now, token = self._clock.monotonic(), self.picture.cluster_token if self.picture is not None else ""
             if token != polled_token or now - polled_at >= SLOW_POLL_INTERVAL.total_seconds():
                 polled_at, polled_token = now, token
-                if self._sources.lock.lease is not None:
-                    self._drill = await asyncio.to_thread(self._read_drill)
+                if self._sources.lock.lease is not None and now - drill_read_at >= _DRILL_POLL_INTERVAL.total_seconds():
+                    self._drill, drill_read_at = await asyncio.to_thread(self._read_drill), now
                 locations = iter_expected_certificates(self._config, self._sources.identity, (token,) if token else ())
                 self._certificates = (await asyncio.to_thread(inspect_certificates, self._host, locations)).certificates
             await asyncio.sleep((DESCRIBE_INTERVAL if token else POLL_INTERVAL).total_seconds())

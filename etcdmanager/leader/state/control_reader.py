@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 #: Age at which an idle leader lists the control store again. Together with the four seconds between reconcile passes,
 #: it lets a command from kops or upstream's etcd-manager-ctl start within a minute.
-IDLE_LISTING_INTERVAL = timedelta(seconds=52)
+IDLE_LISTING_INTERVAL = timedelta(seconds=54)
 #: Time for which the leader keeps listing after the doorbell has changed. GCS accepts about one write per second to an
 #: object, so a second command in that time may fail to ring. Swift may also list a new object late.
 _LISTING_PERIOD_AFTER_RING = timedelta(seconds=5)
