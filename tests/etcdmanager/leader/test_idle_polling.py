@@ -48,6 +48,7 @@ class IdleCluster:
         self.counts: Counter[str] = Counter()
         self.world = make_running_cluster(spare="x")
         self.world.open_store_for = lambda _: CountingStore(self.world.bucket, self.counts)
+        self.world.loop.run(asyncio.sleep(0))  # A task that is canceled before it starts causes a warning.
         for name in self.world.names:
             self.world.kill_manager(name)
             self.world.start_manager(name)
