@@ -36,14 +36,16 @@ from etcdmanager.backups.selection import (
 )
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX, require_valid_name
-from etcdmanager.control.store import CONTROL, LOCK_KEY
+from etcdmanager.control.store import CONTROL, LOCK_KEY, STATUS_KEY
 from etcdmanager.control.url_hints import hint_for_empty_store
 
 log = logging.getLogger(__name__)
 
-#: If the local clock is behind the store's clock by at least this much, the store's time is used. The margin exists
-#: because the leader lock is written every four seconds, and a listing may show an older version of it.
+#: If the local clock is behind the store's clock by at least this much, the store's time is used. The margin keeps
+#: rounded modification times and small offsets from changing any timestamp.
 CLOCK_SKEW_TOLERANCE = timedelta(seconds=20)
+#: A leader rewrites its status more often than this (`status.read.STALE_AFTER`).
+_MAX_STATUS_AGE = timedelta(minutes=3)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,16 +88,23 @@ class BackupReader:
     def read_lock_write_time(self) -> datetime | None:
         """Return the store's modification time of the leader lock file, or None if there is no such file.
 
-        While a manager is the leader, this time is a few seconds ago, so it approximates the store's clock. Other
-        objects are not used, because they may be dated in the future if the store's clock was once ahead.
+        The result is not the store's current time. A leader rewrites the lock about every 45 seconds, and only once
+        per election if the store has no conditional writes.
         """
-        return next(
-            (entry.modified for entry in self.store.list(CONTROL) if entry.key == f"{CONTROL}/{LOCK_KEY}"), None
-        )
+        return self._list_control_times().get(LOCK_KEY)
+
+    def _list_control_times(self) -> dict[str, datetime]:
+        return {entry.key.removeprefix(f"{CONTROL}/"): entry.modified for entry in self.store.list(CONTROL)}
 
     def correct_local_time(self, now: datetime) -> datetime:
-        """Return the local time `now`, or the store's time if the local clock is significantly behind it."""
-        stored = self.read_lock_write_time()
+        """Return the local time `now`, or the time of the leader's last write if the local clock is well behind it.
+
+        That write may be 45 seconds old, or 135 seconds if the store has no conditional writes, so a smaller offset can
+        go unnoticed. Only the lock and the status are used. Other objects are rarely rewritten, so they stay dated in
+        the future if the store's clock was once ahead.
+        """
+        times = self._list_control_times()
+        stored = _select_last_write(lock=times.get(LOCK_KEY), status=times.get(STATUS_KEY))
         return now if stored is None or stored - now < CLOCK_SKEW_TOLERANCE else stored
 
     def list(self) -> tuple[ListedBackup, ...]:
@@ -330,3 +339,10 @@ class BackupReader:
             if possibly_newer
             else candidates[-1]
         )
+
+
+def _select_last_write(*, lock: datetime | None, status: datetime | None) -> datetime | None:
+    """Return the later modification time, unless it is that of a lock that may be dated in the future."""
+    if lock is None or status is None:
+        return lock or status
+    return lock if status < lock <= status + _MAX_STATUS_AGE else status

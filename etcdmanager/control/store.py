@@ -46,6 +46,8 @@ COMMAND_FILE = "_command.json"
 #: The key of the leader lock (`leadership.lock`). Upstream also lists this directory, but reads only the names that it
 #: knows.
 LOCK_KEY = "_lock.json"
+#: The key of the leader's status document (`status.publish`).
+STATUS_KEY = "_status.json"
 _REQUEST, _CLAIM, _PROGRESS, _RECEIPT, _FAILED = (
     "_request.json",
     "_claim.json",

@@ -12,13 +12,12 @@ from agents.stores.protocol import Store
 from agents.values.durations import format_age
 from etcdmanager.control.pause import LeaderPause, PauseFile
 from etcdmanager.control.store import LOCK_KEY
+from etcdmanager.control.store import STATUS_KEY as STATUS_KEY  # noqa: PLC0414 - re-exported
 from etcdmanager.control.url_hints import has_cluster, hint_for_empty_store
 from etcdmanager.leadership.lock import decode_lock_record as decode_lock
 from etcdmanager.leadership.lock_record import LockRecord
 from etcdmanager.status.model import AlarmStatus, ClusterStatus, DeltasStatus, ManagerStatus, MemberStatus
 
-#: Key of the leader's status document in the control store.
-STATUS_KEY = "_status.json"
 #: Age at which the leader's report counts as stale. The leader writes within seconds of a change and at least every
 #: 135 s, so after this long it is stuck, disconnected or gone.
 STALE_AFTER = timedelta(seconds=180)

@@ -1,7 +1,7 @@
 """Measure the offset between the leader's clock and the store's clock.
 
-The leader regularly rewrites its lock and its status document. The timestamp inside each document is compared with the
-modification time that the store reports, so there is no need to wait for a write.
+The timestamps inside the leader's lock and status document are compared with the modification times that the store
+reports, so there is no need to wait for a write.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from agents.stores.protocol import Store
 from agents.values.timestamps import parse_timestamp
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.leadership.lock import decode_lock_record
-from etcdmanager.leadership.lock_record import LONG_TTL
-from etcdmanager.status.read import STATUS_KEY
+from etcdmanager.leadership.lock_record import LockRecord
+from etcdmanager.status.read import STALE_AFTER, STATUS_KEY
 
 #: Maximum number of attempts to read the lock and the status without a concurrent write. About a hundred reads fit
 #: between two lock renewals, so more than two attempts overlap with a write only if the store is very slow.
@@ -33,8 +33,8 @@ def measure_leader_clock_offset(control: Store, *, now: datetime) -> timedelta |
     store. Both must come from the same write, so the store is listed before and after the documents are read. `now` is
     the best estimate of the store's current time.
 
-    Both documents must be recent and give the same offset. This rules out a copied store, whose modification times show
-    when the copy was made and would be mistaken for a clock offset.
+    The leader must still be writing, and both documents must give the same offset. This rules out a copied store, whose
+    modification times show when the copy was made and would be mistaken for a clock offset.
 
     Raises:
         SpecError: If a document is invalid.
@@ -42,30 +42,29 @@ def measure_leader_clock_offset(control: Store, *, now: datetime) -> timedelta |
     for _ in range(_MAX_ATTEMPTS):
         written = _list_modification_times(control)
         try:
-            timestamps = {LOCK_KEY: _read_lock_timestamp(control), STATUS_KEY: _read_status_timestamp(control)}
+            lock, status_at = decode_lock_record(control.read(LOCK_KEY)), _read_status_timestamp(control)
         except NotFoundError:
             return None
-        if len(written) == len(timestamps) and _list_modification_times(control) == written:
-            return _compute_agreed_clock_offset(timestamps, written, now)
+        if written.keys() == {LOCK_KEY, STATUS_KEY} and _list_modification_times(control) == written:
+            return _compute_agreed_clock_offset(lock, status_at, written, now)
     return None
 
 
 def _compute_agreed_clock_offset(
-    recorded: Mapping[str, datetime | None], written: Mapping[str, datetime], now: datetime
+    lock: LockRecord, status_at: datetime | None, written: Mapping[str, datetime], now: datetime
 ) -> timedelta | None:
-    by_lock, by_status = (None if at is None else at - written[key] for key, at in recorded.items())
-    if by_lock is None or by_status is None or now - written[LOCK_KEY] > LONG_TTL:
+    # A leader that a majority elected writes the lock only once, so only its status shows that it is still running.
+    is_writing = (
+        now - written[STATUS_KEY] <= STALE_AFTER if lock.by_majority else now - written[LOCK_KEY] <= lock.lifetime
+    )
+    if not lock.holder or status_at is None or not is_writing:
         return None
+    by_lock, by_status = lock.renewed_at - written[LOCK_KEY], status_at - written[STATUS_KEY]
     return by_lock if abs(by_lock - by_status) <= _OFFSET_TOLERANCE else None
 
 
 def _list_modification_times(control: Store) -> dict[str, datetime]:
     return {entry.key: entry.modified for entry in control.list() if entry.key in {LOCK_KEY, STATUS_KEY}}
-
-
-def _read_lock_timestamp(control: Store) -> datetime | None:
-    record = decode_lock_record(control.read(LOCK_KEY))
-    return record.renewed_at if record.holder else None
 
 
 def _read_status_timestamp(control: Store) -> datetime | None:

@@ -167,3 +167,19 @@ def test_store_time_comes_from_lock_file_even_if_other_files_are_future_dated(sh
         os.utime(shelf.directory / "control" / key, (modified.timestamp(),) * 2)
 
     assert shelf.backups.read_lock_write_time() == NOW
+
+
+@pytest.mark.parametrize(
+    ("lock", "status"),
+    [(NOW, NOW - timedelta(seconds=130)), (NOW - DAY, NOW), (NOW + DAY, NOW)],
+    ids=["renewed lock", "lock from an old election", "lock dated in the future"],
+)
+def test_slow_clock_is_corrected_to_last_write_of_leader(
+    shelf: DatedBackupStore, lock: datetime, status: datetime
+) -> None:
+    for key, modified in (("_lock.json", lock), ("_status.json", status)):
+        shelf.backups.store.write(f"control/{key}", b"{}")
+        os.utime(shelf.directory / "control" / key, (modified.timestamp(),) * 2)
+
+    assert shelf.backups.correct_local_time(NOW - HOUR) == NOW
+    assert shelf.backups.correct_local_time(NOW + HOUR) == NOW + HOUR

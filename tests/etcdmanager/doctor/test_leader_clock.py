@@ -28,7 +28,7 @@ class FakeLeader:
         self.control = LocalStore(directory)
         self.ahead = ahead
 
-    def renew_lock(self, at: datetime, *, holder: str = "a") -> None:
+    def renew_lock(self, at: datetime, *, holder: str = "a", by_majority: bool = False) -> None:
         leader_time = at + self.ahead
         record = LockRecord(
             holder=holder,
@@ -37,6 +37,7 @@ class FakeLeader:
             renewed_at=leader_time,
             expires_at=leader_time + timedelta(seconds=15),
             acquired_at=leader_time,
+            by_majority=by_majority,
         )
         self._write("_lock.json", encode_lock_record(record), at)
 
@@ -66,6 +67,16 @@ def test_leader_clock_offset_is_measured_from_recent_writes(tmp_path: Path, ahea
 
     assert offset is not None
     assert abs(offset - leader.ahead) < timedelta(seconds=1)
+
+
+def test_clock_offset_of_majority_leader_is_measured_while_its_status_is_recent(tmp_path: Path) -> None:
+    leader = FakeLeader(tmp_path, ahead=timedelta(seconds=40))
+    leader.renew_lock(seconds_ago(86400), by_majority=True)
+    leader.write_status(seconds_ago(130))
+    assert measure_leader_clock_offset(leader.control, now=NOW) == leader.ahead
+
+    leader.write_status(seconds_ago(200))
+    assert measure_leader_clock_offset(leader.control, now=NOW) is None
 
 
 def test_clock_offset_is_unknown_for_copied_store(tmp_path: Path) -> None:
