@@ -30,7 +30,7 @@ READ_TIMEOUT = timedelta(seconds=60)
 #: forever.
 READ_DEADLINE = timedelta(minutes=2)
 
-#: Total time limit for a stream, the same as for a download in `nodeup.assets.download`.
+#: Time limit for each `CHUNK_BYTES` of a stream. A stream may be a large backup, so it has no total limit.
 STREAM_DEADLINE = timedelta(minutes=30)
 
 CHUNK_BYTES = 1 << 20
@@ -143,11 +143,14 @@ class HttpStore:
 
     def _stream_chunks(self, key: str, response: Response) -> Iterator[bytes]:
         with self._translate_errors(key), response:
-            yield from self._iter_body(key, response, self._stream_deadline)
+            yield from self._iter_body(key, response, self._stream_deadline, per_chunk=True)
 
-    def _iter_body(self, key: str, response: Response, deadline: timedelta) -> Iterator[bytes]:
+    def _iter_body(
+        self, key: str, response: Response, deadline: timedelta, *, per_chunk: bool = False
+    ) -> Iterator[bytes]:
         """Yield the response body as it arrives, and raise TransientError after `deadline`.
 
+        If `per_chunk` is true, the deadline starts again after every `CHUNK_BYTES`.
         This does not wait for full chunks, because that would delay the detection of a slow server.
         """
         expires_at = time.monotonic() + deadline.total_seconds()
@@ -155,6 +158,8 @@ class HttpStore:
         while chunk := response.raw.read1(CHUNK_BYTES, decode_content=True):
             size += len(chunk)
             yield chunk
+            if per_chunk and size % CHUNK_BYTES < len(chunk):
+                expires_at = time.monotonic() + deadline.total_seconds()
             if time.monotonic() > expires_at:
                 raise TransientError(
                     (

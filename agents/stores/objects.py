@@ -120,6 +120,8 @@ class BucketClients:
     fallback_writers: Callable[[], BucketClients | None] | None = None
     #: True if large blobs may use multipart uploads.
     multipart: bool = True
+    #: The size limit of a blob if `multipart` is false, or None if the service's limit is unknown.
+    max_put_bytes: int | None = None
     #: True once `agents.stores.comparing` has found that the service rejects conditional writes.
     rejects_conditions: bool = False
     #: Callback that returns a client for requests about object versions, or None if the service is not S3.
@@ -234,7 +236,7 @@ class ObjectStore:
                 key, lambda clients: obstore.put(clients.get_retrying_client(), name, content, use_multipart=False)
             )
         elif not self._clients.multipart:
-            buffer = _spool_to_temporary_file(content)
+            buffer = _spool_to_temporary_file(_limit_size(content, self._clients.max_put_bytes, f"{self.url}/{key}"))
             put_result = self._put(
                 key, lambda clients: obstore.put(clients.get_transfer_client(), name, buffer, use_multipart=False)
             )
@@ -591,6 +593,21 @@ class ObjectStore:
             ):
                 self._clients.reset()
             raise converted from error
+
+
+def _limit_size(pieces: Iterable[bytes], limit_bytes: int | None, url: str) -> Iterator[bytes]:
+    """Yield the chunks of an upload, and raise SpecError as soon as they exceed the limit for a single request."""
+    size = 0
+    for piece in pieces:
+        size += len(piece)
+        if limit_bytes is not None and size > limit_bytes:
+            raise SpecError(
+                f"cannot write {url}: with an ACL, an object is sent in one request, "
+                f"which S3 limits to {limit_bytes / (1 << 30):g} GiB",
+                code="store-object-too-large",
+                hint="unset KOPS_STATE_S3_ACL, and set the bucket's object ownership to BucketOwnerEnforced instead",
+            )
+        yield piece
 
 
 def _spool_to_temporary_file(pieces: Iterable[bytes]) -> memoryview:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 #: Timeout for an upload in one request, whose progress cannot be observed. It allows for 1 GB at 0.3 MB/s.
 _SINGLE_PUT_TIMEOUT = timedelta(hours=1)
+#: AWS rejects a larger PutObject request with EntityTooLarge. Other services have their own limits.
+_MAX_PUT_BYTES = 5 << 30
 #: Cache of the bucket regions that S3 has reported, keyed by (endpoint, bucket name).
 _regions: dict[tuple[str, str], str] = {}
 #: Held during a region lookup, so that threads that open the same bucket concurrently send only one request.
@@ -56,6 +58,7 @@ def open_s3(settings: S3Settings, *, prefix: str = "", patience: timedelta = REQ
     )
     if settings.acl is not None:
         clients.writers, clients.multipart = BucketClients(make=factory.create_write_client, patience=patience), False
+        clients.max_put_bytes = _MAX_PUT_BYTES if settings.endpoint is None else None
     if settings.encryption is None and settings.scheme == "s3":
         clients.fallback_writers = partial(factory.create_encrypting_clients, patience)
     return ObjectStore(f"{settings.scheme}://{settings.bucket}", clients, prefix=prefix)

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 #: Number of path components that identify a Kubernetes resource, as in /registry/<resource>/.
 _RESOURCE_DEPTH = 2
 _PAGE_SIZE = 10_000
+#: etcd reports no progress while it hashes the database, so the timeout grows with the size and allows for this rate.
+_MIN_HASH_BYTES_PER_SECOND = 1_000_000
 _STATUS_TIMEOUT = timedelta(seconds=5)
 
 
@@ -78,11 +80,13 @@ async def read_etcd_stats(client: EtcdClient) -> BootedEtcdStats:
     The hash is requested last, because it can take long enough for leases to expire and delete their keys. Kubernetes
     has leases as short as 15 s.
     """
-    deadline = timedelta(seconds=10)
+    deadline = timedelta(minutes=1)
     keys = await client.count(deadline=deadline)
     leases = await client.leases(deadline=deadline)
     status = await client.status(deadline=deadline)
-    hashed = await client.hash_kv(deadline=timedelta(seconds=60))
+    hashed = await client.hash_kv(
+        deadline=deadline + timedelta(seconds=status.db_size_bytes / _MIN_HASH_BYTES_PER_SECOND)
+    )
     return BootedEtcdStats(
         version=status.version,
         revision=status.revision,

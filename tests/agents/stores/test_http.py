@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -159,3 +160,14 @@ def test_download_from_very_slow_server_times_out() -> None:
             store.read("x")
         with pytest.raises(TransientError, match="download timed out"):
             list(store.stream("x"))
+
+
+def test_stream_outlasts_its_deadline_while_data_arrives() -> None:
+    body = bytes(3 << 20)
+    with http_server(lambda _: FakeResponse(body=body)) as server:
+        received = 0
+        for chunk in HttpStore(server.url, stream_deadline=timedelta(seconds=2)).stream("x"):
+            received += len(chunk)
+            time.sleep(len(chunk) / len(body) * 2.2)
+
+    assert received == len(body)
