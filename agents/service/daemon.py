@@ -21,7 +21,7 @@ from datetime import timedelta
 
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode, get_exit_code
-from agents.host.free_memory import release_free_memory
+from agents.host.free_memory import release_free_memory, share_heap_between_threads
 from agents.service import systemd
 
 log = logging.getLogger(__name__)
@@ -71,6 +71,7 @@ def run_daemon(main: Callable[[Daemon], Awaitable[None]], *, name: str) -> ExitC
     # This must be set before grpc is imported, because grpc's fork handlers kill child processes at random
     # (docs/design/decisions/0002-dependencies.md).
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    share_heap_between_threads()
     if not faulthandler.is_enabled():
         # The watchdog kills a blocked process with SIGABRT. faulthandler then writes stack traces to the journal that
         # locate the hang.

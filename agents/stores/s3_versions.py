@@ -9,7 +9,6 @@ from __future__ import annotations
 import os.path
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
-from html import escape
 from urllib.parse import quote
 
 from agents.errors import AccessError, NotFoundError, SpecError, TransientError
@@ -25,6 +24,8 @@ _MAX_PREVIOUS_VERSIONS = 100
 _MAX_SINGLE_DELETIONS = 20
 #: The limit of S3's DeleteObjects request.
 _MAX_BULK_DELETIONS = 1000
+#: `html.escape` would do the same, but its module keeps a table of all HTML entities in memory.
+_XML_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +180,8 @@ def _delete_versions(bucket: S3BucketClient, versions: Sequence[_Version]) -> No
 def _try_bulk_deletion(bucket: S3BucketClient, versions: Sequence[_Version]) -> bool:
     """Delete versions with one request. Return False if the service does not support that."""
     objects = "".join(
-        f"<Object><Key>{escape(version.name)}</Key><VersionId>{escape(version.id)}</VersionId></Object>"
+        f"<Object><Key>{version.name.translate(_XML_ESCAPES)}</Key>"
+        f"<VersionId>{version.id.translate(_XML_ESCAPES)}</VersionId></Object>"
         for version in versions
     )
     body = f"<Delete><Quiet>true</Quiet>{objects}</Delete>".encode()

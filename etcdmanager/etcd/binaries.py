@@ -7,7 +7,7 @@ could have written are skipped (see `etcdmanager.etcd.binary_trust`).
 
 from __future__ import annotations
 
-import platform
+import os
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ from etcdmanager.etcd.features import satisfies_version
 
 #: Maps machine architectures to the GOARCH names used in etcd's release archives.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-_RELEASE_SUFFIX = f"-linux-{_ARCHITECTURES.get(platform.machine(), platform.machine())}"
+_RELEASE_SUFFIX = f"-linux-{_ARCHITECTURES.get(os.uname().machine, os.uname().machine)}"
 _UPSTREAM_BASE_DIRS = ("/opt", "/tmp")  # noqa: S108 - upstream etcd-manager searches these directories
 #: Directory templates that upstream etcd-manager searches for a given version. The `usr/local/bin` variant is the
 #: location of etcd in the image that kops mounts. The variant with an architecture suffix is the directory that a
