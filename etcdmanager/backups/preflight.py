@@ -40,7 +40,7 @@ from etcdmanager.control.restore_command import BackupPosition
 #: A restore within this period after the previous restore needs the --again flag. k3s has a similar guard against an
 #: accidental second cluster reset.
 MIN_RESTORE_INTERVAL = timedelta(minutes=10)
-#: Maximum age of a leader report that still counts as current. A leader reports at least every 135 s.
+#: Maximum age of a leader report that still counts as current. A leader reports at least every 140 s.
 MAX_REPORT_AGE = timedelta(seconds=165)
 
 

@@ -88,7 +88,7 @@ class BackupReader:
     def read_lock_write_time(self) -> datetime | None:
         """Return the store's modification time of the leader lock file, or None if there is no such file.
 
-        The result is not the store's current time. A leader rewrites the lock about every 45 seconds, and only once
+        The result is not the store's current time. A leader rewrites the lock about every 75 seconds, and only once
         per election if the store has no conditional writes.
         """
         return self._list_control_times().get(LOCK_KEY)
@@ -99,9 +99,8 @@ class BackupReader:
     def correct_local_time(self, now: datetime) -> datetime:
         """Return the local time `now`, or the time of the leader's last write if the local clock is well behind it.
 
-        That write may be 45 seconds old, or 135 seconds if the store has no conditional writes, so a smaller offset can
-        go unnoticed. Only the lock and the status are used. Other objects are rarely rewritten, so they stay dated in
-        the future if the store's clock was once ahead.
+        That write may be 70 seconds old, so a smaller offset can go unnoticed. Only the lock and the status are used.
+        Other objects are rarely rewritten, so they stay dated in the future if the store's clock was once ahead.
         """
         times = self._list_control_times()
         stored = _select_last_write(lock=times.get(LOCK_KEY), status=times.get(STATUS_KEY))

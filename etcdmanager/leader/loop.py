@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 #: Interval between reconcile passes when there is nothing to do. Each pass reads the doorbell, and the passes
 #: account for most of the leader's CPU time. Commands that root runs on a control-plane node wake the loop immediately
 #: (`config.wake_socket`).
-IDLE_INTERVAL = timedelta(seconds=4)
+IDLE_INTERVAL = timedelta(seconds=4.4)
 #: Shorter idle interval, used for a while after an operator's request because more requests are likely to follow.
 OPERATOR_ACTIVE_INTERVAL = timedelta(milliseconds=500)
 OPERATOR_ACTIVE_PERIOD = timedelta(minutes=2)

@@ -30,9 +30,9 @@ TTL = timedelta(seconds=7.25)
 RENEW_INTERVAL = timedelta(seconds=3.75)
 
 #: The long lifetime of a lock record. If the holder and all witnesses are lost, the next leader waits this long.
-LONG_TTL = timedelta(seconds=50)
-#: Interval between renewals of a long-lived record. At S3's list price, these writes cost $0.29 a month.
-LONG_RENEW_INTERVAL = timedelta(seconds=45)
+LONG_TTL = timedelta(seconds=80)
+#: Interval between renewals of a long-lived record. At S3's list price, these writes cost $0.17 a month.
+LONG_RENEW_INTERVAL = timedelta(seconds=75)
 
 #: Duration of the lease that a peer grants to the leader. A failover takes at most this long, plus three requests.
 PEER_LEASE = timedelta(seconds=7)
@@ -89,7 +89,7 @@ class LockRecord:
 
     @property
     def is_long(self) -> bool:
-        """True if the record has the long lifetime, so that its next renewal may be most of a minute away."""
+        """True if the record has the long lifetime, so that its next renewal may be over a minute away."""
         return self.lifetime >= LONG_TTL
 
 

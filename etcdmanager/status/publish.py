@@ -45,9 +45,9 @@ STATUS_FILE_INTERVAL = timedelta(seconds=10)
 #: written after the minimum interval instead.
 MAX_PUBLISH_INTERVAL = timedelta(seconds=60)
 MIN_PUBLISH_INTERVAL = timedelta(seconds=3)
-#: The maximum interval for a healthy, idle cluster, because each write is billed. It is just below the 150 s after
-#: which the `status` and `check` commands of earlier releases report a stale status.
-_IDLE_PUBLISH_INTERVAL = timedelta(seconds=135)
+#: The maximum interval for a healthy, idle cluster, because each write is billed. It is just below the 75 s after which
+#: the member commands of every release refuse a status. The leader report is then written only every second time.
+_IDLE_PUBLISH_INTERVAL = timedelta(seconds=70)
 #: Polling interval of a follower that reports no problem. Its own member is refreshed only every few seconds anyway.
 _FOLLOWER_POLL_INTERVAL = timedelta(seconds=2)
 
@@ -79,6 +79,7 @@ class StatusPublisher:
         written_at = published_at = -math.inf
         shown = published_fingerprint = ""
         publishing: asyncio.Task[None] | None = None
+        with_report = False
         while True:
             picture, now = await self._observer.observe(), self._clock.monotonic()
             if self._counters is not None and self._gauges is not None:
@@ -101,8 +102,11 @@ class StatusPublisher:
                 and self._sources.lock.lease is not None
                 and now - published_at >= interval.total_seconds()
             ):
+                with_report = interval != _IDLE_PUBLISH_INTERVAL or not with_report
                 # Do not await the write, so that the local status is still updated if the store hangs.
-                publishing = asyncio.create_task(asyncio.to_thread(self._write_to_control_store, picture))
+                publishing = asyncio.create_task(
+                    asyncio.to_thread(self._write_to_control_store, picture, with_report=with_report)
+                )
                 published_fingerprint, published_at = fingerprint, now
             is_calm_follower = not picture.leads and not headline.waiting and is_member_ready(picture)
             await asyncio.sleep((_FOLLOWER_POLL_INTERVAL if is_calm_follower else POLL_INTERVAL).total_seconds())
@@ -144,8 +148,8 @@ class StatusPublisher:
         except AgentError as error:
             log.warning("failed to write the status file: %s", error)
 
-    def _write_to_control_store(self, picture: ObservedState) -> None:
-        report = build_leader_report(picture)
+    def _write_to_control_store(self, picture: ObservedState, *, with_report: bool) -> None:
+        report = build_leader_report(picture) if with_report else None
         control, content = (
             self._sources.store.child(CONTROL),
             dump_json(build_manager_status_document(build_status(picture))).encode(),

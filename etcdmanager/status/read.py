@@ -18,9 +18,9 @@ from etcdmanager.leadership.lock import decode_lock_record as decode_lock
 from etcdmanager.leadership.lock_record import LockRecord
 from etcdmanager.status.model import AlarmStatus, ClusterStatus, DeltasStatus, ManagerStatus, MemberStatus
 
-#: Age at which the leader's report counts as stale. The leader writes within seconds of a change and at least every
-#: 135 s, so after this long it is stuck, disconnected or gone.
-STALE_AFTER = timedelta(seconds=180)
+#: Age at which the leader's report counts as stale. The leader writes at least every 70 s, so after two missed
+#: writes it is stuck, disconnected or gone.
+STALE_AFTER = timedelta(seconds=150)
 #: Grace period after an unreleased leader lock expires before the cluster counts as leaderless. It allows for clock
 #: skew, because the lock's timestamps come from another machine.
 _LOCK_EXPIRY_GRACE = timedelta(seconds=30)

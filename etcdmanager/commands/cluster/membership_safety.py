@@ -15,9 +15,9 @@ from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.status.model import MemberStatus
 from etcdmanager.status.read import QUERIED_DIRECTLY, ClusterReport
 
-#: Maximum age of a report that counts as current. The leader reports at least every 135 s, and within seconds of any
+#: Maximum age of a report that counts as current. The leader reports at least every 70 s, and within seconds of any
 #: change.
-MAX_REPORT_AGE = timedelta(seconds=150)
+MAX_REPORT_AGE = timedelta(seconds=75)
 #: The data directory states (`DataDirState` values) in which a manager's disk counts as empty, so that the manager can
 #: replace a member.
 _EMPTY_DISK_STATES = frozenset({"empty", "remains"})

@@ -24,7 +24,7 @@ from etcdmanager.leader.dependencies import LeaderDependencies
 
 log = logging.getLogger(__name__)
 
-#: Age at which an idle leader lists the control store again. Together with the four seconds between reconcile passes,
+#: Age at which an idle leader lists the control store again. Together with the interval between reconcile passes,
 #: it lets a command from kops or upstream's etcd-manager-ctl start within a minute.
 IDLE_LISTING_INTERVAL = timedelta(seconds=54)
 #: Time for which the leader keeps listing after the doorbell has changed. GCS accepts about one write per second to an

@@ -526,7 +526,7 @@ def write_status_without_quorum(
 def test_recovery_advice_does_not_suggest_restore_based_on_stale_report(
     run: Run, control: ControlStore, store: LocalStore
 ) -> None:
-    told_at = datetime.now(UTC) - timedelta(seconds=160)
+    told_at = datetime.now(UTC) - timedelta(seconds=80)
     write_status_without_quorum(
         store, {"name": "etcd-a", "answers": True, "serves": True, "revision": 1}, told_at=told_at
     )

@@ -249,7 +249,7 @@ def test_old_lock_is_not_mistaken_for_clock_skew(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_harness(tmp_path) as harness:
             started = datetime.now(UTC).replace(microsecond=0)
-            harness.backups.store.write(f"control/{LOCK_KEY}", b"renewed 45 s ago")
+            harness.backups.store.write(f"control/{LOCK_KEY}", b"renewed a minute ago")
             os.utime(tmp_path / "store/control" / LOCK_KEY, (started.timestamp() - 45,) * 2)
             async with running_collector(harness.collector()) as collector:
                 assert collector.news.lineage is not None
