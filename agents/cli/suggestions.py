@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterable
 
 #: Minimum length for a prefix match. Shorter prefixes match too many names.
@@ -14,6 +13,8 @@ def did_you_mean(word: str, names: Iterable[str]) -> str:
 
     Case and leading dashes are ignored.
     """
+    import difflib
+
     normalized = {name.lstrip("-").lower(): name for name in names}
     typed = word.lstrip("-").lower()
     matches = (

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from fractions import Fraction
 
 from agents.errors import SpecError
 
-#: Length in seconds of each Go duration unit. Both Unicode characters for "micro" are accepted.
+#: Length in nanoseconds of each Go duration unit. Both Unicode characters for "micro" are accepted.
 _GO_UNITS = {
-    "ns": Fraction(1, 10**9),
-    "us": Fraction(1, 10**6),
-    "µs": Fraction(1, 10**6),
-    "μs": Fraction(1, 10**6),
-    "ms": Fraction(1, 1000),
-    "s": Fraction(1),
-    "m": Fraction(60),
-    "h": Fraction(3600),
+    "ns": 1,
+    "us": 10**3,
+    "µs": 10**3,
+    "μs": 10**3,
+    "ms": 10**6,
+    "s": 10**9,
+    "m": 60 * 10**9,
+    "h": 3600 * 10**9,
 }
-_HUMAN_UNITS = _GO_UNITS | {"d": Fraction(86400), "w": Fraction(7 * 86400), "y": Fraction(365 * 86400)}
+_HUMAN_UNITS = _GO_UNITS | {unit: days * 24 * _GO_UNITS["h"] for unit, days in (("d", 1), ("w", 7), ("y", 365))}
 #: Alternative unit spellings that users type. "M" is not accepted, because it could mean minutes or months.
 _UNIT_ALIASES = {
     **dict.fromkeys(("S", "sec", "secs", "second", "seconds"), "s"),
@@ -114,9 +113,7 @@ def _make_duration_error(expected: str, text: str, where: str) -> SpecError:
     return SpecError(f"{where}: {message}" if where else message)
 
 
-def _parse_with_units(
-    text: str, units: dict[str, Fraction], *, expected: str, where: str, typed: str = ""
-) -> timedelta:
+def _parse_with_units(text: str, units: dict[str, int], *, expected: str, where: str, typed: str = "") -> timedelta:
     if len(text) > MAX_DURATION_TEXT_LENGTH:
         raise _make_duration_error(f"a duration of at most {MAX_DURATION_TEXT_LENGTH} characters", text, where)
     problem = _make_duration_error(expected, typed or text, where)
@@ -128,8 +125,12 @@ def _parse_with_units(
     parts = list(_COMPONENT_PATTERN.finditer(body))
     if not parts or "".join(part[0] for part in parts) != body or any(part[2] not in units for part in parts):
         raise problem
-    seconds = sum((Fraction("0" + part[1].rstrip(".")) * units[part[2]] for part in parts), Fraction())
-    microseconds = round(seconds * 10**6)
+    # Scale all numbers to integers, so that the sum is exact.
+    places, scaled = len(body), 0
+    for part in parts:
+        whole, _, decimals = part[1].partition(".")
+        scaled += int(whole + decimals.ljust(places, "0")) * units[part[2]]
+    microseconds = round(scaled, -places - 3) // 10 ** (places + 3)
     if microseconds > _MAX_DURATION // timedelta(microseconds=1):
         raise problem
     return timedelta(microseconds=-microseconds if negative else microseconds)

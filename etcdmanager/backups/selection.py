@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Sequence
 
@@ -87,6 +86,8 @@ def match_backup_name(wanted: str, listed: Sequence[ListedBackup], *, where: str
     matches = exact or [backup for backup in listed if backup.text.startswith(wanted)]
     if len(matches) == 1:
         return matches[0]
+    import difflib
+
     names = [backup.text for backup in listed]
     near = [backup.text for backup in matches[:3]] or difflib.get_close_matches(wanted, names, n=3, cutoff=0.0)
     problem = "is ambiguous" if matches else "does not exist"

@@ -21,7 +21,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import timedelta
-from difflib import get_close_matches
 from enum import Enum
 from types import MappingProxyType
 
@@ -443,10 +442,7 @@ def describe_ignored_variables(config: ManagerConfig) -> tuple[str, ...]:
     known = (*TUNABLES, *_BY_VARIABLE)
     unknown = sorted(name for name in config.etcd_environment if name.startswith("ETCD_MANAGER_"))
     return (
-        *(
-            f"{name} (did you mean {suggestions[0]}?)" if (suggestions := get_close_matches(name, known, n=1)) else name
-            for name in unknown
-        ),
+        *(_add_suggestion(name, known) for name in unknown),
         *(f"{name} (invalid value: {error})" for name, error in config.invalid_variables.items()),
     )
 
@@ -611,3 +607,10 @@ def _construct_config(settings: Mapping[str, object], **rest: object) -> Manager
     chosen = {name: value for name, value in {**settings, **rest}.items() if name in known}
     # The type checker cannot see that each flag in FLAGS parses to its field's type. test_flags checks that.
     return ManagerConfig(**chosen)  # type: ignore[arg-type]
+
+
+def _add_suggestion(name: str, known: tuple[str, ...]) -> str:
+    from difflib import get_close_matches
+
+    suggestions = get_close_matches(name, known, n=1)
+    return f"{name} (did you mean {suggestions[0]}?)" if suggestions else name
