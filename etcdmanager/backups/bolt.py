@@ -122,6 +122,16 @@ def scan_contents(
         )
 
 
+def read_metadata(file: IO[bytes]) -> DatabaseContents:
+    """Read a database like `read_contents`, but skip its keys. The size excludes the space that bbolt preallocated."""
+    size = os.fstat(file.fileno()).st_size
+    if size == 0:
+        raise VerificationError("expected an etcd database, but the file is empty", code="bolt-empty")
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        bolt = BoltReader(data, size)
+        return replace(_count_contents(bolt, skip_keys=True), size_bytes=bolt.high_water * bolt.page_size)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseSummary:
     """The database statistics that are available without a full scan."""
@@ -352,13 +362,15 @@ def _fnv1a(content: bytes) -> int:
     return digest
 
 
-def _count_contents(bolt: BoltReader) -> DatabaseContents:
+def _count_contents(bolt: BoltReader, *, skip_keys: bool = False) -> DatabaseContents:
     contents = DatabaseContents(size_bytes=bolt.size)
     for flags, name, value_at, value_size in bolt.iter_pairs(bolt.root):
         if not flags & _BUCKET_FLAG:
             raise corruption_error(f"top-level key {name[:40]!r} is not a bucket")
         pairs = bolt.iter_bucket(value_at, value_size)
         match name:
+            case b"key" if skip_keys:
+                pass
             case b"key":
                 contents = _add_key_counts(contents, bolt.iter_key_summaries(value_at, value_size))
             case b"meta":

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,6 +19,9 @@ from pathlib import Path
 from agents.errors import AgentError, TransientError
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
+
+#: Size of bbolt's two meta pages at the largest page size that machines use.
+_META_PAGES_BYTES = 2 * (64 << 10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +57,16 @@ class DataDirectory:
     def size_bytes(self) -> int:
         """Return the total size of the files that a copy of this data directory needs."""
         return sum(path.stat().st_size for path in (*self.list_snap_files(), *self.list_wal_files()))
+
+    def read_meta_pages(self) -> bytes:
+        """Return the database's meta pages, or b"" if there is no database.
+
+        A bbolt transaction writes a meta page last, and never overwrites pages of the previous transaction before that.
+        A copy is therefore consistent if the meta pages did not change while it was made.
+        """
+        with suppress(OSError), self.database.open("rb") as file:
+            return file.read(_META_PAGES_BYTES)
+        return b""
 
     def last_write_time(self) -> datetime | None:
         """Return the time of etcd's last write, or None if there is neither a log nor a database."""

@@ -19,6 +19,8 @@ from agents.values.sizes import format_size
 _FIXED_BYTES = 256 << 20
 #: Maximum space for the blocks that the tool has copied but that are not freed yet.
 _MAX_OVERLAP_BYTES = 512 << 20
+#: A backup's page check takes a few percent of the database's size, and leaves a sixteenth free for etcd.
+_PAGE_CHECK_DIVISOR = 8
 #: Shares of an ext4 volume that are left after its metadata, and after the 5% that are reserved for root.
 _DATA_SHARE, _USABLE_SHARE = 0.98, 0.93
 #: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE. Source: fallocate(2).
@@ -32,25 +34,25 @@ def compute_restore_space(db_size_bytes: int, *, can_free_blocks: bool = True) -
 
 
 def compute_salvage_space(data_bytes: int) -> int:
-    """Return the free bytes that backing up a stopped data directory needs. No I/O.
+    """Return the free bytes that backing up a copy of a data directory needs. No I/O.
 
     The directory is copied, and the backup's page check takes a few percent more.
     """
-    return data_bytes + data_bytes // 8 + _FIXED_BYTES // 2
+    return data_bytes + data_bytes // _PAGE_CHECK_DIVISOR + _FIXED_BYTES // 2
 
 
 def describe_space_shortage(member: str, *, free_bytes: int, backup_bytes: int, live_bytes: int) -> str:
     """Describe a volume that is too small for a restore or its pre-restore backup, or return "". No I/O."""
     to_restore = compute_restore_space(backup_bytes)
-    # The live member's write-ahead log is copied too.
-    to_undo = max(to_restore, backup_bytes + compute_salvage_space(live_bytes) + _FIXED_BYTES) if live_bytes else 0
+    # The pre-restore backup reads the replaced database in place, so only its page check needs space.
+    to_undo = backup_bytes + live_bytes // _PAGE_CHECK_DIVISOR + _FIXED_BYTES
     if free_bytes >= max(to_restore, to_undo):
         return ""
     growth_gib = _compute_growth_gib(max(to_restore, to_undo) - free_bytes)
     outcome = (
         "the restore will be refused"
         if free_bytes < to_restore
-        else "the restore fits, but the pre-restore backup may not (the replaced data stays in data-trashcan/)"
+        else "the restore fits, but there may be no space to verify the pre-restore backup"
     )
     return f"{member} has {format_size(free_bytes)} free: {outcome}; grow its volume by {growth_gib} GiB"
 

@@ -1,10 +1,11 @@
 """Create a regular backup from an etcd data directory.
 
-    data-trashcan/<name> ──copy──> scratch ──commit the whole log, etcd --force-new-cluster──> a pinned backup
+    data-trashcan/<name> ─┬─ the database has every log entry: read the file ────────────────────┬─> a pinned backup
+                          └─ otherwise: copy, commit the whole log, etcd --force-new-cluster ────┘
 
-The directory is copied and started as a single-member etcd on unix sockets. The backup is named after the time of the
-last write. The same method backs up a member that is running without quorum, because its log may hold writes that were
-acknowledged to clients.
+The first path needs no disk space (`stopped_member`). On the second, the copy is started as a single-member etcd on
+unix sockets. That path also backs up a member that is running without quorum, because its log may hold writes that were
+acknowledged to clients. The backup is named after the time of the last write.
 
 The original directory is only read. The result is restored like any other backup, with verification, on all members,
 and with a pre-restore backup. Moving the directory back into place would skip all of that, and would return one member
@@ -17,7 +18,7 @@ import asyncio
 import fcntl
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,6 +31,7 @@ from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.restore_space import compute_salvage_space
 from etcdmanager.backups.scratch_directory import scratch_directory
 from etcdmanager.backups.scratch_etcd import find_etcd_binaries, run_scratch_etcd
+from etcdmanager.backups.stopped_member import open_stopped_member
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.backups.survey import disable_auth, read_settings
 from etcdmanager.backups.take import BackupParameters, BackupTaker
@@ -43,8 +45,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _PROGRESS_SECONDS = 0.5
-#: Size of bbolt's two meta pages at the largest page size that machines use.
-_META_PAGES_BYTES = 2 * (64 << 10)
 
 
 def read_last_write_time(data_dir: Path) -> datetime | None:
@@ -86,10 +86,16 @@ class DataDirectorySalvager:
 
         Raises:
             NotFoundError: `data_dir` is not a data directory, or that etcd version is not installed.
-            VerificationError: etcd does not start from the data.
+            VerificationError: The database is corrupt, or etcd does not start from the data.
             RefusedError: An etcd is running in the directory, or there is not enough disk space for a copy (S10).
         """
         _require_not_in_use(data_dir)
+        if order.taken_at is not None:
+            etcd = find_etcd_binaries(order.spec.etcd_version, self._directories)
+            opening = open_stopped_member(DataDirectory.from_path(data_dir, wal_dir=wal_dir), str(etcd.version))
+            with ExitStack() as stack:
+                if member := await asyncio.to_thread(stack.enter_context, opening):
+                    return await self._create_taker().take(member, self._backups, order, report=report)
         return await self.back_up_unresponsive(data_dir, order, report=report, wal_dir=wal_dir)
 
     async def back_up_unresponsive(
@@ -115,10 +121,10 @@ class DataDirectorySalvager:
         source = DataDirectory.from_path(data_dir, wal_dir=wal_dir)
         async with scratch_directory(self._scratch) as work_dir:
             require_salvage_space(work_dir, await asyncio.to_thread(source.size_bytes))
-            copy, before = work_dir / "data", await asyncio.to_thread(_read_meta_pages, source)
+            copy, before = work_dir / "data", await asyncio.to_thread(source.read_meta_pages)
             await _copy_with_progress(source.list_snap_files(), copy / "member/snap", report or ignore_progress)
             await copy_files(source.list_wal_files(), copy / "member/wal")
-            if await asyncio.to_thread(_read_meta_pages, source) != before:
+            if await asyncio.to_thread(source.read_meta_pages) != before:
                 raise TransientError(f"etcd wrote to {data_dir} while it was being copied", code="salvage-copy")
             with _rewrite_paths_in_errors(source, copy):
                 return await self._back_up_copy(copy, order, report)
@@ -155,8 +161,10 @@ class DataDirectorySalvager:
         async with run_scratch_etcd(
             copy, etcd=Path(etcd.etcd), arguments=("--force-new-cluster",), report=report
         ) as client:
-            taker = BackupTaker(scratch=self._scratch, clock=self._clock, by=self._by)
-            return await taker.take(client, self._backups, order, report=report)
+            return await self._create_taker().take(client, self._backups, order, report=report)
+
+    def _create_taker(self) -> BackupTaker:
+        return BackupTaker(scratch=self._scratch, clock=self._clock, by=self._by)
 
 
 async def _copy_with_progress(sources: Sequence[Path], target: Path, report: ProgressCallback) -> None:
@@ -203,17 +211,6 @@ def _disable_auth_in(copy: DataDirectory) -> None:
                     "and users and roles are kept"
                 )
                 disable_auth(file, size_bytes=size_bytes)
-
-
-def _read_meta_pages(source: DataDirectory) -> bytes:
-    """Return the database's meta pages, or b"" if there is no database.
-
-    A bbolt transaction writes a meta page last, and never overwrites pages of the previous transaction before that. A
-    copy is therefore consistent if the meta pages did not change while it was made.
-    """
-    with suppress(OSError), source.database.open("rb") as file:
-        return file.read(_META_PAGES_BYTES)
-    return b""
 
 
 @contextmanager

@@ -4,22 +4,40 @@ from __future__ import annotations
 
 import asyncio
 import queue
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from agents.errors import TransientError
 from etcdmanager.backups.compression import create_deflater
 from etcdmanager.backups.encryption import BackupKeys, encrypt_stream
 from etcdmanager.backups.page_check import PageCheck
 from etcdmanager.backups.store import BackupStore, HashingStream
+from etcdmanager.etcd.responses import HashKV, MemberList, MemberStatus
 from etcdmanager.etcd.snapshot import SnapshotDigest, SnapshotVerifier
-
-if TYPE_CHECKING:
-    from etcdmanager.etcd.client import EtcdClient
 
 #: Maximum number of queued chunks of 1 MiB. This absorbs a brief stall of the store while using little memory.
 _MAX_QUEUED_CHUNKS = 16
+
+
+class SnapshotSource(Protocol):
+    """The member that a backup is taken from: an `EtcdClient`, or a `StoppedMember`."""
+
+    async def status(self) -> MemberStatus:
+        """Return the member's status."""
+        ...
+
+    async def members(self) -> MemberList:
+        """Return the members of the cluster."""
+        ...
+
+    def snapshot(self) -> AsyncIterator[bytes]:
+        """Yield the database, followed by its SHA-256."""
+        ...
+
+    async def hash_kv(self, *, revision: int) -> HashKV:
+        """Return etcd's hash of the keys at a revision."""
+        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +51,7 @@ class UploadedSnapshot:
 
 
 async def upload_snapshot(
-    etcd: EtcdClient,
+    etcd: SnapshotSource,
     backups: BackupStore,
     name: str,
     *,

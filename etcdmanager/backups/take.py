@@ -19,7 +19,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError
@@ -28,15 +27,12 @@ from etcdmanager.backups.manifest import BackupManifest, ManifestMember, Verific
 from etcdmanager.backups.meta import BackupMeta
 from etcdmanager.backups.page_check import PageCheck, open_page_check
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
-from etcdmanager.backups.snapshot_upload import UploadedSnapshot, upload_snapshot
+from etcdmanager.backups.snapshot_upload import SnapshotSource, UploadedSnapshot, upload_snapshot
 from etcdmanager.backups.store import BackupStore, verify_stored_snapshot
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_name import BackupName
 from etcdmanager.etcd.responses import HashKV, MemberList, MemberStatus
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
-
-if TYPE_CHECKING:
-    from etcdmanager.etcd.client import EtcdClient
 
 log = logging.getLogger(__name__)
 
@@ -118,7 +114,12 @@ class BackupTaker:
         self._counter = secrets.randbelow(1_000_000)
 
     async def take(
-        self, etcd: EtcdClient, backups: BackupStore, order: BackupParameters, *, report: ProgressCallback | None = None
+        self,
+        etcd: SnapshotSource,
+        backups: BackupStore,
+        order: BackupParameters,
+        *,
+        report: ProgressCallback | None = None,
     ) -> TakenBackup:
         """Back up the member that `etcd` is connected to, and return the backup once it is complete and checked.
 
@@ -174,7 +175,7 @@ class BackupTaker:
 
     async def _upload_snapshot(
         self,
-        etcd: EtcdClient,
+        etcd: SnapshotSource,
         backups: BackupStore,
         name: str,
         pages: PageCheck,
@@ -283,7 +284,7 @@ class _VerificationProgress:
 
 
 async def _verify_upload(  # noqa: PLR0913 - each of the three checks has its own inputs
-    etcd: EtcdClient,
+    etcd: SnapshotSource,
     backups: BackupStore,
     name: str,
     stored: UploadedSnapshot,
@@ -335,7 +336,7 @@ def _discard_failed_backup(backups: BackupStore, name: str) -> None:
         )
 
 
-async def _request_hash_kv(etcd: EtcdClient, contents: DatabaseContents) -> HashKV | None:
+async def _request_hash_kv(etcd: SnapshotSource, contents: DatabaseContents) -> HashKV | None:
     """Return etcd's HashKV at the snapshot's revision, or None if the request fails, for example after a compaction."""
     try:
         return await etcd.hash_kv(revision=contents.revision)

@@ -40,6 +40,8 @@ class _WalRecord:
     crc: int
     #: The leading varint fields of the record's data, by field number.
     numbers: Mapping[int, int]
+    #: Whether the data has more than these fields. An entry without more is the no-op of a new leader.
+    has_payload: bool
     #: File offset of the next record.
     end: int
 
@@ -84,10 +86,40 @@ def read_log_end(directory: Path) -> LogEnd:
     return last
 
 
+def has_changes_after(directory: Path, index: int) -> bool:
+    """Return whether the log may have a change that a database at the raft index `index` lacks.
+
+    Uncommitted entries count too, because they may have been acknowledged. Segments are read newest first, and only
+    until one reaches back to `index`, because an entry replaces all entries from its own index on.
+    """
+    for path in sorted(directory.glob("*.wal"), reverse=True):
+        reaches_index = False
+        for record in _iter_records(path):
+            if record.kind == _SNAPSHOT and record.numbers.get(1, 0) > index:
+                return True
+            if record.kind == _ENTRY:
+                entry_index = record.numbers.get(3, 0)
+                if entry_index > index and record.has_payload:
+                    return True
+                reaches_index = reaches_index or entry_index <= index + 1
+        if reaches_index:
+            break
+    return False
+
+
 def read_log_member_id(directory: Path) -> int:
     """Return the ID of the member that wrote the log in `directory`, or 0 if the log does not record it."""
+    return _read_log_metadata(directory).get(1, 0)
+
+
+def read_log_cluster_id(directory: Path) -> int:
+    """Return the ID of the cluster that the log in `directory` belongs to, or 0 if the log does not record it."""
+    return _read_log_metadata(directory).get(2, 0)
+
+
+def _read_log_metadata(directory: Path) -> Mapping[int, int]:
     starts = (record for path in sorted(directory.glob("*.wal")) for record in islice(_iter_records(path), 2))
-    return next((record.numbers.get(1, 0) for record in starts if record.kind == _METADATA), 0)
+    return next((record.numbers for record in starts if record.kind == _METADATA), {})
 
 
 def has_only_header_records(path: Path) -> bool:
@@ -135,8 +167,11 @@ def _iter_records(path: Path) -> Iterator[_WalRecord]:
             fields, at = _read_varint_fields(content, begin, begin + size)
             length, at = _read_varint(content, at + 1) if at < begin + size else (0, at)
             data, offset = (at, min(at + length, begin + size)), begin + size + padding
-            numbers, _ = _read_varint_fields(content, *data)
-            before, last = last, _WalRecord(kind=fields.get(1, 0), crc=fields.get(2, 0), numbers=numbers, end=offset)
+            numbers, at = _read_varint_fields(content, *data)
+            before = last
+            last = _WalRecord(
+                kind=fields.get(1, 0), crc=fields.get(2, 0), numbers=numbers, has_payload=at < data[1], end=offset
+            )
             if (
                 before is not None
                 and _has_unwritten_sector(content, begin, offset)

@@ -266,7 +266,7 @@ class MemberController:
             case steps.StartLocalEtcd(_):
                 await self._start_etcd(observation)
             case steps.StopLocalEtcd(_, patience):
-                await self.process.stop(patience)
+                await self._stop_etcd(patience)
             case steps.ArchiveData(token):
                 self.last_archived = await asyncio.to_thread(self.disk.archive, token)
             case steps.SwapInData(token):
@@ -320,6 +320,11 @@ class MemberController:
                     # A request handler changed the desired state after this step was chosen. The next reconcile pass
                     # acts on that change.
                     return
+
+    async def _stop_etcd(self, grace: steps.StopGrace) -> None:
+        record = self.process.record
+        size = await asyncio.to_thread(self.disk.read_database_size, record.token) if record else 0
+        await self.process.stop(steps.extend_stop_grace(grace, database_bytes=size))
 
     async def _start_etcd(self, observation: MemberObservation) -> None:
         stored = observation.view.stored

@@ -108,6 +108,10 @@ class StartLocalEtcd:
     token: str
 
 
+#: A restore needs up to this much free space for itself, which is available for a copy afterwards.
+_MAX_CHEAP_COPY_BYTES = 512 << 20
+
+
 class StopGrace(Enum):
     """The kind of grace period that etcd gets before it is killed.
 
@@ -118,8 +122,19 @@ class StopGrace(Enum):
     HAND_OVER = "hand over"
     #: Clients must be disconnected immediately, or the data is no longer needed.
     CUT_OFF = "cut off"
+    #: Like CUT_OFF, but etcd also gets time to commit its last writes to the database file.
+    COMMIT = "commit"
     #: No client could reach etcd. Only managers are connected, and etcd would merely wait for them to disconnect.
     UNUSED = "unused"
+
+
+def extend_stop_grace(grace: StopGrace, *, database_bytes: int) -> StopGrace:
+    """Return the grace period for an etcd with a database of this size.
+
+    If the database lacks the last writes, its pre-restore backup needs a copy of it. For a large database, that copy
+    takes long and may not fit on the volume, which outweighs a slightly longer outage.
+    """
+    return StopGrace.COMMIT if grace is StopGrace.CUT_OFF and database_bytes > _MAX_CHEAP_COPY_BYTES else grace
 
 
 @dataclass(frozen=True, slots=True)

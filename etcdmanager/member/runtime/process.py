@@ -48,11 +48,14 @@ log = logging.getLogger(__name__)
 #: acknowledged writes are already in the log. Otherwise etcd would wait 7 s for a follower that is also stopping, or 1
 #: s for clients to disconnect.
 #:
+#: COMMIT adds time for etcd's batch of database writes, which it commits every 100 ms, and for a slow disk.
+#:
 #: UNUSED allows for closing the database, which takes about 50 ms. Otherwise Go's HTTP/2 server would wait up to a
 #: second for the managers' connections to close.
 STOP_GRACE_PERIODS = {
     StopGrace.HAND_OVER: timedelta(seconds=10),
     StopGrace.CUT_OFF: timedelta(milliseconds=100),
+    StopGrace.COMMIT: timedelta(milliseconds=500),
     StopGrace.UNUSED: timedelta(milliseconds=300),
 }
 #: Time to wait after SIGKILL. Only a process in uninterruptible disk sleep survives this long.

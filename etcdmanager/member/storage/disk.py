@@ -10,6 +10,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from agents.errors import SpecError
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import list_names_if_exists
@@ -96,6 +97,13 @@ class MemberDisk:
             self._host, self._layout.trash
         )
         return nothing and self._host.stat(self._layout.state) is None
+
+    def read_database_size(self, token: str) -> int:
+        """Return the size of a cluster's database file, or 0 if it cannot be read."""
+        try:
+            return Path(self._host.local_path(f"{self._layout.data_path(token)}/member/snap/db")).stat().st_size
+        except (OSError, SpecError):  # An adopted etcd's directory may not be named after a valid token.
+            return 0
 
     def archive(self, token: str) -> str:
         """Move a data directory to the trash and return its name there. Do nothing if it no longer exists."""

@@ -28,12 +28,9 @@ def test_copy_is_refused_if_disk_space_is_insufficient(
 @pytest.mark.parametrize(
     ("free_gib", "expected"),
     [
-        (5, "the restore will be refused; grow its volume by 14 GiB"),
-        (
-            10,
-            "stays in data-trashcan/); grow its volume by 8 GiB",
-        ),
-        (18, ""),
+        (5, "the restore will be refused; grow its volume by 5 GiB"),
+        (9, "no space to verify the pre-restore backup; grow its volume by 1 GiB"),
+        (10, ""),
     ],
 )
 def test_space_shortage_for_8_gib_database_names_outcome_and_size(free_gib: int, expected: str) -> None:

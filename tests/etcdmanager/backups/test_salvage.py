@@ -23,6 +23,7 @@ from agents.host.child import run_child
 from agents.stores.local import LocalStore
 from etcdmanager.backups.data_directory import copy_files
 from etcdmanager.backups.salvage import DataDirectorySalvager, read_last_write_time
+from etcdmanager.backups.scratch_etcd import run_etcd_from_backup
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.backups.take import BackupParameters
 from etcdmanager.backups.wal import commit_all_entries, crc32c
@@ -81,6 +82,54 @@ def test_backup_from_data_directory_contains_all_writes_acknowledged_before_cras
         kill_etcd(etcd)
 
         assert salvage_and_count_keys(etcd, version, tmp_path) == WRITES
+
+
+@pytest.mark.etcd
+@VERSIONS
+@pytest.mark.parametrize("has_unapplied_write", [False, True])
+def test_cleanly_stopped_member_is_copied_only_if_its_database_lacks_a_write(
+    tmp_path: Path, version: str, has_unapplied_write: bool
+) -> None:
+    with running_etcd(tmp_path, version=version) as etcd:
+
+        async def main() -> int:
+            async with EtcdClient([etcd.url]) as client:
+                await write_keys(client)
+                cluster_id = (await client.status()).cluster_id
+                if has_unapplied_write:
+                    await client.add_member(["http://127.0.0.1:1"])
+                    with pytest.raises((DeadlineError, TransientError)):
+                        await client.put(b"/registry/last", b"v", deadline=timedelta(seconds=1))
+                return cluster_id
+
+        cluster_id = asyncio.run(main())
+        etcd.process.terminate()
+        etcd.process.wait()
+        before = {path: path.read_bytes() for path in etcd.data_dir.rglob("*") if path.is_file()}
+        scratch_used: list[bool] = []
+
+        taken = asyncio.run(
+            make_salvager(etcd, tmp_path).back_up_stopped(
+                etcd.data_dir,
+                build_backup_parameters(etcd, version),
+                report=lambda _: scratch_used.append(any((tmp_path / "scratch").rglob("db"))),
+            )
+        )
+
+        assert any(scratch_used) == has_unapplied_write
+        assert {path: path.read_bytes() for path in etcd.data_dir.rglob("*") if path.is_file()} == before
+        store = BackupStore(LocalStore(tmp_path / "store"))
+        manifest = store.read_manifest(taken.name)
+        assert manifest is not None
+        assert (manifest.is_verified, manifest.cluster_id, manifest.server_version) == (True, cluster_id, version)
+
+        async def count_restored_keys() -> int:
+            async with run_etcd_from_backup(
+                store, taken.name, written_by=version, scratch=tmp_path / "scratch", directories=[str(etcd.binaries)]
+            ) as client:
+                return await client.count()
+
+        assert asyncio.run(count_restored_keys()) == WRITES + has_unapplied_write
 
 
 @pytest.mark.etcd

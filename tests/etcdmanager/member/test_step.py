@@ -368,3 +368,17 @@ def test_etcd_is_not_started_while_its_port_is_in_use(model: MemberModel) -> Non
         next_step(replace(model.view(), port_taken_by="a (process 4711) listens on 0.0.0.0 port 4001")),
         steps.StartLocalEtcd,
     )
+
+
+@pytest.mark.parametrize(
+    ("grace", "database_bytes", "expected"),
+    [
+        (steps.StopGrace.CUT_OFF, 100 << 20, steps.StopGrace.CUT_OFF),
+        (steps.StopGrace.CUT_OFF, 8 << 30, steps.StopGrace.COMMIT),
+        (steps.StopGrace.HAND_OVER, 8 << 30, steps.StopGrace.HAND_OVER),
+    ],
+)
+def test_etcd_that_is_cut_off_gets_time_to_commit_only_if_its_database_is_large(
+    grace: steps.StopGrace, database_bytes: int, expected: steps.StopGrace
+) -> None:
+    assert steps.extend_stop_grace(grace, database_bytes=database_bytes) is expected
