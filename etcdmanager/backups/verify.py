@@ -24,6 +24,7 @@ from etcdmanager.backups.compression import inflate
 from etcdmanager.backups.manifest import BackupManifest, VerificationRecord
 from etcdmanager.backups.meta import BackupMeta
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
+from etcdmanager.backups.read_ahead import read_ahead
 from etcdmanager.backups.store import BackupStore, HashingStream, ListedBackup
 from etcdmanager.backups.survey import DatabaseSurvey, read_survey
 from etcdmanager.control.backup_name import BackupName
@@ -160,8 +161,12 @@ def download_and_verify(
         else None
     )
     check = SnapshotVerifier()
-    with _name_backup_in_errors(name):
-        for chunk in inflate(backups.decrypt_snapshot(name, source)):
+    with (
+        _name_backup_in_errors(name),
+        read_ahead(backups.decrypt_snapshot(name, source)) as compressed,
+        read_ahead(inflate(compressed)) as unpacked,
+    ):
+        for chunk in unpacked:
             if known is None:
                 check.feed(chunk)
             if not total:
