@@ -14,7 +14,7 @@ from etcdmanager.leader.decide import (
     compute_retry_backoff,
     decide_next_action,
 )
-from etcdmanager.leader.rules.restore import find_old_cluster_peers
+from etcdmanager.leader.rules.restore_peers import find_old_cluster_peers
 from etcdmanager.leader.state.view import (
     ClusterView,
     DataDirState,
