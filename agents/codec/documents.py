@@ -80,20 +80,25 @@ def dump_yaml(document: object, *, sort_keys: bool = True) -> str:
     Raises:
         InvariantError: If the document contains an unsupported value, such as a Secret.
     """
+    # The huge width disables line folding, because a folded certificate or flag is hard to search for.
+    return _dump_go_yaml(_sort_keys_recursively(document) if sort_keys else document, width=2**30)
+
+
+def dump_kubectl_yaml(document: object) -> str:
+    """Serialize a document like `dump_yaml`, but fold long strings at column 80, as `kubectl get -o yaml` does."""
+    text = _dump_go_yaml(_sort_keys_recursively(document), width=80)
+    # libyaml ends a document with a marker after a block scalar that keeps its trailing empty lines. Go does not.
+    return text.removesuffix("...\n") if text.endswith("\n...\n") else text
+
+
+def _dump_go_yaml(document: object, *, width: int) -> str:
     import yaml
 
     from agents.codec.go_yaml import GoDumper
 
     try:
-        # The huge width disables line folding. yaml.v2 does not fold either, and a folded certificate or flag is hard
-        # to search for.
         return yaml.dump(
-            _sort_keys_recursively(document) if sort_keys else document,
-            Dumper=GoDumper,
-            default_flow_style=False,
-            allow_unicode=True,
-            width=2**30,
-            sort_keys=False,
+            document, Dumper=GoDumper, default_flow_style=False, allow_unicode=True, width=width, sort_keys=False
         )
     except yaml.YAMLError as error:
         raise InvariantError(f"cannot serialize the document as YAML: {error}") from error

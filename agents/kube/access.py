@@ -1,16 +1,16 @@
 """Read the API server address and client credentials from a kubeconfig, for use by `agents.kube.api`.
 
-Only the settings that kops and kubelet write are supported: a server, its CA, and a client certificate or token, either
-inline or in a separate file. Credential plugins, proxies and passwords are rejected with an error that names the
-setting.
+The supported settings are a server, its CA, and a client certificate or token, either inline or in a separate file.
+Commands that an operator runs also support credential plugins. Proxies, passwords and impersonation are rejected with
+an error that names the setting.
 """
 
 from __future__ import annotations
 
 import base64
 import posixpath
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
 from agents.errors import SpecError
@@ -18,7 +18,7 @@ from agents.host.protocol import Host
 from agents.secret import Secret
 
 #: Unsupported kubeconfig settings. Ignoring them would change the server or the identity used, so they are rejected.
-_UNSUPPORTED_SETTINGS = ("insecure-skip-tls-verify", "proxy-url", "exec", "auth-provider", "username", "as")
+_UNSUPPORTED_SETTINGS = ("insecure-skip-tls-verify", "proxy-url", "auth-provider", "username", "as")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +37,11 @@ class KubeAccess:
     server_name: str = ""
 
 
+#: A function that runs a credential plugin and returns the access with the plugin's credentials. Its arguments are the
+#: access without credentials, the user's `exec` setting, and the path of the kubeconfig that has the setting.
+PluginRunner = Callable[[KubeAccess, Mapping[str, object], str], KubeAccess]
+
+
 def read_kubeconfig_access(host: Host, path: str) -> KubeAccess:
     """Return the server and credentials of the current context in the kubeconfig at `path`.
 
@@ -44,37 +49,62 @@ def read_kubeconfig_access(host: Host, path: str) -> KubeAccess:
         NotFoundError: If the file does not exist.
         SpecError: If the kubeconfig is invalid or uses an unsupported setting.
     """
-    document = as_mapping(load_yaml(host.read(path), where=path), where=path)
-    context = _find_named_entry(document, "context", _get_string_field(document, "current-context", path), path)
-    cluster = _find_named_entry(document, "cluster", _get_string_field(context, "cluster", path), path)
-    user = _find_named_entry(document, "user", _get_string_field(context, "user", path), path)
-    if refused := [name for name in _UNSUPPORTED_SETTINGS if cluster.get(name) or user.get(name)]:
+    return read_merged_access(host, [path])
+
+
+def read_merged_access(
+    host: Host, paths: Sequence[str], *, context_name: str = "", run_plugin: PluginRunner | None = None
+) -> KubeAccess:
+    """Return the server and credentials of a context, by default the current one, from several kubeconfigs.
+
+    As in kubectl, the first file that defines a name or the current context wins. Credential plugins are rejected
+    unless `run_plugin` is given.
+
+    Raises:
+        NotFoundError: If a file does not exist.
+        SpecError: If a kubeconfig is invalid or uses an unsupported setting.
+    """
+    documents = {path: as_mapping(load_yaml(host.read(path), where=path), where=path) for path in paths}
+    current = (_get_string_field(document, "current-context", path) for path, document in documents.items())
+    context, path = _find_named_entry(documents, "context", context_name or next(filter(None, current), ""))
+    cluster, cluster_path = _find_named_entry(documents, "cluster", _get_string_field(context, "cluster", path))
+    user, user_path = _find_named_entry(documents, "user", _get_string_field(context, "user", path))
+    unsupported = _UNSUPPORTED_SETTINGS if run_plugin else (*_UNSUPPORTED_SETTINGS, "exec")
+    if refused := [name for name in unsupported if cluster.get(name) or user.get(name)]:
         raise SpecError(
             f"{path}: {', '.join(refused)} is not supported; use a CA certificate, and a client certificate or a token"
         )
-    server = _get_string_field(cluster, "server", path)
+    server = _get_string_field(cluster, "server", cluster_path)
     if not server:
-        raise SpecError(f"{path}: the server URL is missing")
-    token = Secret(_get_string_field(user, "token", path).strip()) or Secret(
-        _read_referenced_file(host, user, "tokenFile", path).strip()
-    )
-    return KubeAccess(
+        raise SpecError(f"{cluster_path}: the server URL is missing")
+    access = KubeAccess(
         server=server,
-        authority=_read_inline_or_file(host, cluster, "certificate-authority", path),
-        certificate=_read_inline_or_file(host, user, "client-certificate", path),
-        key=Secret(_read_inline_or_file(host, user, "client-key", path)),
-        token=token,
-        server_name=_get_string_field(cluster, "tls-server-name", path),
+        authority=_read_inline_or_file(host, cluster, "certificate-authority", cluster_path),
+        server_name=_get_string_field(cluster, "tls-server-name", cluster_path),
     )
+    token = Secret(_get_string_field(user, "token", user_path).strip()) or Secret(
+        _read_referenced_file(host, user, "tokenFile", user_path).strip()
+    )
+    certificate = _read_inline_or_file(host, user, "client-certificate", user_path)
+    # kubectl does not run the plugin either if the user also has static credentials.
+    if run_plugin and user.get("exec") and not (token or certificate):
+        return run_plugin(access, as_mapping(user["exec"], where=f"{user_path}: exec"), user_path)
+    key = Secret(_read_inline_or_file(host, user, "client-key", user_path))
+    return replace(access, certificate=certificate, key=key, token=token)
 
 
-def _find_named_entry(document: Mapping[str, object], kind: str, name: str, where: str) -> dict[str, object]:
-    entries = [as_mapping(entry, where=where) for entry in as_list(document.get(f"{kind}s"), where=f"{where}: {kind}s")]
-    for entry in entries:
-        if entry.get("name") == name:
-            return as_mapping(entry.get(kind), where=f"{where}: {kind} {name}")
-    names = ", ".join(str(entry.get("name")) for entry in entries)
-    raise SpecError(f"{where}: expected a {kind} named {name!r}, found {names or 'none'}")
+def _find_named_entry(
+    documents: Mapping[str, Mapping[str, object]], kind: str, name: str
+) -> tuple[dict[str, object], str]:
+    """Return the first context, cluster or user with the given name, and the path of the file that defines it."""
+    names = []
+    for path, document in documents.items():
+        for item in as_list(document.get(f"{kind}s"), where=f"{path}: {kind}s"):
+            entry = as_mapping(item, where=path)
+            if entry.get("name") == name:
+                return as_mapping(entry.get(kind), where=f"{path}: {kind} {name}"), path
+            names.append(str(entry.get("name")))
+    raise SpecError(f"{', '.join(documents)}: expected a {kind} named {name!r}, found {', '.join(names) or 'none'}")
 
 
 def _get_string_field(fields: Mapping[str, object], name: str, where: str) -> str:

@@ -1,0 +1,63 @@
+"""Find the kubeconfig as kubectl does, and connect to the live cluster's API server."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from agents.errors import NotFoundError
+
+if TYPE_CHECKING:
+    from agents.kube.api import KubeApi
+
+#: The admin kubeconfig, which nodeup writes on nodes that run an API server.
+_NODE_KUBECONFIG = "/var/lib/kubectl/kubeconfig"
+
+
+def add_kubeconfig_option(parser: argparse.ArgumentParser) -> None:
+    """Add --kubeconfig and --context."""
+    parser.add_argument(
+        "--kubeconfig",
+        metavar="FILE",
+        help="kubeconfig of the live cluster (default: KUBECONFIG, ~/.kube/config, or the node's admin kubeconfig)",
+    )
+    parser.add_argument("--context", metavar="NAME", help="kubeconfig context to use (default: the current context)")
+
+
+def open_cluster_api(arguments: argparse.Namespace) -> KubeApi:
+    """Return a client for the live cluster. The first request opens the connection.
+
+    Raises:
+        NotFoundError: If there is no kubeconfig.
+        SpecError: If the kubeconfig is invalid or does not have the context.
+        AccessError: If the kubeconfig's credential plugin fails.
+    """
+    from agents.host.local import LocalHost
+    from agents.kube.access import read_merged_access
+    from agents.kube.api import KubeApi
+    from agents.kube.credential_plugin import run_credential_plugin
+
+    paths = _find_kubeconfigs(arguments.kubeconfig)
+    return KubeApi(
+        read_merged_access(LocalHost(), paths, context_name=arguments.context or "", run_plugin=run_credential_plugin)
+    )
+
+
+def _find_kubeconfigs(option: str | None) -> list[str]:
+    """Return the absolute paths of the kubeconfigs to merge.
+
+    If the user named files and none exists, the defaults are not used, because they may belong to another cluster.
+    """
+    named = [option] if option else [path for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
+    # Unlike Path.expanduser, os.path.expanduser does not raise an error if the home directory is unknown.
+    candidates = [os.path.expanduser(path) for path in named or ("~/.kube/config", _NODE_KUBECONFIG)]  # noqa: PTH111
+    existing = [str(Path(path).absolute()) for path in candidates if os.access(path, os.F_OK)]
+    if not existing:
+        raise NotFoundError(
+            f"no kubeconfig found at {' or '.join(candidates)}",
+            code="kubeconfig-not-found",
+            hint="use --kubeconfig FILE, or create a kubeconfig with `kops export kubeconfig --admin`",
+        )
+    return existing if named else existing[:1]
