@@ -46,15 +46,25 @@ class ValueDescription:
         return f"{self.what} ({self.encoding.value})" if self.what else self.encoding.value
 
 
+def is_protobuf(value: bytes) -> bool:
+    """Return True if a value is a Kubernetes object in the protobuf encoding."""
+    return value.startswith(_ENVELOPE)
+
+
+def is_encrypted(value: bytes) -> bool:
+    """Return True if kube-apiserver encrypted a value at rest."""
+    return value.startswith(_ENCRYPTED)
+
+
 def describe_value(value: bytes) -> ValueDescription:
     """Detect the encoding and type of a value. Any bytes are accepted."""
     if not value:
         return ValueDescription(encoding=ValueEncoding.EMPTY, what="")
-    if value.startswith(_ENVELOPE):
+    if is_protobuf(value):
         meta = _read_protobuf_field(value[len(_ENVELOPE) :], 1)
         named = [_read_protobuf_field(meta, number).decode(errors="replace") for number in (1, 2)]
         return ValueDescription(encoding=ValueEncoding.KUBERNETES, what=" ".join(name for name in named if name))
-    if value.startswith(_ENCRYPTED):
+    if is_encrypted(value):
         provider, _, key, *_ = (*value[len(_ENCRYPTED) :].split(b":", 3), b"", b"")
         return ValueDescription(
             encoding=ValueEncoding.ENCRYPTED, what=f"{_decode_truncated(provider)} key {_decode_truncated(key)}"

@@ -40,6 +40,13 @@ _NAME = "scratch"
 _CLIENT_SOCKET = "client:1"
 #: etcd requires a port in unix URLs, and creates a socket with this name in its working directory.
 SCRATCH_PEER_URL = "unix://peer:1"
+#: The client URL for a process that runs in the parent of etcd's data directory.
+SCRATCH_CLIENT_URL = f"unix://{_CLIENT_SOCKET}"
+#: Arguments for `run_scratch_etcd` if the data directory has no write-ahead log yet.
+NEW_CLUSTER_ARGUMENTS = (
+    f"--initial-cluster={_NAME}={SCRATCH_PEER_URL}",
+    f"--initial-advertise-peer-urls={SCRATCH_PEER_URL}",
+)
 _RESTORE_STALL_TIMEOUT = timedelta(minutes=5)
 #: Interval for polling whether etcd is ready.
 _POLL_INTERVAL = timedelta(milliseconds=100)
@@ -158,7 +165,7 @@ async def run_scratch_etcd(
             environment=environment,
             directory=work_dir,
         )
-    _raise_oom_score(process.pid)
+    raise_oom_score(process.pid)
     try:
         with _short_path(work_dir) as short:
             async with EtcdClient([f"unix://{short}/{_CLIENT_SOCKET}"]) as client:
@@ -197,8 +204,8 @@ def _build_etcd_command(etcd: Path, data_dir: Path, name: str) -> list[str]:
         str(etcd),
         f"--data-dir={data_dir}",
         f"--name={name}",
-        f"--listen-client-urls=unix://{_CLIENT_SOCKET}",
-        f"--advertise-client-urls=unix://{_CLIENT_SOCKET}",
+        f"--listen-client-urls={SCRATCH_CLIENT_URL}",
+        f"--advertise-client-urls={SCRATCH_CLIENT_URL}",
         f"--listen-peer-urls={SCRATCH_PEER_URL}",
         "--logger=zap",
         "--log-level=warn",
@@ -208,7 +215,7 @@ def _build_etcd_command(etcd: Path, data_dir: Path, name: str) -> list[str]:
     ]
 
 
-def _raise_oom_score(pid: int) -> None:
+def raise_oom_score(pid: int) -> None:
     """Make the OOM killer choose this process instead of the real etcd member on the same machine."""
     with suppress(OSError):
         Path(f"/proc/{pid}/oom_score_adj").write_text("1000")

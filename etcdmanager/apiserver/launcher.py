@@ -1,0 +1,136 @@
+"""Run a scratch etcd and a kube-apiserver that only this process's user can reach.
+
+If this process is killed, the kernel kills both servers. etcd's data files are unlinked while etcd has them open, so
+the kernel frees the cluster's data as well.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
+from agents.host.child import start_child
+from agents.host.private_file import create_private_file
+from agents.kube.access import KubeAccess
+from agents.kube.api import KubeApi
+from etcdmanager.apiserver.configuration import LOOPBACK, build_command, build_files
+from etcdmanager.apiserver.locate import ApiServerSetup
+from etcdmanager.backups.scratch_etcd import NEW_CLUSTER_ARGUMENTS, raise_oom_score, run_scratch_etcd
+from etcdmanager.etcd.client import EtcdClient
+
+#: The database that etcd starts from if it exists, relative to the work directory.
+DATABASE = Path("data/member/snap/db")
+_LOG = "kube-apiserver.log"
+_START_TIMEOUT = timedelta(minutes=3)
+_POLL_INTERVAL = timedelta(milliseconds=50)
+_ETCD_ARGUMENTS = (
+    *NEW_CLUSTER_ARGUMENTS,
+    "--unsafe-no-fsync",
+    "--max-txn-ops=1000000",
+    f"--max-request-bytes={256 << 20}",
+    # A single member waits for an election timeout before it becomes the leader.
+    "--heartbeat-interval=20",
+    "--election-timeout=100",
+)
+#: The line that kube-apiserver prints last if it rejects its flags, fails to start, or panics.
+_FAILURE_LINE = re.compile(r'^(?:Error: |panic: |F\d{4} .*?\] |E\d{4} .*?"command failed" )(.*)', re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScratchApiServer:
+    """A running scratch kube-apiserver and its etcd."""
+
+    #: Read-only credentials.
+    access: KubeAccess
+    etcd: EtcdClient
+    process: asyncio.subprocess.Process
+    log_path: Path
+
+    async def wait_for(self, path: str, *, timeout: timedelta = _START_TIMEOUT) -> None:  # noqa: ASYNC109 - own error
+        """Wait until a GET request for `path`, such as /readyz, succeeds.
+
+        Raises:
+            SpecError: If kube-apiserver exits.
+            DeadlineError: If the timeout expires.
+        """
+        deadline = time.monotonic() + timeout.total_seconds()
+        with KubeApi(self.access) as api:
+            while True:
+                self.require_running()
+                try:
+                    await asyncio.to_thread(api.get_text, path)
+                except (TransientError, NotFoundError, AccessError, VerificationError) as error:
+                    if time.monotonic() > deadline:
+                        raise DeadlineError(
+                            f"timed out waiting for the scratch kube-apiserver after {timeout}: {error}",
+                            code="scratch-apiserver-failed",
+                        ) from error
+                    await asyncio.sleep(_POLL_INTERVAL.total_seconds())
+                else:
+                    return
+
+    def require_running(self) -> None:
+        """Raise SpecError with the reason if kube-apiserver has exited."""
+        if (status := self.process.returncode) is None:
+            return
+        if status < 0:
+            raise SpecError(
+                f"the scratch kube-apiserver was killed by signal {-status}",
+                code="scratch-apiserver-failed",
+                hint="check dmesg for an out-of-memory kill, and if there was one, retry on a machine with more memory",
+            )
+        output = self.log_path.read_text(errors="replace").strip()
+        reason = (_FAILURE_LINE.findall(output) or output.splitlines() or ["(no output)"])[-1]
+        raise SpecError(
+            f"the scratch kube-apiserver exited with status {status}: {reason[:500]}",
+            code="scratch-apiserver-failed",
+            hint="check that --kube-apiserver has the cluster's version, and that --encryption-config is valid",
+        )
+
+
+@asynccontextmanager
+async def run_api_server(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator[ScratchApiServer]:
+    """Start etcd and kube-apiserver in a private directory, and yield as soon as kube-apiserver serves requests.
+
+    etcd is empty unless `work_dir` contains `DATABASE`. The API server may not be ready yet (see `wait_for`). Raises
+    the errors of `run_scratch_etcd` and `ScratchApiServer.wait_for`.
+    """
+    work_dir, port = work_dir.absolute(), _find_free_port()  # noqa: ASYNC240 - reads only the working directory
+    files, access = build_files(port=port, now=datetime.now(UTC))
+    for name, content in files.items():
+        with create_private_file(work_dir / name) as file:
+            file.write(content)
+    async with run_scratch_etcd(work_dir / "data", etcd=setup.etcd, arguments=_ETCD_ARGUMENTS) as etcd:
+        _unlink_data_files(work_dir)
+        with (work_dir / _LOG).open("wb") as output:
+            process = await start_child(build_command(setup, port=port), output=output, directory=work_dir)
+        try:
+            raise_oom_score(process.pid)
+            server = ScratchApiServer(access=access, etcd=etcd, process=process, log_path=work_dir / _LOG)
+            await server.wait_for("/livez/ping")
+            yield server
+        finally:
+            # A graceful shutdown would wait for open watches, and there is nothing to save.
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+
+def _find_free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind((LOOPBACK, 0))
+        return int(probe.getsockname()[1])
+
+
+def _unlink_data_files(work_dir: Path) -> None:
+    """Unlink the files that a running etcd never opens again. Its directories must stay, because it lists them."""
+    for path in (work_dir / DATABASE, *work_dir.glob("data/member/wal/*.wal")):
+        path.unlink()

@@ -1,0 +1,98 @@
+"""Read the image and the flags of kube-apiserver from its static pod manifest. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+
+from agents.codec.documents import as_list, as_mapping, load_yaml
+from agents.errors import SpecError
+
+PROGRAM = "kube-apiserver"
+ENCRYPTION_FLAG = "--encryption-provider-config"
+#: The flags that decide which resources are served, where they are stored, and which defaults are applied on read.
+_DECODING_FLAGS = (
+    "--emulated-version",
+    "--etcd-prefix",
+    "--feature-gates",
+    "--runtime-config",
+    "--service-cluster-ip-range",
+    "--service-node-port-range",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiServerPod:
+    """The parts of kube-apiserver's static pod that another instance needs to read the same data."""
+
+    image: str
+    #: The path of the binary in the image.
+    binary: str
+    #: All arguments that follow the binary.
+    arguments: tuple[str, ...]
+    decoding_flags: tuple[str, ...]
+    #: The host path of the encryption provider configuration, or "" if the cluster does not encrypt at rest.
+    encryption_config: str
+
+
+def parse_static_pod(manifest: bytes, *, where: str) -> ApiServerPod:
+    """Parse the manifest of kube-apiserver's static pod.
+
+    Raises:
+        SpecError: If the manifest is invalid, or if none of its containers runs kube-apiserver.
+    """
+    spec = as_mapping(as_mapping(load_yaml(manifest, where=where), where=where).get("spec"), where=f"{where}: spec")
+    for container in _list_mappings(spec, "containers", where):
+        words = [str(word) for field in ("command", "args") for word in as_list(container.get(field), where=where)]
+        # kops starts the binary through go-runner, whose own arguments come first.
+        start = next((at for at, word in enumerate(words) if word[:1] != "-" and word.endswith(PROGRAM)), None)
+        if start is None:
+            continue
+        flags = _join_flag_values(words[start + 1 :])
+        encryption = [flag.partition("=")[2] for flag in flags if get_flag_name(flag) == ENCRYPTION_FLAG]
+        return ApiServerPod(
+            image=str(container.get("image", "")),
+            binary=str(PurePosixPath("/usr/local/bin", words[start])),
+            arguments=tuple(words[start + 1 :]),
+            decoding_flags=tuple(flag for flag in flags if get_flag_name(flag) in _DECODING_FLAGS),
+            encryption_config=_to_host_path(encryption[-1], container, spec, where) if encryption else "",
+        )
+    raise SpecError(f"{where}: no container runs {PROGRAM}")
+
+
+def get_flag_name(flag: str) -> str:
+    """Return `--name` for `--name=value`."""
+    return flag.partition("=")[0]
+
+
+def _join_flag_values(words: Sequence[str]) -> list[str]:
+    """Rewrite each `--name value` as `--name=value`."""
+    flags: list[str] = []
+    for word in words:
+        if flags and not word.startswith("-") and "=" not in flags[-1]:
+            flags[-1] += f"={word}"
+        else:
+            flags.append(word)
+    return flags
+
+
+def _to_host_path(path: str, container: Mapping[str, object], spec: Mapping[str, object], where: str) -> str:
+    """Translate a path in the container through the most specific hostPath mount that contains it."""
+    host_paths = {
+        volume.get("name"): str(as_mapping(volume["hostPath"], where=where).get("path", ""))
+        for volume in _list_mappings(spec, "volumes", where)
+        if "hostPath" in volume
+    }
+    mounts = {
+        PurePosixPath(str(mount.get("mountPath"))): PurePosixPath(host_path, str(mount.get("subPath", "")))
+        for mount in _list_mappings(container, "volumeMounts", where)
+        if (host_path := host_paths.get(mount.get("name")))
+    }
+    inside = PurePosixPath(path)
+    mount_path = next((parent for parent in (inside, *inside.parents) if parent in mounts), None)
+    return path if mount_path is None else str(mounts[mount_path] / inside.relative_to(mount_path))
+
+
+def _list_mappings(parent: Mapping[str, object], field: str, where: str) -> list[dict[str, object]]:
+    return [as_mapping(item, where=f"{where}: {field}") for item in as_list(parent.get(field), where=where)]
