@@ -63,23 +63,23 @@ def test_leader_keeps_its_epoch_if_one_follower_fails(store: str, fault: str) ->
 
 @pytest.mark.parametrize("store", STORES)
 def test_leader_without_store_makes_way_after_its_next_renewal(store: str) -> None:
-    assert [name for name, _ in list_leaders(run_script("30; store-cut a; 45", store=store))] in (
+    assert [name for name, _ in list_leaders(run_script("30; store-cut a; 75", store=store))] in (
         ["etcd-b"],
         ["etcd-c"],
     )
 
 
 @pytest.mark.parametrize(("machines", "store"), [("a", ""), ("abc", ""), ("abc", "unconditional")])
-def test_idle_election_sends_one_write_and_one_read_every_45_seconds(machines: str, store: str) -> None:
+def test_idle_election_sends_one_write_and_one_read_every_75_seconds(machines: str, store: str) -> None:
     world = run_script("30", machines=machines, store=store)
     bucket = world.elections.bucket
     writes, reads = bucket.writes, bucket.reads
-    continue_script(world, "450.1")
+    continue_script(world, "750.1")
     assert (bucket.writes - writes, bucket.reads - reads) == (10, 10)
 
 
 def test_new_machines_wait_for_long_lifetime() -> None:
-    world = run_script("30; fire; 49")
+    world = run_script("30; fire; 79")
     assert list_leaders(world) == []
     continue_script(world, "2")
     assert len(list_leaders(world)) == 1
@@ -95,7 +95,7 @@ def test_all_managers_switch_to_majority_if_one_finds_the_store_unfit() -> None:
 def test_managers_switch_to_majority_if_retention_policy_is_added() -> None:
     world = run_script("30")
     world.elections.bucket.kind = "immutable"
-    continue_script(world, "120")
+    continue_script(world, "180")
     assert [epoch for _, epoch in list_leaders(world)] == [2]
 
 
