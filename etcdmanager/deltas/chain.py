@@ -10,7 +10,7 @@ restore. Within a chain, revisions only increase. Deltas can be applied only to 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -78,6 +78,21 @@ class RestorePath:
 def backup_belongs_to_chain(full: BaseBackup, lineage: DeltaChainId) -> bool:
     """Return whether a full backup has the chain's cluster ID and was taken after the chain started."""
     return full.cluster_id == lineage.cluster_id and full.taken_at >= lineage.started_at
+
+
+def select_chain_backups(
+    fulls: Iterable[BaseBackup], lineage: DeltaChainId, chains: Iterable[DeltaChainId]
+) -> list[BaseBackup]:
+    """Return the full backups that were taken after a chain started and before its cluster's next chain started.
+
+    A later backup may have the same cluster ID and revision numbers, but different data.
+    """
+    later = [other.started_at for other in chains if other.cluster_id == lineage.cluster_id and other > lineage]
+    return [
+        full
+        for full in fulls
+        if backup_belongs_to_chain(full, lineage) and all(full.taken_at < start for start in later)
+    ]
 
 
 def find_covering_spans(spans: Collection[RevisionSpan], *, after: int, until: int) -> tuple[RevisionSpan, ...] | None:

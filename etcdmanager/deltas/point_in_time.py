@@ -17,15 +17,16 @@ from etcdmanager.deltas.chain import (
     BaseBackup,
     DeltaChainId,
     RevisionSpan,
-    backup_belongs_to_chain,
     find_restore_path,
     last_reachable_revision,
+    select_chain_backups,
 )
+from etcdmanager.deltas.segment import select_no_keys
 from etcdmanager.deltas.store import DeltaStore
 
 #: Matches a revision, including one with thousands separators as shown in tables.
 _REVISION = re.compile(r"[0-9]+|[0-9]{1,3}(?:[\s,_][0-9]{3})+")
-_HOUR = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?")
+_HOUR = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)?\s*(?:Z|UTC|GMT)?", re.IGNORECASE)
 _DATE = re.compile(r"\d+[-/]")
 _UTC = re.compile(r"\s*(?:UTC|GMT)$", re.IGNORECASE)
 _OFFSET = re.compile(r"\s+([+-]\d\d:?\d\d)$")
@@ -61,6 +62,8 @@ class RestorePoint:
 
     path: chain.RestorePath
     at: datetime
+    #: False if the point was found for a later time, and changes between `at` and that time may be missing.
+    is_complete: bool = True
 
     @property
     def end(self) -> BackupPosition:
@@ -81,14 +84,7 @@ class RestorePointFinder:
         fulls = sorted(iter_base_backups(self._backups), key=lambda full: (full.revision, full.taken_at))
         all_windows: list[RestorableWindow] = []
         for lineage, spans in sorted(lineages.items(), reverse=True):
-            later = [
-                other.started_at for other in lineages if other.cluster_id == lineage.cluster_id and other > lineage
-            ]
-            chain_bases = [
-                full
-                for full in fulls
-                if backup_belongs_to_chain(full, lineage) and all(full.taken_at < start for start in later)
-            ]
+            chain_bases = select_chain_backups(fulls, lineage, lineages)
             windows: list[RestorableWindow] = []
             blocked: list[RestorableWindow] = []
             for full in chain_bases:
@@ -119,8 +115,8 @@ class RestorePointFinder:
             all_windows += reversed(windows or blocked)
         return tuple(all_windows)
 
-    def find_by_revision(self, revision: int) -> RestorePoint:
-        """Return the restore point for a revision, from the newest delta chain that covers it.
+    def find_by_revision(self, revision: int, *, in_chain: DeltaChainId | None = None) -> RestorePoint:
+        """Return the restore point for a revision, from `in_chain` or else the newest delta chain that covers it.
 
         Raises:
             NotFoundError: If no chain covers it. The message lists the ranges that the newest chain covers.
@@ -128,9 +124,12 @@ class RestorePointFinder:
         unreadable: dict[ListedBackup, AccessError] = {}
         fulls = tuple(iter_base_backups(self._backups, unreadable=unreadable))
         newest: NotFoundError | None = None
-        for lineage, spans in sorted(self._deltas.list().items(), reverse=True):
+        chains = self._deltas.list()
+        for lineage, spans in sorted(chains.items(), reverse=True):
+            if in_chain not in {None, lineage}:
+                continue
             try:
-                path = self._find_readable_path(revision, lineage, fulls, spans)
+                path = self._find_readable_path(revision, lineage, select_chain_backups(fulls, lineage, chains), spans)
             except NotFoundError as error:
                 if any(span.first <= revision <= span.last for span in spans):
                     # If an unreadable backup may belong to this chain, raise its error instead of trying an earlier
@@ -154,13 +153,13 @@ class RestorePointFinder:
         Raises:
             NotFoundError: If no revision was observed by that time, or the evidence is missing.
         """
-        lineage, spans = self._find_chain_at(at)
+        chains = self._deltas.list()
+        lineage = max((lineage for lineage in chains if lineage.started_at <= at), default=None)
+        if lineage is None:
+            raise self._no_deltas_error(f" from {format_timestamp(at)} or earlier")
+        spans = chains[lineage]
         unreadable: dict[ListedBackup, AccessError] = {}
-        fulls = [
-            full
-            for full in iter_base_backups(self._backups, unreadable=unreadable)
-            if backup_belongs_to_chain(full, lineage)
-        ]
+        fulls = select_chain_backups(iter_base_backups(self._backups, unreadable=unreadable), lineage, chains)
         before = [full for full in fulls if full.taken_at <= at]
         if not before:
             _raise_first(cause for backup, cause in unreadable.items() if lineage.started_at <= backup.taken_at <= at)
@@ -184,15 +183,16 @@ class RestorePointFinder:
         undated: list[tuple[int, int]] = []
         is_past = False
         try:
-            for segment in self._deltas.read_consecutive(lineage, needed):
+            for segment in self._deltas.read_consecutive(lineage, needed, select=select_no_keys):
                 undated += segment.undated
-                is_past = is_past or any(moment.at > at for moment in segment.moments)
                 by_then = [moment for moment in segment.moments if moment.at <= at and moment.revision > revision]
                 revision, seen = (by_then[-1].revision, by_then[-1].at) if by_then else (revision, seen)
+                if is_past := any(moment.at > at for moment in segment.moments):
+                    break
         except (AccessError, VerificationError) as error:
-            # Ignore an unreadable delta that lies after the requested time. An earlier unreadable delta may hold
-            # changes that the operator wants to restore.
-            if not is_past and not nearest and seen < at:
+            # The unreadable delta may hold changes that the operator wants to restore.
+            complete = False
+            if not nearest and seen < at:
                 error.hint = "; or ".join(filter(None, (error.hint, _format_nearest_hint(seen, revision))))
                 raise
         complete = complete or is_past
@@ -209,7 +209,8 @@ class RestorePointFinder:
                 code="time-not-covered",
                 hint=_format_nearest_hint(seen, revision),
             )
-        return RestorePoint(path=self._find_readable_path(revision, lineage, fulls, spans), at=seen)
+        path = self._find_readable_path(revision, lineage, fulls, spans)
+        return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at)
 
     def _find_readable_path(
         self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], spans: Sequence[RevisionSpan]
@@ -232,13 +233,6 @@ class RestorePointFinder:
         """Return whether a later delta chain has the same revision number, so that the number alone is ambiguous."""
         later = (spans for lineage, spans in self._deltas.list().items() if lineage > point.path.lineage)
         return any(span.first <= point.path.revision <= span.last for spans in later for span in spans)
-
-    def _find_chain_at(self, at: datetime) -> tuple[DeltaChainId, tuple[RevisionSpan, ...]]:
-        lineages = self._deltas.list()
-        chain_id = max((lineage for lineage in lineages if lineage.started_at <= at), default=None)
-        if chain_id is None:
-            raise self._no_deltas_error(f" from {format_timestamp(at)} or earlier")
-        return chain_id, lineages[chain_id]
 
     def _no_deltas_error(self, when: str) -> NotFoundError:
         return NotFoundError(f"{self._deltas.url} holds no deltas{when}", code="no-deltas", hint=_NO_DELTAS_HINT)
@@ -266,7 +260,7 @@ class RestorePointFinder:
             return path.full.taken_at
         moments = (
             moment
-            for segment in self._deltas.read_consecutive(path.lineage, path.spans[-1:])
+            for segment in self._deltas.read_consecutive(path.lineage, path.spans[-1:], select=select_no_keys)
             for moment in segment.moments
         )
         return next((moment.at for moment in moments if moment.revision >= path.revision), path.full.taken_at)
@@ -292,12 +286,14 @@ def _choose_base_backup(before: Sequence[BaseBackup], spans: Sequence[RevisionSp
     return settled if last_reachable_revision(spans, after=settled.revision) >= before[0].revision else before[0]
 
 
-def parse_restore_point(text: str, *, now: datetime) -> int | datetime:
+def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assume_utc: bool = False) -> int | datetime:
     """Parse a revision (18202994), a timestamp (2026-08-22T02:47:30Z) or an age (15m, 15m ago).
 
+    With `assume_utc`, a time without a zone is in UTC, and a time of day (02:50) is its most recent occurrence.
+    Restores do not assume that, because a wrong guess would discard hours of data. `option` is used in messages.
+
     Raises:
-        SpecError: For any other text. A time of day alone is rejected because its time zone is unknown, and the message
-            suggests a full timestamp.
+        SpecError: For any other text.
     """
     from agents.values.durations import parse_human_duration
 
@@ -307,25 +303,31 @@ def parse_restore_point(text: str, *, now: datetime) -> int | datetime:
         return int(digits)
     if (hour := _HOUR.fullmatch(plain)) is not None:
         moment = now.astimezone(UTC).replace(
-            hour=int(hour[1]), minute=int(hour[2]), second=int(hour[3] or 0), microsecond=0
+            hour=int(hour[1]),
+            minute=int(hour[2]),
+            second=int(hour[3] or 0),
+            microsecond=int((hour[4] or "").ljust(6, "0")),
         )
         last = moment if moment <= now else moment - timedelta(days=1)
+        if assume_utc:
+            return last
         raise SpecError(
-            f"--at {plain} has no date: use a full UTC timestamp, such as --at {format_timestamp(last)}", code="usage"
+            f"{option} {plain} has no date: use a full UTC timestamp, such as {option} {format_timestamp(last)}",
+            code="usage",
         )
     if _DATE.match(plain):
-        return _parse_date_time(plain)
+        return _parse_date_time(plain, option, assume_utc=assume_utc)
     try:
         return now.astimezone(UTC) - parse_human_duration(_AGO.sub("", plain))
     except (SpecError, OverflowError) as error:
         expected = "a timestamp (2026-08-22T02:47:30Z), an age (15m) or a revision (18202994)"
-        raise SpecError(f"invalid --at value: expected {expected}, found {text[:60]!r}", code="usage") from error
+        raise SpecError(f"invalid {option} value: expected {expected}, found {text[:60]!r}", code="usage") from error
 
 
-def _parse_date_time(text: str) -> datetime:
+def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
     """Parse a date and time, including the formats of `date` and Go logs. Raise SpecError if the zone is unknown."""
     try:
-        return parse_timestamp(text, where="--at")
+        return parse_timestamp(text, where=option)
     except SpecError as error:
         bare = _UTC.sub("", text)
         try:
@@ -334,13 +336,15 @@ def _parse_date_time(text: str) -> datetime:
             raise error from None
         if parsed.tzinfo is not None:
             return parsed.astimezone(UTC)
+        if assume_utc:
+            return parsed.replace(tzinfo=UTC)
         if ":" not in bare:
             raise
         if bare != text:
             return parsed.replace(tzinfo=UTC)
         suggestion = format_timestamp(parsed.replace(tzinfo=UTC))
         raise SpecError(
-            f"--at {text} has no time zone: use a UTC timestamp, such as --at {suggestion}", code="usage"
+            f"{option} {text} has no time zone: use a UTC timestamp, such as {option} {suggestion}", code="usage"
         ) from error
 
 

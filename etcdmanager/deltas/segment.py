@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -34,6 +34,8 @@ MAX_CHANGE_BYTES = 64 << 20
 
 
 Change = KeyChange
+#: A function that returns whether the changes to a key are needed.
+KeyFilter = Callable[[bytes], bool]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,8 +93,17 @@ def encode_segment(segment: DeltaSegment) -> bytes:
     return content + hashlib.sha256(content).digest()
 
 
-def decode_segment(content: bytes, *, where: str) -> DeltaSegment:
-    """Parse the content of a delta file. Raise VerificationError if it is corrupt or invalid."""
+def select_no_keys(_key: bytes) -> bool:
+    """Select no changes. With this filter, `decode_segment` verifies the checksum but decompresses nothing."""
+    return False
+
+
+def decode_segment(content: bytes, *, where: str, select: KeyFilter | None = None) -> DeltaSegment:
+    """Parse the content of a delta file, keeping only the changes to keys that pass `select`.
+
+    Raises:
+        VerificationError: If the delta is corrupt or invalid.
+    """
     body, digest = content[:-_HASH_BYTES], content[-_HASH_BYTES:]
     if hashlib.sha256(body).digest() != digest:
         raise VerificationError(f"{where}: SHA-256 mismatch: the delta is truncated or was modified", code="delta-hash")
@@ -103,7 +114,8 @@ def decode_segment(content: bytes, *, where: str) -> DeltaSegment:
             f"{where}: expected a delta in format {_MAGIC.decode().strip()}, found {magic[:20]!r}", code="delta-format"
         )
     try:
-        return _parse_segment(parse_json(header), inflate([packed]), where)
+        chunks = () if select is select_no_keys else inflate([packed])
+        return _parse_segment(parse_json(header), chunks, select, where)
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, SpecError) as error:
         raise VerificationError(f"{where}: invalid delta header: {error}", code="delta-format") from error
 
@@ -155,19 +167,26 @@ def _encode_changes(changes: Iterable[Change]) -> Iterator[bytes]:
 
     for change in changes:
         kind = Event.DELETE if change.value is None else Event.PUT
-        kv = KeyValue(key=change.key, value=change.value or b"", mod_revision=change.revision, lease=change.lease)
+        kv = KeyValue(
+            key=change.key,
+            value=change.value or b"",
+            mod_revision=change.revision,
+            lease=change.lease,
+            create_revision=change.create_revision,
+            version=change.version,
+        )
         message = Event(type=kind, kv=kv).SerializeToString()
         yield _encode_varint(len(message)) + message
 
 
-def _decode_changes(chunks: Iterable[bytes], where: str) -> Iterator[Change]:
-    """Yield the changes from the decompressed chunks of a delta, buffering at most one chunk and one change."""
+def _split_messages(chunks: Iterable[bytes], where: str) -> Iterator[bytes]:
+    """Yield the length-prefixed messages in a delta's decompressed chunks, buffering one chunk and one message."""
     rest, size = b"", 0
     for chunk in chunks:
         size, rest, at = size + len(chunk), rest + chunk, 0
         while (framed := _find_message_bounds(rest, at)) is not None:
             begin, at = framed
-            yield _decode_change(rest[begin:at], where)
+            yield rest[begin:at]
         rest = rest[at:]
         if len(rest) > MAX_CHANGE_BYTES or size > MAX_DELTA_BYTES:
             limits = f"{MAX_CHANGE_BYTES >> 20} MiB in one change or {MAX_DELTA_BYTES >> 20} MiB in total"
@@ -188,20 +207,44 @@ def _find_message_bounds(content: bytes, at: int) -> tuple[int, int] | None:
     return None
 
 
-def _decode_change(message: bytes, where: str) -> Change:
+def _decode_changes(
+    messages: Iterable[bytes], first: int, last: int, select: KeyFilter | None, where: str
+) -> Iterator[Change]:
+    """Yield the selected changes. Raise VerificationError if any change is invalid, out of order or out of range."""
     from google.protobuf.message import DecodeError
 
     from etcdmanager.etcd.proto.kv_pb2 import Event
 
-    try:
-        event = Event.FromString(message)
-    except DecodeError as error:
-        raise VerificationError(f"{where}: cannot parse a change in the delta: {error}", code="delta-format") from error
-    value = None if event.type == Event.DELETE else event.kv.value
-    return Change(revision=event.kv.mod_revision, key=event.kv.key, value=value, lease=event.kv.lease)
+    parse, delete, newest = Event.FromString, Event.DELETE, first
+    for message in messages:
+        try:
+            event = parse(message)
+        except DecodeError as error:
+            raise VerificationError(
+                f"{where}: cannot parse a change in the delta: {error}", code="delta-format"
+            ) from error
+        kv = event.kv
+        revision, key = kv.mod_revision, kv.key
+        if not newest <= revision <= last:
+            raise VerificationError(
+                f"{where}: a change of revision {revision} is out of order or out of range (it follows revision {newest})",
+                code="delta-format",
+            )
+        newest = revision
+        if select is None or select(key):
+            yield Change(
+                revision=revision,
+                key=key,
+                value=None if event.type == delete else kv.value,
+                lease=kv.lease,
+                create_revision=kv.create_revision,
+                version=kv.version,
+            )
 
 
-def _parse_segment(header: dict[str, object], chunks: Iterable[bytes], where: str) -> DeltaSegment:
+def _parse_segment(
+    header: dict[str, object], chunks: Iterable[bytes], select: KeyFilter | None, where: str
+) -> DeltaSegment:
     moments, leases, undated = header["moments"], header["leases"], header.get("undated", [])
     if not isinstance(moments, list) or not isinstance(leases, dict) or not isinstance(undated, list):
         raise TypeError("the header field `moments`, `leases` or `undated` has the wrong type")
@@ -210,7 +253,7 @@ def _parse_segment(header: dict[str, object], chunks: Iterable[bytes], where: st
         cluster_id=int(str(header["clusterId"]), 16),
         first=first,
         last=last,
-        changes=tuple(_require_ordered(_decode_changes(chunks, where), first, last, where)),
+        changes=tuple(_decode_changes(_split_messages(chunks, where), first, last, select, where)),
         moments=tuple(
             RevisionTime(at=parse_timestamp(str(at), where=where), revision=int(revision)) for at, revision in moments
         ),
@@ -218,22 +261,6 @@ def _parse_segment(header: dict[str, object], chunks: Iterable[bytes], where: st
         etcd_version=str(header.get("etcdVersion", "")),
         undated=tuple((int(begin), int(end)) for begin, end in undated),
     )
-
-
-def _require_ordered(changes: Iterable[Change], first: int, last: int, where: str) -> Iterator[Change]:
-    """Yield the changes, raising VerificationError for one that is out of order or outside `first` to `last`."""
-    newest = first
-    for change in changes:
-        if not newest <= change.revision <= last:
-            raise VerificationError(
-                (
-                    f"{where}: a change of revision {change.revision} is out of order or out of range (it follows "
-                    f"revision {newest})"
-                ),
-                code="delta-format",
-            )
-        newest = change.revision
-        yield change
 
 
 def _encode_varint(number: int) -> bytes:

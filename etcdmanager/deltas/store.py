@@ -19,7 +19,7 @@ from agents.stores.protocol import ImmutableObjectError, Store
 from etcdmanager.backups.encryption import KeySource, decrypt_stream, encrypt_stream, no_keys, require_key_source
 from etcdmanager.control.access_errors import raise_if_deletes_are_denied, raise_if_reads_are_denied
 from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan, find_covering_spans
-from etcdmanager.deltas.segment import DeltaSegment, decode_segment, encode_segment, join_segments
+from etcdmanager.deltas.segment import DeltaSegment, KeyFilter, decode_segment, encode_segment, join_segments
 
 log = logging.getLogger(__name__)
 
@@ -66,15 +66,15 @@ class DeltaStore:
         """Return the revision spans of each chain, sorted. This makes one list request."""
         return {lineage: tuple(item.span for item in items) for lineage, items in self.list_entries().items()}
 
-    def read(self, lineage: DeltaChainId, span: RevisionSpan) -> DeltaSegment:
-        """Read and verify one delta.
+    def read(self, lineage: DeltaChainId, span: RevisionSpan, *, select: KeyFilter | None = None) -> DeltaSegment:
+        """Read and verify one delta, keeping only the changes to keys that pass `select`.
 
         Raises:
             NotFoundError: If the delta does not exist.
             VerificationError: If it is corrupt or its content does not match its name.
             AccessError: If its encryption key is not available.
         """
-        return self._decrypt_and_decode(lineage, span, self._store.read(_object_key(lineage, span)))
+        return self._decrypt_and_decode(lineage, span, self._store.read(_object_key(lineage, span)), select)
 
     def is_unreadable(self, lineage: DeltaChainId, span: RevisionSpan) -> bool:
         """Return whether access to this particular delta is denied.
@@ -90,7 +90,9 @@ class DeltaStore:
             return True
         return False
 
-    def read_consecutive(self, lineage: DeltaChainId, spans: Iterable[RevisionSpan]) -> Iterator[DeltaSegment]:
+    def read_consecutive(
+        self, lineage: DeltaChainId, spans: Iterable[RevisionSpan], *, select: KeyFilter | None = None
+    ) -> Iterator[DeltaSegment]:
         """Yield consecutive deltas in order.
 
         If a delta was merged into a larger one after it was listed, the merged delta is read instead. An unreadable
@@ -100,7 +102,7 @@ class DeltaStore:
         remaining, failed = deque(spans), set[RevisionSpan]()
         while remaining:
             try:
-                segment = self.read(lineage, remaining[0])
+                segment = self.read(lineage, remaining[0], select=select)
             except (AccessError, NotFoundError):
                 failed.add(remaining[0])
                 replacement = find_covering_spans(
@@ -124,10 +126,14 @@ class DeltaStore:
         with suppress(ConflictError):
             target._store.create(key, content)
 
-    def _decrypt_and_decode(self, lineage: DeltaChainId, span: RevisionSpan, content: bytes) -> DeltaSegment:
+    def _decrypt_and_decode(
+        self, lineage: DeltaChainId, span: RevisionSpan, content: bytes, select: KeyFilter | None = None
+    ) -> DeltaSegment:
         key = _object_key(lineage, span)
         where = f"{self.url}/{key}"
-        segment = decode_segment(b"".join(decrypt_stream([content], self._keys(), where=where)), where=where)
+        segment = decode_segment(
+            b"".join(decrypt_stream([content], self._keys(), where=where)), where=where, select=select
+        )
         if (segment.cluster_id, segment.first, segment.last) != (lineage.cluster_id, span.first, span.last):
             raise VerificationError(
                 (

@@ -148,6 +148,10 @@ class KeyChange:
     value: bytes | None
     #: ID of the key's lease, or 0 if the key has no lease.
     lease: int = 0
+    #: The revision at which the key was created. 0 for a delete, and in deltas of versions that did not record it.
+    create_revision: int = 0
+    #: Number of writes to the key since it was created, starting at 1. 0 whenever `create_revision` is 0.
+    version: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -104,5 +104,12 @@ def _check_watch_response(response: object, start: int, endpoints: str) -> rpc_p
 
 
 def _convert_event(event: kv_pb2.Event) -> KeyChange:
-    value = None if event.type == kv_pb2.Event.DELETE else event.kv.value
-    return KeyChange(revision=event.kv.mod_revision, key=event.kv.key, value=value, lease=event.kv.lease)
+    kv = event.kv
+    return KeyChange(
+        revision=kv.mod_revision,
+        key=kv.key,
+        value=None if event.type == kv_pb2.Event.DELETE else kv.value,
+        lease=kv.lease,
+        create_revision=kv.create_revision,
+        version=kv.version,
+    )

@@ -16,7 +16,7 @@ from tests.architecture.test_imports import PACKAGES, ROOT
 
 ORDER = {
     "etcdmanager": """
-        config etcd peering control backups deltas objects apiserver replication leadership member leader status doctor
+        config etcd peering control backups deltas objects timeline apiserver replication leadership member leader status doctor
         run commands upstream_cli manual ctl cli
         """,
     "nodeup": """

@@ -9,7 +9,7 @@ import base64
 import os
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -41,6 +41,14 @@ def require_program(variable: str, what: str) -> str:
 @contextmanager
 def running_api_server(directory: Path) -> Iterator[Path]:
     """Run etcd and kube-apiserver, and yield an admin kubeconfig. No controllers run, so objects are only stored."""
+    require_program(PROGRAM, "Kubernetes' API server")
+    with running_etcd(directory) as etcd, running_api_server_on(directory, etcd.url) as kubeconfig:
+        yield kubeconfig
+
+
+@contextmanager
+def running_api_server_on(directory: Path, etcd_url: str, arguments: Sequence[str] = ()) -> Iterator[Path]:
+    """Run kube-apiserver on an existing etcd, with additional `arguments`, and yield an admin kubeconfig."""
     program = require_program(PROGRAM, "Kubernetes' API server")
     port = free_port()
     serving = leaf("kubernetes", ("127.0.0.1",), CertificateUsage.SERVER, get_test_ca())
@@ -53,10 +61,10 @@ def running_api_server(directory: Path) -> Iterator[Path]:
     }
     for name, content in files.items():
         (directory / name).write_bytes(content)
-    with running_etcd(directory) as etcd, (directory / "kube-apiserver.log").open("wb") as log:
+    with (directory / "kube-apiserver.log").open("wb") as log:
         argv = [
             program,
-            f"--etcd-servers={etcd.url}",
+            f"--etcd-servers={etcd_url}",
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
             f"--secure-port={port}",
@@ -71,6 +79,7 @@ def running_api_server(directory: Path) -> Iterator[Path]:
             "--authorization-mode=Node,RBAC",
             "--allow-privileged=true",
             "--endpoint-reconciler-type=none",
+            *arguments,
         ]
         process = subprocess.Popen(argv, stdout=log, stderr=subprocess.STDOUT, env={"PATH": "/usr/bin:/bin"})
         try:

@@ -1,0 +1,153 @@
+"""Run a real etcd, and optionally kube-apiserver, while the product's own code records a full backup and deltas.
+
+with recorded_cluster(tmp_path) as cluster, cluster.open_api() as api:
+    ...                      # change objects
+    revision = cluster.sync()
+    run_command("log", "--backup-store", cluster.store_url)
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, TypeVar
+
+from agents.clock import SystemClock
+from agents.host.local import LocalHost
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi
+from agents.stores.local import LocalStore
+from etcdmanager.backups.encryption import KeySource, no_keys
+from etcdmanager.backups.store import BackupStore
+from etcdmanager.backups.take import BackupParameters, BackupTaker
+from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.deltas.collect import DeltaCollector
+from etcdmanager.deltas.store import DeltaStore
+from etcdmanager.etcd.client import EtcdClient
+from tests.support.etcd_binaries import VERSION
+from tests.support.etcd_server import RunningEtcd, running_etcd
+from tests.support.kube_api_server import running_api_server_on
+
+CLUSTER_NAME = "recorded.example.com"
+_T = TypeVar("_T")
+
+
+class RecordedCluster:
+    """An etcd whose changes are being recorded in a directory store. All methods block."""
+
+    def __init__(self, directory: Path, etcd: RunningEtcd, keys: KeySource, loop: asyncio.AbstractEventLoop) -> None:
+        self.etcd = etcd
+        self.store_directory = directory / "store"
+        self.store_url = f"file://{self.store_directory}"
+        self.backups = BackupStore(LocalStore(self.store_directory), keys=keys)
+        #: An admin kubeconfig. The file exists only if an API server runs.
+        self.kubeconfig = directory / "kubeconfig"
+        self._directory = directory
+        self._loop = loop
+        #: An etcd client, whose coroutines must be passed to `call`.
+        self.client = self.call(_connect(etcd.url))
+        self.collector = DeltaCollector(
+            DeltaStore(self.backups.store, keys),
+            self.backups,
+            etcd=lambda: self.client,
+            ask_full=lambda _reason: None,
+            clock=SystemClock(),
+            flush_after=timedelta(seconds=0.3),
+        )
+
+    def call(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
+        """Run a coroutine in the collector's event loop, for example `call(client.put(key, value))`."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(timeout=120)
+
+    def open_api(self) -> KubeApi:
+        """Return an admin client for the API server."""
+        return KubeApi(read_kubeconfig_access(LocalHost(), str(self.kubeconfig)))
+
+    def revision(self) -> int:
+        """Return etcd's current revision."""
+        return self.call(self.client.read_page(limit=1)).revision
+
+    def sync(self) -> int:
+        """Wait until all changes so far are in the store, and return their last revision."""
+        revision = self.revision()
+        if self.collector.news.written_revision < revision:
+            # Heartbeats alone would stay in the collector's buffer for a minute.
+            self.call(self.client.put(b"/test/sync", b""))
+            wait_until(lambda: self.collector.news.written_revision >= revision)
+        return revision
+
+    def back_up(self) -> str:
+        """Take a full backup and return its name."""
+        parameters = BackupParameters(
+            etcd_cluster="etcd",
+            spec=ClusterSpec(member_count=1, etcd_version=VERSION),
+            reason="schedule",
+            cluster=CLUSTER_NAME,
+        )
+        taker = BackupTaker(scratch=self._directory, clock=SystemClock(), by="test")
+        return self.call(taker.take(self.client, self.backups, parameters)).name
+
+
+@contextmanager
+def recorded_etcd(directory: Path, *, keys: KeySource = no_keys) -> Iterator[RecordedCluster]:
+    """Run and record an etcd without an API server. The store has one full backup when the block starts."""
+    with running_etcd(directory) as etcd, _recording(directory, etcd, keys) as cluster:
+        yield cluster
+
+
+@contextmanager
+def recorded_cluster(
+    directory: Path, *, keys: KeySource = no_keys, api_server_arguments: Sequence[str] = ()
+) -> Iterator[RecordedCluster]:
+    """Run and record etcd and kube-apiserver. The first full backup has the API server's default objects."""
+    with (
+        running_etcd(directory) as etcd,
+        running_api_server_on(directory, etcd.url, api_server_arguments),
+        _recording(directory, etcd, keys) as cluster,
+    ):
+        yield cluster
+
+
+def wait_until(holds: Callable[[], object]) -> None:
+    """Poll until the condition holds, for at most a minute."""
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline, "timed out after 60 s"
+        time.sleep(0.02)
+
+
+@contextmanager
+def _recording(directory: Path, etcd: RunningEtcd, keys: KeySource) -> Iterator[RecordedCluster]:
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever, daemon=True)
+    thread.start()
+    cluster = RecordedCluster(directory, etcd, keys, loop)
+    task = cluster.call(_start(cluster.collector))
+    try:
+        wait_until(lambda: cluster.collector.news.collecting)
+        cluster.back_up()
+        yield cluster
+    finally:
+        cluster.call(_stop(task, cluster.client))
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+async def _connect(url: str) -> EtcdClient:
+    return EtcdClient([url])
+
+
+async def _start(collector: DeltaCollector) -> asyncio.Task[None]:
+    return asyncio.create_task(collector.run())
+
+
+async def _stop(task: asyncio.Task[None], client: EtcdClient) -> None:
+    task.cancel()
+    await asyncio.wait({task})
+    await client.close()
