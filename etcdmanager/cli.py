@@ -157,6 +157,9 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         module="contents.diff",
         help="list the keys that were added, removed or changed between two backups",
     ),
+    Subcommand(
+        name="view", module="contents.view", help="serve the cluster as it was at a past time to kubectl, read-only"
+    ),
     Subcommand(name="extract", module="contents.extract", help="write values from a backup to files"),
     Subcommand(
         name="dump", module="contents.dump", help="export all keys in a backup to an archive, or as text to stdout"

@@ -22,7 +22,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
             "unkeep",
             "prune",
         ),
-        "Look inside backups": ("browse", "get", "diff", "extract", "dump"),
+        "Look inside backups": ("browse", "get", "diff", "view", "extract", "dump"),
         "Manage members": ("move-leader", "replace-member", "remove-member"),
         "Maintain the cluster": ("pause", "resume", "configure-cluster", "upgrade", "defrag"),
     }
@@ -201,6 +201,13 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "diff": """
         # Show the keys that changed since an earlier backup
         etcd-manager diff 2026-11-20T10 latest /registry/
+        """,
+        "view": """
+        # Print the path of a read-only kubeconfig for the cluster as it was 15 minutes ago, and serve until Ctrl-C
+        etcd-manager view --at 15m
+
+        # Run one command against that state
+        etcd-manager view --at 15m -- kubectl get pods --all-namespaces
         """,
         "extract": """
         # Write all Secrets of a namespace to files

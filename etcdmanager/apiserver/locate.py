@@ -13,6 +13,7 @@ from pathlib import Path
 from agents.errors import NotFoundError, SpecError
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
+from etcdmanager.apiserver.image_binary import copy_binary_from_image
 from etcdmanager.apiserver.static_pod import PROGRAM, ApiServerPod, parse_static_pod
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
 
@@ -91,8 +92,8 @@ def _check_given_binary(given: str) -> Path:
 
 
 def _find_kube_apiserver(pod: ApiServerPod | None) -> Path:
-    if pod is not None and (running := _find_running_binary(pod)):
-        return running
+    if pod is not None and (own := _find_running_binary(pod) or copy_binary_from_image(pod.image, pod.binary)):
+        return own
     if on_path := shutil.which(PROGRAM):
         return Path(on_path).absolute()
     raise NotFoundError(

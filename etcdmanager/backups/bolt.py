@@ -36,12 +36,12 @@ from etcdmanager.backups.bolt_leaves import (
     summarize_key_leaf,
 )
 
-_MAGIC = 0xED0CDAED
-_FORMAT = 2
-_BUCKET_FLAG = 0x01
-_META_PAGE = struct.Struct("<IIIIQQQQQQ")
-_BRANCH_ELEMENT = struct.Struct("<IIQ")
-_BUCKET = struct.Struct("<QQ")
+MAGIC = 0xED0CDAED
+FORMAT_VERSION = 2
+BUCKET_FLAG = 0x01
+META_PAGE = struct.Struct("<IIIIQQQQQQ")
+BRANCH_ELEMENT = struct.Struct("<IIQ")
+BUCKET_HEADER = struct.Struct("<QQ")
 #: Candidate page sizes: the powers of two from 1 KiB to 128 KiB. bbolt uses the page size of the machine that created
 #: the file.
 _PAGE_SIZES = tuple(1 << bits for bits in range(10, 18))
@@ -202,7 +202,7 @@ class BoltReader:
 
     def read_last_key(self, value_offset: int, value_size: int) -> bytes:
         """Return the last key of the bucket whose header is at `value_offset`, or b"" if the bucket is empty."""
-        root = _BUCKET.unpack_from(self.data, value_offset)[0] if value_size >= _BUCKET.size else 0
+        root = BUCKET_HEADER.unpack_from(self.data, value_offset)[0] if value_size >= BUCKET_HEADER.size else 0
         for _ in range(_MAX_DEPTH):
             if not 1 < root < self.high_water:
                 break
@@ -210,12 +210,12 @@ class BoltReader:
             _, flags, count, _ = PAGE_HEADER.unpack_from(self.data, offset)
             if not flags & BRANCH_FLAG or count == 0:
                 break
-            last_at = offset + PAGE_HEADER.size + (count - 1) * _BRANCH_ELEMENT.size
-            if last_at + _BRANCH_ELEMENT.size > self.size:
+            last_at = offset + PAGE_HEADER.size + (count - 1) * BRANCH_ELEMENT.size
+            if last_at + BRANCH_ELEMENT.size > self.size:
                 raise corruption_error(
                     f"the branch page at offset {offset} has an invalid number of children ({count})"
                 )
-            _, _, root = _BRANCH_ELEMENT.unpack_from(self.data, last_at)
+            _, _, root = BRANCH_ELEMENT.unpack_from(self.data, last_at)
         else:
             raise corruption_error(f"the tree is deeper than {_MAX_DEPTH} pages")
         pairs = self.iter_pairs(root) if root else self.iter_bucket(value_offset, value_size)
@@ -257,10 +257,10 @@ class BoltReader:
     def _iter_leaves_below_branch(
         self, offset: int, count: int, overflow: int, depth: int
     ) -> Iterator[tuple[int, int]]:
-        end = PAGE_HEADER.size + count * _BRANCH_ELEMENT.size
+        end = PAGE_HEADER.size + count * BRANCH_ELEMENT.size
         if count == 0 or end > (overflow + 1) * self.page_size:
             raise corruption_error(f"the branch page at offset {offset} has an invalid number of children ({count})")
-        for _, _, child in _BRANCH_ELEMENT.iter_unpack(self.data[offset + PAGE_HEADER.size : offset + end]):
+        for _, _, child in BRANCH_ELEMENT.iter_unpack(self.data[offset + PAGE_HEADER.size : offset + end]):
             yield from self.iter_leaf_pages(child, depth + 1)
 
     def iter_pairs(self, root: int) -> Iterator[tuple[int, bytes, int, int]]:
@@ -286,13 +286,13 @@ class BoltReader:
 
     def _find_bucket_leaves(self, value_offset: int, value_size: int) -> tuple[Iterator[tuple[int, int]], int]:
         """Return (offset, count) of a bucket's leaves, and the end of its inline page or 0 if it has its own tree."""
-        if value_size < _BUCKET.size:
+        if value_size < BUCKET_HEADER.size:
             raise corruption_error(f"a bucket header is too short ({value_size} bytes)")
-        root, _ = _BUCKET.unpack_from(self.data, value_offset)
+        root, _ = BUCKET_HEADER.unpack_from(self.data, value_offset)
         if root:
             return self.iter_leaf_pages(root), 0
-        inline = value_offset + _BUCKET.size
-        if value_size < _BUCKET.size + PAGE_HEADER.size:
+        inline = value_offset + BUCKET_HEADER.size
+        if value_size < BUCKET_HEADER.size + PAGE_HEADER.size:
             raise corruption_error(f"an inline bucket is too short ({value_size} bytes)")
         _, flags, count, _ = PAGE_HEADER.unpack_from(self.data, inline)
         if not flags & LEAF_FLAG:
@@ -330,22 +330,22 @@ class BoltReader:
 
 def read_page_size(start: bytes) -> int:
     """Return the page size that the first bytes of a database declare, or 0 if they declare no valid size."""
-    if len(start) < PAGE_HEADER.size + _META_PAGE.size:
+    if len(start) < PAGE_HEADER.size + META_PAGE.size:
         return 0
-    meta = start[PAGE_HEADER.size : PAGE_HEADER.size + _META_PAGE.size]
-    page_size: int = _META_PAGE.unpack(meta)[2]
-    return page_size if page_size in _PAGE_SIZES and _META_PAGE.unpack(meta)[-1] == _fnv1a(meta[:-8]) else 0
+    meta = start[PAGE_HEADER.size : PAGE_HEADER.size + META_PAGE.size]
+    page_size: int = META_PAGE.unpack(meta)[2]
+    return page_size if page_size in _PAGE_SIZES and META_PAGE.unpack(meta)[-1] == fnv1a(meta[:-8]) else 0
 
 
 def _read_newest_meta_page(data: mmap.mmap, size: int) -> tuple[int, int, int]:
     """Return (page size, root page, number of pages) from the newest valid meta page."""
     valid_metas: list[tuple[int, int, int, int]] = []
     for offset in (0, *_PAGE_SIZES):
-        if offset + PAGE_HEADER.size + _META_PAGE.size > size:
+        if offset + PAGE_HEADER.size + META_PAGE.size > size:
             break
         start = offset + PAGE_HEADER.size
-        magic, version, page_size, _, root, _, _, pages, transaction, checksum = _META_PAGE.unpack_from(data, start)
-        if magic != _MAGIC or version != _FORMAT or checksum != _fnv1a(data[start : start + _META_PAGE.size - 8]):
+        magic, version, page_size, _, root, _, _, pages, transaction, checksum = META_PAGE.unpack_from(data, start)
+        if magic != MAGIC or version != FORMAT_VERSION or checksum != fnv1a(data[start : start + META_PAGE.size - 8]):
             continue
         if page_size in _PAGE_SIZES and offset in {0, page_size}:
             valid_metas.append((transaction, page_size, root, pages))
@@ -355,7 +355,8 @@ def _read_newest_meta_page(data: mmap.mmap, size: int) -> tuple[int, int, int]:
     return page_size, root, pages
 
 
-def _fnv1a(content: bytes) -> int:
+def fnv1a(content: bytes) -> int:
+    """Return the checksum of a meta page."""
     digest = 0xCBF29CE484222325
     for byte in content:
         digest = ((digest ^ byte) * 0x100000001B3) & 0xFFFFFFFFFFFFFFFF
@@ -365,7 +366,7 @@ def _fnv1a(content: bytes) -> int:
 def _count_contents(bolt: BoltReader, *, skip_keys: bool = False) -> DatabaseContents:
     contents = DatabaseContents(size_bytes=bolt.size)
     for flags, name, value_at, value_size in bolt.iter_pairs(bolt.root):
-        if not flags & _BUCKET_FLAG:
+        if not flags & BUCKET_FLAG:
             raise corruption_error(f"top-level key {name[:40]!r} is not a bucket")
         pairs = bolt.iter_bucket(value_at, value_size)
         match name:

@@ -1,0 +1,148 @@
+"""`etcd-manager view --at TIME`: serve the cluster as it was at that time through a read-only kubeconfig."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from agents.cli.core import CommonOptions, get_common_options, print_result
+from agents.errors import SpecError
+from agents.exit_codes import ExitCode
+from agents.host.child import build_parent_death_prefix
+from agents.host.private_file import create_private_file
+from agents.values.timestamps import format_timestamp
+from etcdmanager.apiserver.locate import ApiServerSetup, add_api_server_options, find_api_server
+from etcdmanager.backups.scratch_directory import blocking_scratch_directory
+from etcdmanager.commands.common.node_config import etcd_binary_directories
+from etcdmanager.commands.common.target import resolve_target
+from etcdmanager.commands.contents.open_backup import add_backup_reading_options
+
+if TYPE_CHECKING:
+    from etcdmanager.apiserver.launcher import ScratchApiServer
+    from etcdmanager.timeline.model import TimelinePoint
+
+log = logging.getLogger(__name__)
+
+#: Shells report a command that a signal ended with this offset plus the signal number.
+_SIGNAL_STATUS = 128
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the subcommand's arguments to the parser."""
+    parser.add_argument(
+        "--at",
+        default="latest",
+        metavar="TIME|REVISION",
+        help="show the cluster as of this time, such as 15m or 02:50, or this revision (default: latest)",
+    )
+    parser.add_argument(
+        "command_line",
+        nargs="*",
+        metavar="COMMAND",
+        help="after --, run this command with KUBECONFIG set and exit with its status (default: serve until Ctrl-C)",
+    )
+    add_api_server_options(parser)
+    add_backup_reading_options(parser)
+    parser.set_defaults(endless=True)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    """Serve the view until it is interrupted or the command exits. Nothing is written to the backup store."""
+    from etcdmanager.apiserver.view import prepare_view
+    from etcdmanager.timeline.timeline import Timeline
+
+    command: list[str] = arguments.command_line
+    if command and shutil.which(command[0]) is None:
+        raise SpecError(
+            f"command not found: {command[0]}",
+            code="usage",
+            hint="pass the time as one argument, and the command last: etcd-manager view --at 15m -- kubectl get pods",
+        )
+    timeline = Timeline(resolve_target(arguments, arguments.etcd).backups)
+    point = timeline.resolve(arguments.at, now=datetime.now(UTC))
+    setup = find_api_server(arguments, etcd_binary_directories(arguments, arguments.etcd))
+    if point.gap is not None:
+        log.warning("%s", point.gap)
+    with ExitStack() as cleanup:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            # Keep a signal ignored if the caller asked for that, as nohup does.
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                cleanup.callback(signal.signal, number, signal.signal(number, _interrupt))
+        work_dir = cleanup.enter_context(blocking_scratch_directory(Path(arguments.scratch).absolute()))
+        with timeline.open_state(point, scratch=work_dir) as state:
+            point = replace(point, revision=state.revision)
+            log.info("starting a view of revision %d, from %s", point.revision, format_timestamp(point.time))
+            setup = cleanup.enter_context(prepare_view(state, setup, work_dir))
+        status = asyncio.run(_serve(setup, work_dir, point, command, get_common_options(arguments)))
+    if status:
+        # The command's status is not one of this program's exit codes.
+        raise SystemExit(status)
+    return ExitCode.OK
+
+
+def _interrupt(*_: object) -> None:
+    """Handle a termination signal like Ctrl-C: cancel the running task if there is one, and unwind."""
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        raise KeyboardInterrupt from None
+    for task in asyncio.all_tasks(loop):
+        loop.call_soon_threadsafe(task.cancel)
+
+
+async def _serve(
+    setup: ApiServerSetup, work_dir: Path, point: TimelinePoint, command: Sequence[str], options: CommonOptions
+) -> int:
+    from etcdmanager.apiserver.configuration import render_kubeconfig
+    from etcdmanager.apiserver.view import serve_view
+
+    kubeconfig = work_dir / "kubeconfig"
+    try:
+        async with serve_view(setup, work_dir) as server:
+            with create_private_file(kubeconfig) as file:
+                file.write(render_kubeconfig(server.access, context=f"view-{point.revision}"))
+            if command:
+                return await _run_command(command, kubeconfig)
+            content = {"kubeconfig": str(kubeconfig), "revision": point.revision, "time": point.time}
+            print_result(options, "ClusterView", content, str(kubeconfig))
+            sys.stdout.flush()
+            log.info("the view is ready; run this in another terminal, and press Ctrl-C here to stop the view:")
+            log.info("kubectl --kubeconfig %s get pods --all-namespaces", shlex.quote(str(kubeconfig)))
+            await _wait_until_interrupted(server)
+            return 0
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
+
+
+async def _wait_until_interrupted(server: ScratchApiServer) -> None:
+    # An interrupt is the normal way to end a view.
+    with suppress(asyncio.CancelledError):
+        await server.process.wait()
+        server.require_running()
+
+
+async def _run_command(command: Sequence[str], kubeconfig: Path) -> int:
+    """Run the user's command in the foreground, and return its status as a shell would."""
+    # The terminal sends Ctrl-C to the command too, and the command decides whether to exit.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGINT, lambda: None)
+    # kubectl caches discovery by server address, which is different for each view.
+    environment = {**os.environ, "KUBECONFIG": str(kubeconfig), "KUBECACHEDIR": str(kubeconfig.with_name("cache"))}
+    process = await asyncio.create_subprocess_exec(*build_parent_death_prefix(), *command, env=environment)
+    try:
+        status = await process.wait()
+    finally:
+        with suppress(ProcessLookupError):
+            process.terminate()
+    return status if status >= 0 else _SIGNAL_STATUS - status
