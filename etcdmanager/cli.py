@@ -144,6 +144,11 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         help="restore the cluster from a backup; shows a plan first",
     ),
     Subcommand(
+        name="undelete",
+        module="contents.undelete",
+        help="recreate deleted Kubernetes objects without restoring the cluster; shows a plan first",
+    ),
+    Subcommand(
         name="cancel-restore",
         module="recovery.cancel_restore",
         help="cancel a queued restore that has not started yet",

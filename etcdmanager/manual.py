@@ -9,7 +9,7 @@ from types import MappingProxyType
 COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         "Inspect and troubleshoot": ("status", "doctor", "members", "watch", "history", "certs", "support"),
-        "Recover": ("restore-backup", "cancel-restore", "recover-from-member", "trash", "masterleases"),
+        "Recover": ("undelete", "restore-backup", "cancel-restore", "recover-from-member", "trash", "masterleases"),
         "Back up": (
             "list-backups",
             "backup-now",
@@ -212,6 +212,16 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "extract": """
         # Write all Secrets of a namespace to files
         etcd-manager extract latest /registry/secrets/prod/ --out secrets
+        """,
+        "undelete": """
+        # Show what would come back with a deleted namespace
+        etcd-manager undelete namespace/shop --plan
+
+        # Bring back a Deployment as it was at 02:50 UTC
+        etcd-manager undelete deployment/web --namespace shop --at 02:50
+
+        # Write the manifests for review instead of creating the objects
+        etcd-manager undelete crd/widgets.example.com --output manifests
         """,
         "dump": """
         # Export all keys to an archive

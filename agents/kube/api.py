@@ -10,6 +10,7 @@ libraries need far more memory and startup time. `agents.kube.resources` maps ob
 
 from __future__ import annotations
 
+import copy
 import json
 import select
 import socket
@@ -55,6 +56,16 @@ class ApiServerUnreachableError(TransientError):
     code = "kube-silent"
 
 
+class ThrottledError(TransientError):
+    """The API server is overloaded (HTTP 429) and did not process the request."""
+
+    code = "kube-transient"
+
+    def __init__(self, message: str, *, retry_after: timedelta) -> None:
+        super().__init__(message)
+        self.retry_after = retry_after
+
+
 class PatchType(Enum):
     """The Kubernetes patch types. Each value is the content type of the request."""
 
@@ -86,6 +97,12 @@ class KubeApi:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def clone(self) -> Self:
+        """Return a client with the same credentials and its own connection, for use in another thread."""
+        clone = copy.copy(self)
+        clone._connection = None  # noqa: SLF001
+        return clone
+
     def close(self) -> None:
         """Close the connection; the next call opens a new one."""
         if self._connection is not None:
@@ -106,9 +123,13 @@ class KubeApi:
             if not query["continue"]:
                 return
 
-    def create(self, path: str, document: Document) -> Document:
+    def create(self, path: str, document: Document, query: Mapping[str, str] | None = None) -> Document:
         """Create an object in the collection at `path`. Raise ConflictError if it already exists."""
-        return self._request_json("POST", path, None, document)
+        return self._request_json("POST", path, query, document)
+
+    def replace(self, path: str, document: Document) -> Document:
+        """Replace the object at `path`. Raise ConflictError if `document` has an outdated resourceVersion."""
+        return self._request_json("PUT", path, None, document)
 
     def patch(
         self, path: str, document: object, kind: PatchType = PatchType.MERGE, query: Mapping[str, str] | None = None
@@ -116,14 +137,17 @@ class KubeApi:
         """Patch the object at `path`. Raise ConflictError if `document` has an outdated resourceVersion."""
         return self._request_json("PATCH", path, query, document, kind.value)
 
-    def delete(self, path: str, *, uid: str = "") -> None:
+    def delete(self, path: str, *, uid: str = "", immediately: bool = False) -> None:
         """Delete the object at `path`. Its dependents are deleted in the background.
+
+        `immediately` skips the grace period, in which a kubelet would confirm that a Pod has stopped.
 
         Raises:
             ConflictError: If `uid` is given and does not match the object's UID.
         """
         preconditions = {"preconditions": {"uid": uid}} if uid else {}
-        self._request_json("DELETE", path, None, {"propagationPolicy": "Background", **preconditions})
+        grace = {"gracePeriodSeconds": 0} if immediately else {}
+        self._request_json("DELETE", path, None, {"propagationPolicy": "Background", **preconditions, **grace})
 
     def get_text(self, path: str) -> str:
         """Return the response of a plain-text endpoint such as /readyz."""
@@ -168,13 +192,12 @@ class KubeApi:
         if response.will_close:
             self.close()
         if response.status >= 300:
-            raise _make_http_error(
-                response.status,
-                (
-                    f"{method} {path} to {self.server} failed with HTTP {response.status}: "
-                    f"{_extract_error_message(content)}"
-                ),
-            )
+            reason = _extract_error_message(content)
+            message = f"{method} {path} to {self.server} failed with HTTP {response.status}: {reason}"
+            if response.status == 429:
+                seconds = response.getheader("Retry-After") or ""
+                raise ThrottledError(message, retry_after=timedelta(seconds=int(seconds) if seconds.isdecimal() else 1))
+            raise _make_http_error(response.status, message)
         return content
 
     def _get_connection(self) -> HTTPConnection:
@@ -283,5 +306,5 @@ def _make_http_error(status: int, message: str) -> AgentError:
         case 400 | 405 | 406 | 413 | 415 | 422:
             return SpecError(message, code="kube-refused")
         case _:
-            # The remaining statuses may be temporary: 408, 429, 5xx, and 410 (a list's continue token has expired).
+            # The remaining statuses may be temporary: 408, 5xx, and 410 (a list's continue token has expired).
             return TransientError(message, code="kube-transient")

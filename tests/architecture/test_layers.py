@@ -16,8 +16,8 @@ from tests.architecture.test_imports import PACKAGES, ROOT
 
 ORDER = {
     "etcdmanager": """
-        config etcd peering control backups deltas objects timeline apiserver replication leadership member leader status doctor
-        run commands upstream_cli manual ctl cli
+        config etcd peering control backups deltas objects timeline apiserver undelete
+        replication leadership member leader status doctor run commands upstream_cli manual ctl cli
         """,
     "nodeup": """
         paths data cri spec render bootstrap resources engine assets facts run_context planners load bundle certificates

@@ -1,0 +1,178 @@
+"""The values that the steps of `undelete` exchange. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import Enum
+from typing import Any
+
+from agents.values.timestamps import format_timestamp
+from etcdmanager.objects.names import ObjectKey
+
+#: A Kubernetes object, as parsed JSON.
+Document = dict[str, Any]
+
+NAMESPACES = "namespaces"
+DEFINITIONS = "customresourcedefinitions.apiextensions.k8s.io"
+CLAIMS = "persistentvolumeclaims"
+VOLUMES = "persistentvolumes"
+
+#: Marks an object that was created before its owners. The update that adds the owner references removes the mark, so
+#: the next run can finish the work of an interrupted one without changing any object that it did not create.
+PENDING_OWNERS = "etcd-manager.kops.k8s.io/undelete-pending-owners"
+
+
+class Role(Enum):
+    """The reason why an object is a candidate for recreation."""
+
+    NAMED = "named on the command line"
+    MATCHED = "of a type that is named on the command line"
+    DEPENDENT = "owned by or contained in another candidate"
+    PREREQUISITE = "the namespace or the CRD of another candidate"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """An object as it was just before the deletion began."""
+
+    key: ObjectKey
+    document: Document
+    role: Role = Role.DEPENDENT
+    #: The time of a later deletion of an object with this name, or None if the name was not recreated and deleted.
+    deleted_again_at: datetime | None = None
+    #: For a claim, its PersistentVolume at that time. None for other objects and for claims without a volume.
+    volume: Document | None = None
+    notes: tuple[str, ...] = ()
+
+    @property
+    def uid(self) -> str:
+        """The UID that the object had."""
+        return get_uid(self.document)
+
+    @property
+    def owners(self) -> tuple[Document, ...]:
+        """The object's owner references."""
+        return tuple(self.document["metadata"].get("ownerReferences") or ())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LiveObjects:
+    """The part of the live cluster that a plan depends on."""
+
+    #: The candidates, their namespaces and CRDs, and their volumes, if they exist and are not being deleted.
+    objects: Mapping[ObjectKey, Document] = field(default_factory=dict)
+    #: Those that are being deleted. A plan treats them as missing, and can run only after they are gone.
+    terminating: Mapping[ObjectKey, Document] = field(default_factory=dict)
+    #: The current UIDs of owners that are not candidates, by the UID in the owner reference.
+    owner_uids: Mapping[str, str] = field(default_factory=dict)
+    #: False if manifests are written without access to the cluster. Nothing is then known to be missing.
+    is_known: bool = True
+
+
+class SkipReason(Enum):
+    """The reason why a candidate is not recreated. The values appear in JSON output."""
+
+    EXISTS = "exists"
+    CONTROLLER = "controller"
+    STAYS_DELETED = "staysDeleted"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Skipped:
+    """A candidate that is not recreated."""
+
+    key: ObjectKey
+    reason: SkipReason
+    detail: str = ""
+
+
+class Action(Enum):
+    """What a step does with its object. The values appear in JSON output."""
+
+    CREATE = "create"
+    #: The object exists, but its owner references, its volume or its settings have not been restored yet.
+    COMPLETE = "complete"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """The recreation of one object."""
+
+    key: ObjectKey
+    action: Action
+    old_uid: str
+    #: The object to create, without owner references.
+    manifest: Document
+    #: The owner references to restore, with the owners' old UIDs.
+    owners: tuple[Document, ...] = ()
+    #: The field ownership to restore. It is empty unless the object was managed with server-side apply.
+    managed_fields: tuple[Document, ...] = ()
+    #: The PersistentVolume to bind to this claim, or "".
+    volume: str = ""
+    #: Objects that must exist first, if the plan creates them.
+    requires: tuple[ObjectKey, ...] = ()
+    notes: tuple[str, ...] = ()
+    #: What is lost although the object comes back.
+    losses: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The objects to recreate, and the objects that are left alone."""
+
+    #: The steps of one stage may run in parallel. A stage starts when the previous stage has ended.
+    stages: tuple[tuple[Step, ...], ...]
+    skipped: tuple[Skipped, ...]
+    #: The current UIDs of objects that already exist, by their old UIDs.
+    uids: Mapping[str, str]
+
+    @property
+    def steps(self) -> tuple[Step, ...]:
+        """All steps, in order."""
+        return tuple(step for stage in self.stages for step in stage)
+
+
+def get_field(document: Mapping[str, Any] | None, *path: str) -> Any:
+    """Return the value at a path of field names, or None if the path does not exist."""
+    value: Any = document
+    for name in path:
+        value = value.get(name) if isinstance(value, Mapping) else None
+    return value
+
+
+def get_uid(document: Document) -> str:
+    """Return an object's UID."""
+    return str(document["metadata"].get("uid", ""))
+
+
+def is_terminating(document: Document) -> bool:
+    """Return True if the deletion of an object has begun."""
+    return bool(document["metadata"].get("deletionTimestamp"))
+
+
+def container_keys(key: ObjectKey) -> tuple[ObjectKey, ...]:
+    """Return the objects whose deletion deletes this object without an owner reference: its namespace and its CRD."""
+    namespace = (ObjectKey(NAMESPACES, "", "", key.namespace),) if key.namespace else ()
+    # Except for these two groups, only the keys of custom resources start with their group.
+    if key.group in {"apiextensions.k8s.io", "apiregistration.k8s.io"}:
+        return namespace
+    if key.group and key.etcd_key.startswith(f"/registry/{key.group}/".encode()):
+        return (*namespace, ObjectKey("customresourcedefinitions", "apiextensions.k8s.io", "", key.qualified_resource))
+    return namespace
+
+
+def volume_key(name: str) -> ObjectKey:
+    """Return the key of a PersistentVolume."""
+    return ObjectKey(VOLUMES, "", "", name)
+
+
+def sort_key(key: ObjectKey) -> tuple[str, str, str]:
+    """Return a value that sorts objects by namespace, type and name."""
+    return key.namespace, key.qualified_resource, key.name
+
+
+def format_time(time: datetime) -> str:
+    """Format a time in whole seconds."""
+    return format_timestamp(time.replace(microsecond=0))

@@ -1,0 +1,86 @@
+"""Order the steps of a plan, so that each object finds what it needs. No I/O.
+
+Dependents come before their owners. An operator that sees its custom resource without the Secret that it generated
+would generate a new password, and a StatefulSet without its claims would get empty volumes. The executor adds the owner
+references afterwards, because the garbage collector deletes an object whose owner does not exist.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete.model import (
+    CLAIMS,
+    DEFINITIONS,
+    NAMESPACES,
+    VOLUMES,
+    Step,
+    container_keys,
+    get_field,
+    sort_key,
+)
+
+_OTHER_BUILT_IN, _OWNED_CUSTOM, _CUSTOM = "other built-in objects", "owned custom resources", "custom resources"
+_STAGES = (
+    (NAMESPACES, DEFINITIONS),
+    # RBAC allows a binding only if its role exists. The token controller deletes a token without a service account.
+    (
+        "serviceaccounts",
+        "roles.rbac.authorization.k8s.io",
+        "clusterroles.rbac.authorization.k8s.io",
+        "priorityclasses.scheduling.k8s.io",
+        "runtimeclasses.node.k8s.io",
+        "storageclasses.storage.k8s.io",
+        VOLUMES,
+    ),
+    # Configuration, Services, claims and network policies.
+    (_OTHER_BUILT_IN,),
+    ("pods",),
+    # A LimitRange could reject or change the claims and Pods above, but must give its defaults to new Pods.
+    ("limitranges",),
+    ("replicasets.apps", "replicationcontrollers", "jobs.batch"),
+    ("deployments.apps", "statefulsets.apps", "daemonsets.apps", "cronjobs.batch"),
+    (_OWNED_CUSTOM,),
+    (_CUSTOM, "horizontalpodautoscalers.autoscaling"),
+    # These objects reject requests: a quota until its usage is computed, and a webhook until its server runs.
+    (
+        "resourcequotas",
+        "apiservices.apiregistration.k8s.io",
+        "mutatingwebhookconfigurations.admissionregistration.k8s.io",
+        "validatingwebhookconfigurations.admissionregistration.k8s.io",
+        "validatingadmissionpolicybindings.admissionregistration.k8s.io",
+    ),
+)
+_STAGE_NUMBERS = {resource: number for number, resources in enumerate(_STAGES) for resource in resources}
+
+
+def order_steps(steps: Sequence[Step]) -> tuple[tuple[Step, ...], ...]:
+    """Group the steps into stages, and record which other steps each one requires."""
+    planned = {step.key for step in steps}
+    claims_by_prefix: defaultdict[tuple[str, str], list[ObjectKey]] = defaultdict(list)
+    for key in sorted(planned, key=sort_key):
+        if key.qualified_resource == CLAIMS:
+            claims_by_prefix[key.namespace, key.name.rpartition("-")[0]].append(key)
+    stages: defaultdict[int, list[Step]] = defaultdict(list)
+    for step in sorted(steps, key=lambda each: sort_key(each.key)):
+        containers = (key for key in container_keys(step.key) if key in planned)
+        claims = (key for prefix in _claim_prefixes(step) for key in claims_by_prefix[step.key.namespace, prefix])
+        stages[_find_stage(step)].append(replace(step, requires=(*containers, *claims)))
+    return tuple(tuple(stages[number]) for number in sorted(stages))
+
+
+def _find_stage(step: Step) -> int:
+    if any(key.qualified_resource == DEFINITIONS for key in container_keys(step.key)):
+        return _STAGE_NUMBERS[_OWNED_CUSTOM if step.owners else _CUSTOM]
+    return _STAGE_NUMBERS.get(step.key.qualified_resource, _STAGE_NUMBERS[_OTHER_BUILT_IN])
+
+
+def _claim_prefixes(step: Step) -> Iterable[str]:
+    """Return the names of a StatefulSet's claims without their ordinals."""
+    if step.key.qualified_resource != "statefulsets.apps":
+        return ()
+    templates = get_field(step.manifest, "spec", "volumeClaimTemplates") or ()
+    return (f"{get_field(template, 'metadata', 'name')}-{step.key.name}" for template in templates)
