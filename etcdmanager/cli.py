@@ -154,18 +154,22 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         help="cancel a queued restore that has not started yet",
     ),
     Subcommand(
-        name="browse", module="contents.browse", help="list the keys in a backup and their sizes, without running etcd"
+        name="browse", module="contents.browse", help="list the keys in a backup or at a past time, and their sizes"
     ),
-    Subcommand(name="get", module="contents.get", help="print the value of a key in a backup"),
+    Subcommand(name="get", module="contents.get", help="print objects or keys from a backup or a past time"),
     Subcommand(
         name="diff",
         module="contents.diff",
-        help="list the keys that were added, removed or changed between two backups",
+        help="compare two backups or times, or one of them with the live cluster",
     ),
     Subcommand(
         name="view", module="contents.view", help="serve the cluster as it was at a past time to kubectl, read-only"
     ),
-    Subcommand(name="extract", module="contents.extract", help="write values from a backup to files"),
+    Subcommand(
+        name="extract",
+        module="contents.extract",
+        help="write manifests or values from a backup or a past time to files",
+    ),
     Subcommand(
         name="dump", module="contents.dump", help="export all keys in a backup to an archive, or as text to stdout"
     ),

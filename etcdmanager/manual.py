@@ -195,11 +195,17 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         etcd-manager browse latest /registry/ --depth 1 --sort size
         """,
         "get": """
-        # Print a ConfigMap from the newest backup
+        # Print a Deployment as it was 15 minutes ago
+        etcd-manager get deployment/web --namespace shop --at 15m -o yaml
+        # List everything that a namespace contained at 02:50 UTC
+        etcd-manager get --namespace shop --at 02:50
+        # Print the stored bytes of a key in the newest full backup
         etcd-manager get latest /registry/configmaps/default/settings --print-value-only
         """,
         "diff": """
-        # Show the keys that changed since an earlier backup
+        # Show how a namespace differs from an hour ago
+        etcd-manager diff --namespace shop --at 1h --live -o yaml
+        # Show the keys that changed between two backups
         etcd-manager diff 2026-11-20T10 latest /registry/
         """,
         "view": """
@@ -210,7 +216,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         etcd-manager view --at 15m -- kubectl get pods --all-namespaces
         """,
         "extract": """
-        # Write all Secrets of a namespace to files
+        # Write manifests for the ConfigMaps that a namespace had an hour ago
+        etcd-manager extract configmaps --namespace shop --at 1h --out manifests
+        # Write the stored bytes of a namespace's Secrets to files
         etcd-manager extract latest /registry/secrets/prod/ --out secrets
         """,
         "undelete": """
@@ -264,7 +272,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "doctor": "problems were found",
         "certs": "a certificate is invalid or expires within 30 days",
         "list-backups": "there is no backup, or the newest backup is empty",
-        "diff": "the backups differ",
+        "diff": "the two states differ",
         "check": "there is no sufficiently recent verified backup",
     }
 )

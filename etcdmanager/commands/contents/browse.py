@@ -1,20 +1,27 @@
-"""`etcd-manager browse BACKUP [PREFIX]`: list a backup's keys and their sizes, grouped like directories."""
+"""`etcd-manager browse [BACKUP] [PREFIX]`: list keys and their sizes, grouped like directories."""
 
 from __future__ import annotations
 
 import argparse
+from collections.abc import Mapping
 
 from agents.cli.core import format_table, get_common_options, print_result
 from agents.exit_codes import ExitCode
 from etcdmanager.backups.key_summary import group_keys
 from etcdmanager.backups.keyspace import format_key
-from etcdmanager.commands.contents.open_backup import (
-    add_backup_reading_options,
-    add_backup_source_argument,
-    add_revision_option,
-    open_backup_keyspace,
-    parse_prefix_argument,
+from etcdmanager.commands.contents.data_source import (
+    add_optional_backup_argument,
+    add_source_options,
+    choose_source,
+    open_source,
+    split_positionals,
 )
+from etcdmanager.commands.contents.key_selection import (
+    add_object_arguments,
+    resolve_selection,
+)
+from etcdmanager.commands.contents.open_backup import add_revision_option
+from etcdmanager.objects.names import REGISTRY
 from etcdmanager.status.formatting import format_count, format_size
 
 _COLUMNS = ("KEYS", "SIZE", "PREFIX")
@@ -22,14 +29,14 @@ _COLUMNS = ("KEYS", "SIZE", "PREFIX")
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
-    add_backup_source_argument(parser)
+    add_optional_backup_argument(parser)
     parser.add_argument(
         "prefix",
         nargs="?",
-        default="",
-        metavar="PREFIX",
-        help="list only keys with this prefix, for example /registry/pods/",
+        metavar="PREFIX|TYPE",
+        help="list only keys with this prefix (/registry/pods/), or objects of this type (pods)",
     )
+    add_object_arguments(parser)
     parser.add_argument(
         "--depth",
         type=int,
@@ -41,15 +48,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--sort", choices=("name", "size", "keys"), default="name", help="sort the groups by this column (default name)"
     )
     add_revision_option(parser)
-    add_backup_reading_options(parser)
+    add_source_options(parser)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the key count and size of each group, and the totals."""
-    prefix = parse_prefix_argument(arguments)
-    with open_backup_keyspace(arguments, arguments.backup, revision=arguments.rev) as keys:
-        sizes = {key: keys.stored_bytes(key) for key in keys.keys(prefix)}
-        revision = keys.revision
+    positionals = split_positionals(arguments, [arguments.backup, arguments.prefix, *arguments.names])
+    with open_source(arguments, choose_source(arguments, positionals)) as keys:
+        selection = resolve_selection(arguments, positionals, [keys])
+        sizes = {key: keys.stored_bytes(key) for key in selection.list_keys(keys)}
+        prefix = selection.prefixes[0] if len(selection.prefixes) == 1 else REGISTRY
+        _print_groups(arguments, sizes, prefix, keys.revision)
+    return ExitCode.OK
+
+
+def _print_groups(arguments: argparse.Namespace, sizes: Mapping[bytes, int], prefix: bytes, revision: int) -> None:
     # A key cannot have more path components than bytes, so this depth puts each key in its own group.
     depth = arguments.depth if arguments.depth > 0 else max(map(len, sizes), default=1)
     groups = list(group_keys(sizes, prefix, depth=depth))
@@ -65,4 +78,3 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ]
     content = {"revision": revision, "keys": len(sizes), "storedBytes": stored, "items": items}
     print_result(get_common_options(arguments), "BackupKeys", content, text)
-    return ExitCode.OK

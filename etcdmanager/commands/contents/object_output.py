@@ -10,6 +10,9 @@ from agents.codec.documents import dump_kubectl_yaml
 
 #: `kubectl apply` stores a copy of the whole manifest in this annotation, including a Secret's values.
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+_SERVER_METADATA = frozenset(
+    {"uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"}
+)
 #: The same placeholder that `kubectl diff` prints.
 _HIDDEN = "***"
 #: Go's JSON encoder escapes these characters, so that the output can be embedded in HTML.
@@ -25,6 +28,12 @@ def format_json(document: Mapping[str, Any], *, show_managed_fields: bool = Fals
     """Return an object or a List as `kubectl get -o json` prints it."""
     shown = document if show_managed_fields else _omit_managed_fields(document)
     return json.dumps(shown, indent=4, sort_keys=True, ensure_ascii=False).translate(_GO_JSON_ESCAPES) + "\n"
+
+
+def omit_server_fields(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a manifest for `kubectl apply` or `kubectl replace`, without the fields that the API server assigns."""
+    metadata = {name: value for name, value in document["metadata"].items() if name not in _SERVER_METADATA}
+    return {name: value for name, value in document.items() if name != "status"} | {"metadata": metadata}
 
 
 def hide_secret_values(document: Mapping[str, Any]) -> dict[str, Any]:

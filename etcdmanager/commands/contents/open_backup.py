@@ -7,11 +7,15 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from agents.errors import NotFoundError
 from etcdmanager.backups.keyspace import Keyspace, format_key, open_keyspace
 from etcdmanager.commands.common.option_values import parse_key, parse_revision
 from etcdmanager.commands.common.target import add_target_options, get_option, resolve_target
+
+if TYPE_CHECKING:
+    from etcdmanager.timeline.timeline import KeyState
 
 
 def add_backup_reading_options(parser: argparse.ArgumentParser) -> None:
@@ -50,7 +54,7 @@ def parse_prefix_argument(arguments: argparse.Namespace) -> bytes:
     return parse_key(str(arguments.prefix))
 
 
-def require_keys_with_prefix(keys: Keyspace, prefix: bytes) -> tuple[bytes, ...]:
+def require_keys_with_prefix(keys: KeyState, prefix: bytes) -> tuple[bytes, ...]:
     """Return the keys that start with `prefix`.
 
     Raises:
@@ -61,6 +65,11 @@ def require_keys_with_prefix(keys: Keyspace, prefix: bytes) -> tuple[bytes, ...]
             f"no keys with prefix {format_key(prefix)} found at revision {keys.revision}", code="key-not-found"
         )
     return matching
+
+
+def is_file_source(backup: str) -> bool:
+    """Return True if the BACKUP argument means stdin or a path, and not a backup in the store."""
+    return backup == "-" or ("/" in backup and "://" not in backup)
 
 
 @contextmanager
@@ -74,7 +83,7 @@ def open_backup_keyspace(arguments: argparse.Namespace, backup: str, *, revision
         VerificationError: If the backup is corrupt.
     """
     scratch = Path(arguments.scratch)
-    if backup == "-" or ("/" in backup and "://" not in backup):
+    if is_file_source(backup):
         from etcdmanager.backups.sources import source_may_exist
 
         if backup != "-" and not source_may_exist(Path(backup)):

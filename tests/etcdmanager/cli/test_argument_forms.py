@@ -105,10 +105,14 @@ def test_row_number_as_backup_argument_is_rejected_with_hint_that_gives_backup_n
     assert f"hint: the backup in that row of list-backups is currently {sample.oldest}" in err
 
 
-def test_browse_with_key_prefix_but_no_backup_suggests_latest(typed: Run, sample: SampleBackups, store: Path) -> None:
+def test_browse_without_backup_reads_the_latest_state(typed: Run, sample: SampleBackups, store: Path) -> None:
     code, _, err = typed("browse", "/registry/", "--backup-store", str(store))
+    assert code == ExitCode.OK
+    assert "read the latest recorded state" in err
+
+    code, _, err = typed("browse", "/missing/snapshot.db", "--backup-store", str(store))
     assert code == ExitCode.NOT_FOUND
-    assert "etcd-manager browse latest /registry/" in err
+    assert "file not found" in err
 
     code, _, _ = typed("browse", f"file://{store}/{sample.newest}", "--backup-store", str(store))
     assert code == ExitCode.OK
