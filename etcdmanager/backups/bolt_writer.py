@@ -30,6 +30,9 @@ _FREELIST_PAGE = 2
 _LEAF_BYTES = 64 << 10
 #: This many revisions fit into one branch page.
 _BRANCH_CHILDREN = 100
+#: etcd 3.6 refuses a database whose schema version it cannot detect (UnsafeDetectSchemaVersion in
+#: server/storage/schema), and upgrades an older schema by itself.
+_STORAGE_VERSION = b"3.5.0"
 
 _Pair = tuple[bytes, bytes]
 
@@ -41,10 +44,8 @@ def write_database(file: IO[bytes], values: Iterable[StoredValue], *, revision: 
     """
     writer = _PageWriter(file)
     compacted = REVISION.pack(revision, b"_", 0)
-    roots = {
-        b"key": writer.write_tree(_encode_values(values)),
-        b"meta": writer.write_tree([(b"finishedCompactRev", compacted), (b"scheduledCompactRev", compacted)]),
-    }
+    meta = {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted, b"storageVersion": _STORAGE_VERSION}
+    roots = {b"key": writer.write_tree(_encode_values(values)), b"meta": writer.write_tree(meta.items())}
     buckets = [(name, BUCKET_HEADER.pack(root, 0)) for name, root in roots.items()]
     writer.finish(root=writer.write_leaf(buckets, flags=BUCKET_FLAG))
 
