@@ -68,7 +68,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         raise SpecError(
             f"command not found: {command[0]}",
             code="usage",
-            hint="pass the time as one argument, and the command last: etcd-manager view --at 15m -- kubectl get pods",
+            hint=(
+                "put the time after --at, quoted if it has spaces, and the command after --: "
+                "etcd-manager view --at 15m -- kubectl get pods"
+            ),
         )
     timeline = Timeline(resolve_target(arguments, arguments.etcd).backups)
     point = timeline.resolve(arguments.at, now=datetime.now(UTC))
@@ -82,8 +85,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                 cleanup.callback(signal.signal, number, signal.signal(number, _interrupt))
         work_dir = cleanup.enter_context(blocking_scratch_directory(Path(arguments.scratch).absolute()))
         with timeline.open_state(point, scratch=work_dir) as state:
-            point = replace(point, revision=state.revision)
-            log.info("starting a view of revision %d, from %s", point.revision, format_timestamp(point.time))
+            point, time = replace(point, revision=state.revision), point.time.replace(microsecond=0)
+            log.info("starting a view of revision %d, from %s", point.revision, format_timestamp(time))
             setup = cleanup.enter_context(prepare_view(state, setup, work_dir))
         status = asyncio.run(_serve(setup, work_dir, point, command, get_common_options(arguments)))
     if status:
