@@ -19,7 +19,8 @@ _MESSAGES = {
     "Envelope": "type:1:Type object:2:Object",
     "Type": "api_version:1:string kind:2:string",
     "Object": "metadata:1:Metadata",
-    "Metadata": "uid:5:string created:8:Time deleted:9:Time owners:13:*Owner finalizers:14:*string managers:17:*Manager",
+    "Metadata": """uid:5:string created:8:Time deleted:9:Time owners:13:*Owner finalizers:14:*string
+        managers:17:*Manager""",
     "Owner": "kind:1:string name:3:string uid:4:string api_version:5:string controller:6:bool",
     "Manager": "name:1:string time:4:Time subresource:8:string",
     "Time": "seconds:1:int64",

@@ -73,11 +73,9 @@ def parse_object_key(key: bytes) -> ObjectKey | None:
         parts = key[len(REGISTRY) :].decode().split("/")
     except UnicodeDecodeError:
         return None
-    if "" in parts or parts[0] in _INTERNAL_DIRECTORIES:
-        return None
     depth = 2 if "." in parts[0] or parts[0] == "services" else 1
     path = parts[depth:]
-    if len(path) not in {1, 2}:
+    if len(path) not in {1, 2} or "" in parts or parts[0] in _INTERNAL_DIRECTORIES:
         return None
     namespace = path[0] if len(path) > 1 else ""
     if known := _BY_DIRECTORY.get("/".join(parts[:depth])):

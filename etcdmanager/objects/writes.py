@@ -1,0 +1,71 @@
+"""Interpret a sequence of writes to etcd: what each one did to its object, and which client made it. No I/O.
+
+etcd does not record clients. The API server records a field manager and a time in the object if a client sets a field,
+but not if the client deletes the object or only removes fields. A write is therefore attributed to a field manager only
+if that write changed the manager's entry. The newest entry alone would blame a deletion on the object's last editor.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import Enum
+
+from etcdmanager.objects.metadata import FieldManager, read_metadata
+
+#: How much older than a write a field manager's time can be and still belong to that write. The margin covers
+#: the rounding to seconds, the delay of the watch, and the difference between two machines' clocks.
+_MAX_DELAY = timedelta(seconds=5)
+
+
+class WriteAction(Enum):
+    """The effect of a write on an object."""
+
+    CREATED = "created"
+    UPDATED = "updated"
+    #: The object has a deletionTimestamp. It still exists, but waits for finalizers or for its grace period.
+    DELETING = "deleting"
+    DELETED = "deleted"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteDescription:
+    """The effect and the author of one write."""
+
+    action: WriteAction
+    #: "" if the writer is unknown. If several managers wrote within one second, their names are joined by commas.
+    writer: str = ""
+
+
+class WriteInterpreter:
+    """Describes writes in revision order. It remembers the field managers of each object, but no values."""
+
+    def __init__(self) -> None:
+        self._managers: dict[bytes, tuple[FieldManager, ...]] = {}
+
+    def describe(self, key: bytes, value: bytes | None, *, created: bool, time: datetime) -> WriteDescription:
+        """Describe the next write. The value None means that the key was deleted."""
+        previous = self._managers.pop(key, None)
+        if value is None:
+            return WriteDescription(action=WriteAction.DELETED)
+        action = WriteAction.CREATED if created else WriteAction.UPDATED
+        if (metadata := read_metadata(value)) is None:
+            return WriteDescription(action=action)
+        managers = self._managers[key] = metadata.field_managers
+        newest = [entry for entry in managers if entry.time == managers[-1].time]
+        if metadata.deletion_time is not None:
+            action = WriteAction.DELETING
+        if created:
+            writer = _join_names(newest)
+        elif previous is not None and (changed := [entry for entry in managers if entry not in previous]):
+            writer = _join_names([entry for entry in changed if entry.time == changed[-1].time])
+        elif action is WriteAction.UPDATED and newest and time - newest[0].time <= _MAX_DELAY:
+            # A second write within the same second leaves the manager's entry unchanged.
+            writer = _join_names(newest)
+        else:
+            writer = ""
+        return WriteDescription(action=action, writer=writer)
+
+
+def _join_names(entries: list[FieldManager]) -> str:
+    return ",".join(sorted({entry.name for entry in entries}))
