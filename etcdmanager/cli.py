@@ -153,6 +153,8 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         module="recovery.cancel_restore",
         help="cancel a queued restore that has not started yet",
     ),
+    Subcommand(name="log", module="contents.log", help="list when objects were created, updated and deleted"),
+    Subcommand(name="top", module="contents.top", help="show writes and growth by resource, namespace and writer"),
     Subcommand(
         name="browse", module="contents.browse", help="list the keys in a backup or at a past time, and their sizes"
     ),

@@ -22,7 +22,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
             "unkeep",
             "prune",
         ),
-        "Look inside backups": ("browse", "get", "diff", "view", "extract", "dump"),
+        "Look inside backups": ("log", "top", "browse", "get", "diff", "view", "extract", "dump"),
         "Manage members": ("move-leader", "replace-member", "remove-member"),
         "Maintain the cluster": ("pause", "resume", "configure-cluster", "upgrade", "defrag"),
     }
@@ -189,6 +189,20 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "cancel-restore": """
         # Cancel a restore that was queued with the wrong backup
         etcd-manager cancel-restore --reason typo
+        """,
+        "log": """
+        # List the changes in a namespace during the last hour
+        etcd-manager log --namespace shop --since 1h
+
+        # Show each version of a Secret as a YAML diff, with its values hidden
+        etcd-manager log secret/db --namespace shop --diff
+
+        # List the changes to plain etcd keys
+        etcd-manager log /config/ --since 02:50 --until 03:00
+        """,
+        "top": """
+        # Find out what is filling the database, and when it will reach its quota
+        etcd-manager top --since 6h --sort growth
         """,
         "browse": """
         # Find the prefixes that use the most space

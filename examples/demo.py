@@ -3,7 +3,8 @@
 
 The demo writes a kops state store, plans and renders a control-plane node with nodeup, and starts three etcd-managers
 on 127.0.0.1-3 from the rendered files. It then kills the leader and its etcd, takes and verifies a backup, deletes all
-data, restores it, and compares every key, every lease and the revision.
+data, finds the deletion with `etcd-manager log`, restores the backup, and compares every key, every lease and the
+revision.
 
 It needs no privileges, writes only to a temporary directory, and cleans up on exit (including Ctrl-C) unless --keep is
 given. It exits with 0 only if every check passes.
@@ -20,6 +21,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from dataclasses import dataclass
 from datetime import timedelta
@@ -172,6 +174,7 @@ async def _run_etcd_steps(report: DemoReport, managers: DemoManagers) -> None:
     await _kill_and_restart_leader(report, managers)
     expected_data, backup = await _take_and_verify_backup(report, managers)
     await _delete_all_data(report, managers)
+    await _show_deletion_in_log(report, managers)
     await _try_unsafe_restores(report, managers, backup)
     await _restore_backup(report, managers, backup)
     await _verify_restored_data(report, managers, expected_data)
@@ -244,6 +247,18 @@ async def _delete_all_data(report: DemoReport, managers: DemoManagers) -> None:
                 await client.revoke(lease)
             await client.put(b"demo/rubbish", b"1")
             step.facts.append(f"deleted {deleted} keys, revoked all leases, wrote {await client.count()} stray key")
+
+
+async def _show_deletion_in_log(report: DemoReport, managers: DemoManagers) -> None:
+    with report.step("find the deletion (etcd-manager log)") as step:
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        # The leader writes the changes to the backup store a few seconds after they happen.
+        while (output := _run_etcd_manager(managers, "log", "demo/leased/").stdout).count(" deleted ") < LEASES:
+            check(time.monotonic() < deadline, f"the log does not show {LEASES} deleted keys:\n{output}")
+            await asyncio.sleep(1)
+        print(textwrap.indent(f"$ etcd-manager log demo/leased/\n{output}", " " * 5), end="", flush=True)
+        time_text, revision, *_ = output.splitlines()[-1].split()
+        step.facts.append(f"deleted at {time_text}, in revision {revision}")
 
 
 async def _try_unsafe_restores(report: DemoReport, managers: DemoManagers, backup: str) -> None:

@@ -130,8 +130,13 @@ class ChangeBuffer:
             self._urgent = batch
 
 
+def is_heartbeat_key(key: bytes) -> bool:
+    """Return True for the keys that Kubernetes writes even if nothing happens, such as Leases and Events."""
+    return key.startswith(_HEARTBEAT_PREFIXES) or key == _COMPACTION_KEY
+
+
 def _is_heartbeat(change: Change) -> bool:
-    return change.key.startswith(_HEARTBEAT_PREFIXES) or change.key == _COMPACTION_KEY
+    return is_heartbeat_key(change.key)
 
 
 def _estimate_size(changes: Iterable[Change]) -> int:

@@ -12,10 +12,16 @@ from datetime import datetime, timedelta
 from enum import Enum
 
 from etcdmanager.objects.metadata import FieldManager, read_metadata
+from etcdmanager.objects.names import ObjectKey
 
 #: How much older than a write a field manager's time can be and still belong to that write. The margin covers
 #: the rounding to seconds, the delay of the watch, and the difference between two machines' clocks.
 _MAX_DELAY = timedelta(seconds=5)
+#: The deletion of a namespace or a CRD explains the deletion of its objects. Controllers create and delete the types
+#: with a negative rank all the time.
+_DELETION_RANKS = {"namespaces": 2, "customresourcedefinitions": 1} | dict.fromkeys(
+    ("pods", "replicasets", "controllerrevisions", "endpoints", "endpointslices", "ipaddresses", "jobs"), -1
+)
 
 
 class WriteAction(Enum):
@@ -65,6 +71,26 @@ class WriteInterpreter:
         else:
             writer = ""
         return WriteDescription(action=action, writer=writer)
+
+
+class DeletionTracker:
+    """Tracks the objects that are deleted or being deleted, and were not created again."""
+
+    def __init__(self) -> None:
+        #: In the order in which the deletions began.
+        self._deleted: dict[ObjectKey, None] = {}
+
+    def record(self, name: ObjectKey, action: WriteAction) -> None:
+        """Record the next write."""
+        if action in {WriteAction.DELETING, WriteAction.DELETED}:
+            self._deleted[name] = None
+        else:
+            self._deleted.pop(name, None)
+
+    @property
+    def most_significant(self) -> ObjectKey | None:
+        """The newest of the deletions that a user most likely wants to reverse, or None if there is no deletion."""
+        return max(reversed(self._deleted), key=lambda name: _DELETION_RANKS.get(name.resource, 0), default=None)
 
 
 def _join_names(entries: list[FieldManager]) -> str:

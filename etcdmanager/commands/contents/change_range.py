@@ -1,0 +1,147 @@
+"""The range of history that `log` and `top` read: its options, and the state of the keys before their first change."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+from contextlib import ExitStack
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from agents.errors import NotFoundError, SpecError, VerificationError
+from agents.values.timestamps import format_timestamp
+from etcdmanager.backups.keyspace import StoredValue
+from etcdmanager.commands.common.target import Target, resolve_target
+from etcdmanager.commands.contents.open_backup import add_backup_reading_options
+from etcdmanager.deltas.store import DeltaStore
+from etcdmanager.timeline.changes import Bound
+from etcdmanager.timeline.timeline import HistoryGap, KeyState, TimedChange, Timeline, parse_bound
+
+log = logging.getLogger(__name__)
+
+_DEFAULT_PERIOD = timedelta(hours=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeRange:
+    """A cluster's timeline, and the inclusive limits within which it is read."""
+
+    target: Target
+    timeline: Timeline
+    since: Bound
+    until: Bound
+    now: datetime
+    scratch: Path
+
+    def __str__(self) -> str:
+        limits = (("since", self.since), ("until", self.until))
+        words = [
+            f"{word} {format_second(bound) if isinstance(bound, datetime) else f'revision {bound}'}"
+            for word, bound in limits
+            if bound is not None
+        ]
+        return " ".join(words) or "in the recorded history"
+
+
+def add_range_options(parser: argparse.ArgumentParser, *, default_since: str) -> None:
+    """Add the options that `log` and `top` share. `default_since` describes the default for the help."""
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("-n", "--namespace", default="", metavar="NAMESPACE", help="include only this namespace")
+    scope.add_argument("-A", "--all-namespaces", action="store_true", help="include all namespaces (the default)")
+    parser.add_argument(
+        "--since",
+        default="",
+        metavar="TIME|REVISION",
+        help=f"start at an age (15m), a time in UTC (02:50), a date and time, or a revision (default: {default_since})",
+    )
+    parser.add_argument("--until", default="", metavar="TIME|REVISION", help="end at this point (default: now)")
+    parser.add_argument("--all", action="store_true", help="also show Leases, Events and the API servers' heartbeats")
+    add_backup_reading_options(parser)
+
+
+def resolve_range(arguments: argparse.Namespace, *, whole_history: bool = False) -> ChangeRange:
+    """Return the range that the options select. Without --since, it is one hour long unless `whole_history` is set.
+
+    Raises:
+        SpecError: If a limit is invalid, or the range ends before it starts.
+        NotFoundError: If the store has no deltas.
+    """
+    target = resolve_target(arguments, arguments.etcd)
+    now = datetime.now(UTC)
+    until = parse_bound(arguments.until, now=now, option="--until") if arguments.until else None
+    since: Bound = None
+    if arguments.since:
+        since = parse_bound(arguments.since, now=now, option="--since")
+        since = now if since is None else since
+    elif not whole_history and not isinstance(until, int):
+        since = (until or now) - _DEFAULT_PERIOD
+    if (isinstance(since, int) and isinstance(until, int) and since > until) or (
+        isinstance(since, datetime) and isinstance(until, datetime) and since > until
+    ):
+        msg = f"--since {arguments.since} is later than --until {arguments.until}"
+        raise SpecError(msg, code="usage", hint="swap the two values")
+    backups = target.backups
+    if not DeltaStore(backups.store, backups.keys).list():
+        raise NotFoundError(
+            f"no recorded changes found in {backups.url}",
+            code="no-deltas",
+            hint="check the store's URL; upstream managers and managers with --no-deltas take only full backups",
+        )
+    return ChangeRange(
+        target=target, timeline=Timeline(backups), since=since, until=until, now=now, scratch=Path(arguments.scratch)
+    )
+
+
+class EarlierValues(ExitStack):
+    """Looks up the value that a key had before its first change in a range. A full backup is read on first use."""
+
+    def __init__(self, changes: ChangeRange) -> None:
+        super().__init__()
+        self._changes = changes
+        self._state: KeyState | None = None
+        self._is_opened = False
+
+    def before(self, change: TimedChange) -> StoredValue | None:
+        """Return the value before `change`, or None if it is unknown.
+
+        `change` must be the first change to its key since the start of the range or the last `reset`.
+        """
+        if not self._is_opened:
+            self._is_opened = True
+            timeline = self._changes.timeline
+            try:
+                point = timeline.at_revision(change.revision - 1, change.chain)
+                self._state = self.enter_context(timeline.open_state(point, scratch=self._changes.scratch))
+            except (NotFoundError, VerificationError) as error:
+                log.warning("the values before revision %d are unknown: %s", change.revision, error)
+        return self._state.get(change.key) if self._state is not None and change.key in self._state else None
+
+    def reset(self) -> None:
+        """Discard the state, because any key may have changed during a gap."""
+        self.close()
+        self._state, self._is_opened = None, False
+
+
+def format_second(time: datetime) -> str:
+    """Format a time in UTC without its fraction."""
+    return format_timestamp(time.replace(microsecond=0))
+
+
+def describe_gap(gap: HistoryGap) -> dict[str, object]:
+    """Return the JSON form of a gap."""
+    return {
+        "kind": gap.kind.value,
+        "start": gap.start and format_timestamp(gap.start),
+        "end": gap.end and format_timestamp(gap.end),
+        "firstRevision": gap.first_revision,
+        "lastRevision": gap.last_revision,
+        "message": str(gap),
+    }
+
+
+def escape_controls(text: str) -> str:
+    """Escape unprintable characters, so that stored text cannot add lines or control the terminal."""
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)

@@ -1,0 +1,103 @@
+"""Run `log` and `top` on the recorded history of a real etcd without Kubernetes."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from etcdmanager.cli import main
+from etcdmanager.objects.usage import DatabaseSize
+from tests.support.recorded_cluster import recorded_etcd
+
+pytestmark = pytest.mark.etcd
+
+
+@pytest.fixture(scope="module")
+def history(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
+    """Return the store, and the first revision after the initial writes."""
+    with recorded_etcd(tmp_path_factory.mktemp("history")) as cluster:
+        call, client = cluster.call, cluster.client
+        call(client.put_many([(b"app/mode", b"blue"), (b"app/old", b"x" * 100), (b"app-2/\x1b[2J\n", b"")]))
+        start = cluster.sync() + 1
+        call(client.put(b"app/mode", b"green"))
+        call(client.delete(b"app/old"))
+        cluster.sync()
+        for batch in range(30):
+            call(client.put_many([(b"bulk/%02d%02d" % (batch, n), b"v") for n in range(100)]))
+        cluster.sync()
+        return cluster.store_directory, start
+
+
+@pytest.fixture
+def store(history: tuple[Path, int]) -> tuple[str, str]:
+    return "--backup-store", f"file://{history[0]}"
+
+
+@pytest.mark.parametrize("key", ["app", "app/"])
+def test_log_of_a_directory_lists_only_its_keys(store, capsys, key: str) -> None:
+    assert main(["log", key, "--json", *store]) == 0
+    assert [(item["change"], item["key"]) for item in json.loads(capsys.readouterr().out)["items"]] == [
+        ("created", "app/mode"),
+        ("created", "app/old"),
+        ("updated", "app/mode"),
+        ("deleted", "app/old"),
+    ]
+
+
+def test_log_escapes_control_characters(store, capsys) -> None:
+    assert main(["log", "app-", "--prefix", *store]) == 0
+    assert r"app-2/\x1b[2J\n" in capsys.readouterr().out
+
+
+def test_first_diff_is_against_the_version_before_the_range(history, store, capsys) -> None:
+    assert main(["log", "app/mode", "--diff", "--since", str(history[1]), *store]) == 0
+    assert "\n-blue\n+green\n" in capsys.readouterr().out
+
+
+def test_empty_log_suggests_a_next_step(store, capsys) -> None:
+    assert main(["log", "/nothing", "--since", "5m", "--json", *store]) == 0
+    output = capsys.readouterr()
+    assert json.loads(output.out)["items"] == []
+    assert "No changes to /nothing since" in output.err
+
+
+def test_reversed_range_is_rejected(store, capsys) -> None:
+    assert main(["log", "--since", "5m", "--until", "1h", *store]) == 3
+    assert "swap" in capsys.readouterr().err
+
+
+def test_log_ends_quietly_if_the_reader_closes_the_pipe(store) -> None:
+    argv = [sys.executable, "-m", "etcdmanager.cli", "log", "bulk/", *store]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert process.stdout.readline().startswith(b"TIME")
+        process.stdout.close()
+        assert (process.stderr.read(), process.wait()) == (b"", 0)
+
+
+@pytest.mark.parametrize("command", ["log", "top"])
+def test_corrupt_delta_is_reported_as_a_gap(history, tmp_path: Path, capsys, command: str) -> None:
+    copy = shutil.copytree(history[0], tmp_path / "store")
+    sorted(copy.glob("deltas/*/[!.]*"))[-1].write_bytes(b"corrupt")
+    assert main([command, "--json", "--backup-store", f"file://{copy}"]) == 0
+    assert "unreadable" in [gap["kind"] for gap in json.loads(capsys.readouterr().out)["gaps"]]
+
+
+def test_top_measures_growth_against_the_values_before_the_range(history, store, capsys) -> None:
+    assert main(["top", "--since", str(history[1]), "--json", *store]) == 0
+    result = json.loads(capsys.readouterr().out)
+    usage = {row["name"]: row["usage"] for row in result["resources"]}
+    assert usage["app/"] == {"writes": 2, "writtenBytes": 13, "growthBytes": 1 - 107}
+    assert usage["bulk/"] == {"writes": 3000, "writtenBytes": 30000, "growthBytes": 30000}
+    assert result["secondsUntilQuota"] > 0
+
+
+@pytest.mark.parametrize(("used", "growth", "hours"), [(400, 100, 6), (400, 0, None), (400, -5, None), (1000, 0, 0)])
+def test_time_until_quota_extrapolates_the_growth(used: int, growth: int, hours: int | None) -> None:
+    remaining = DatabaseSize(used_bytes=used, quota_bytes=1000, source="").time_until_quota(growth, timedelta(hours=1))
+    assert remaining == (None if hours is None else timedelta(hours=hours))
