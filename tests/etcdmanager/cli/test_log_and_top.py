@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.cli import main
+from etcdmanager.cli import run_command_line
 from etcdmanager.objects.usage import DatabaseSize
 from tests.support.recorded_cluster import recorded_etcd
 
@@ -41,7 +41,7 @@ def store(history: tuple[Path, int]) -> tuple[str, str]:
 
 @pytest.mark.parametrize("key", ["app", "app/"])
 def test_log_of_a_directory_lists_only_its_keys(store, capsys, key: str) -> None:
-    assert main(["log", key, "--json", *store]) == 0
+    assert run_command_line(["log", key, "--json", *store]) == 0
     assert [(item["change"], item["key"]) for item in json.loads(capsys.readouterr().out)["items"]] == [
         ("created", "app/mode"),
         ("created", "app/old"),
@@ -51,24 +51,24 @@ def test_log_of_a_directory_lists_only_its_keys(store, capsys, key: str) -> None
 
 
 def test_log_escapes_control_characters(store, capsys) -> None:
-    assert main(["log", "app-", "--prefix", *store]) == 0
+    assert run_command_line(["log", "app-", "--prefix", *store]) == 0
     assert r"app-2/\x1b[2J\n" in capsys.readouterr().out
 
 
 def test_first_diff_is_against_the_version_before_the_range(history, store, capsys) -> None:
-    assert main(["log", "app/mode", "--diff", "--since", str(history[1]), *store]) == 0
+    assert run_command_line(["log", "app/mode", "--diff", "--since", str(history[1]), *store]) == 0
     assert "\n-blue\n+green\n" in capsys.readouterr().out
 
 
 def test_empty_log_suggests_a_next_step(store, capsys) -> None:
-    assert main(["log", "/nothing", "--since", "5m", "--json", *store]) == 0
+    assert run_command_line(["log", "/nothing", "--since", "5m", "--json", *store]) == 0
     output = capsys.readouterr()
     assert json.loads(output.out)["items"] == []
     assert "No changes to /nothing since" in output.err
 
 
 def test_reversed_range_is_rejected(store, capsys) -> None:
-    assert main(["log", "--since", "5m", "--until", "1h", *store]) == 3
+    assert run_command_line(["log", "--since", "5m", "--until", "1h", *store]) == 3
     assert "swap" in capsys.readouterr().err
 
 
@@ -83,13 +83,13 @@ def test_log_ends_quietly_if_the_reader_closes_the_pipe(store) -> None:
 @pytest.mark.parametrize("command", ["log", "top"])
 def test_corrupt_delta_is_reported_as_a_gap(history, tmp_path: Path, capsys, command: str) -> None:
     copy = shutil.copytree(history[0], tmp_path / "store")
-    sorted(copy.glob("deltas/*/[!.]*"))[-1].write_bytes(b"corrupt")
-    assert main([command, "--json", "--backup-store", f"file://{copy}"]) == 0
+    max(copy.glob("deltas/*/[!.]*")).write_bytes(b"corrupt")
+    assert run_command_line([command, "--json", "--backup-store", f"file://{copy}"]) == 0
     assert "unreadable" in [gap["kind"] for gap in json.loads(capsys.readouterr().out)["gaps"]]
 
 
 def test_top_measures_growth_against_the_values_before_the_range(history, store, capsys) -> None:
-    assert main(["top", "--since", str(history[1]), "--json", *store]) == 0
+    assert run_command_line(["top", "--since", str(history[1]), "--json", *store]) == 0
     result = json.loads(capsys.readouterr().out)
     usage = {row["name"]: row["usage"] for row in result["resources"]}
     assert usage["app/"] == {"writes": 2, "writtenBytes": 13, "growthBytes": 1 - 107}

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcdmanager.cli import main
+from etcdmanager.cli import run_command_line
 from etcdmanager.objects.metadata import read_metadata
 from etcdmanager.objects.names import ObjectKey, parse_object_key, resolve_selector
 from etcdmanager.objects.resource_types import BUILT_IN_TYPES
@@ -21,6 +21,8 @@ pytestmark = pytest.mark.slow
 ARGUMENTS = ("--watch-cache=false",)
 #: These types are not served by default in every supported version.
 OPTIONAL = {"certificates.k8s.io", "resource.k8s.io", "admissionregistration.k8s.io", "coordination.k8s.io"}
+#: kube-apiserver crashes if the name of an APIService is not VERSION.GROUP.
+PROBE = "v1.probe.example.com"
 SECRETS = "/api/v1/namespaces/shop/secrets"
 
 
@@ -83,12 +85,12 @@ def test_api_server_finds_every_type_under_the_computed_key(cluster: RecordedClu
     with cluster.open_api() as api:
         for group, version, resource in _discover(cluster):
             namespace = "probes" if resource["namespaced"] else ""
-            name = ObjectKey(resource["name"], "" if group == "events.k8s.io" else group, namespace, "probe")
-            metadata = {"name": "probe", "namespace": namespace, "uid": version}
+            name = ObjectKey(resource["name"], "" if group == "events.k8s.io" else group, namespace, PROBE)
+            metadata = {"name": PROBE, "namespace": namespace, "uid": version}
             value = json.dumps({"apiVersion": version, "kind": resource["kind"], "metadata": metadata})
             cluster.call(cluster.client.put(name.etcd_key, value.encode()))
             scope = f"/namespaces/{namespace}" if namespace else ""
-            assert api.get(f"{_path(version)}{scope}/{resource['name']}/probe")["metadata"]["uid"] == version
+            assert api.get(f"{_path(version)}{scope}/{resource['name']}/{PROBE}")["metadata"]["uid"] == version
             assert parse_object_key(name.etcd_key) == name
             cluster.call(cluster.client.delete(name.etcd_key))
 
@@ -109,7 +111,7 @@ def test_metadata_of_a_protobuf_object_equals_the_served_metadata(cluster: Recor
 
 
 def test_log_of_a_namespace_shows_its_deletion_and_how_to_reverse_it(cluster, edited_at: int, capsys) -> None:
-    assert main(["log", "-n", "shop", "--backup-store", cluster.store_url]) == 0
+    assert run_command_line(["log", "-n", "shop", "--backup-store", cluster.store_url]) == 0
     output = capsys.readouterr()
     rows = [line.split()[1:] for line in output.out.splitlines()[1:]]
     assert [row[1] + " " + row[3] for row in rows] == [
@@ -127,7 +129,7 @@ def test_log_of_a_namespace_shows_its_deletion_and_how_to_reverse_it(cluster, ed
 @pytest.mark.usefixtures("edited_at")
 @pytest.mark.parametrize("asked", ["--all", "leases"])
 def test_log_shows_leases_if_asked(cluster, capsys, asked: str) -> None:
-    assert main(["log", asked, "-n", "shop", "--backup-store", cluster.store_url]) == 0
+    assert run_command_line(["log", asked, "-n", "shop", "--backup-store", cluster.store_url]) == 0
     assert "lease.coordination.k8s.io/lock" in capsys.readouterr().out
 
 
@@ -135,7 +137,7 @@ def test_log_shows_leases_if_asked(cluster, capsys, asked: str) -> None:
 def test_diff_shows_that_a_secret_changed_but_its_values_only_if_asked(cluster, edited_at, capsys, show) -> None:
     binaries = ["--kube-apiserver", os.environ["KUBE_APISERVER"], "--binaries", str(cluster.etcd.binaries.parent)]
     argv = ["log", "secret", "db", "-n", "shop", "--diff", "--since", str(edited_at), *["--show-secrets"] * show]
-    assert main([*argv, *binaries, "--backup-store", cluster.store_url]) == 0
+    assert run_command_line([*argv, *binaries, "--backup-store", cluster.store_url]) == 0
     output = capsys.readouterr().out
     for password in ("first-password", "second-password"):
         assert (password in output, base64.b64encode(password.encode()).decode() in output) == (show, show)
@@ -144,7 +146,7 @@ def test_diff_shows_that_a_secret_changed_but_its_values_only_if_asked(cluster, 
 
 @pytest.mark.usefixtures("edited_at")
 def test_top_groups_the_writes_of_a_namespace(cluster, capsys) -> None:
-    assert main(["top", "-n", "shop", "--json", "--backup-store", cluster.store_url]) == 0
+    assert run_command_line(["top", "-n", "shop", "--json", "--backup-store", cluster.store_url]) == 0
     result = json.loads(capsys.readouterr().out)
     secrets = next(row["usage"] for row in result["resources"] if row["name"] == "secrets")
     assert (secrets["writes"], secrets["growthBytes"], result["hidden"]["writes"]) == (3, 0, 1)
