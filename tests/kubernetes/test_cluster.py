@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.kubernetes import addons, secret_leaks
+from tests.kubernetes import addons, secret_leaks, shop
 from tests.kubernetes.assets import kubernetes_version
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.control_plane import COMPONENTS, collect_diagnostics, find_pid, format_memory_usage
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
-from tests.machines.harness.site import S3_ENVIRONMENT
+from tests.machines.harness.site import CLUSTER, S3_ENVIRONMENT
 from tests.machines.test_control_plane_boot import certificates, nodeup
 
 #: Doctor findings that are expected on the test bed: no time server, a shared kernel, and slow, nearly full disks.
@@ -155,3 +156,39 @@ def test_output_leaks_no_secrets_and_key_files_are_owner_only(cluster: Cluster) 
         output = secret_leaks.collect_agent_output(machine, is_control_plane=machine is cluster.control_plane.machine)
         assert [command for command, text in output.items() if any(secret in text for secret in secrets)] == []
         assert {path: oct(mode) for path, mode in secret_leaks.key_files(machine).items() if mode & 0o077} == {}
+
+
+def test_one_command_brings_back_deleted_namespace_and_keeps_later_writes(cluster: Cluster) -> None:
+    control_plane = cluster.control_plane
+    kubectl = control_plane.kubectl
+
+    def wait_until_shop_serves() -> list[shop.Document]:
+        request = f"curl --silent --fail --max-time 2 http://{shop.ADDRESS}/"
+        eventually(
+            lambda: cluster.worker.run(request, check=False).stdout.startswith("hello from web-"),
+            within=120,
+            what="the shop's pod to respond",
+            every=0.5,
+        )
+        return json.loads(kubectl(f"get --namespace shop {' '.join(shop.NAMES)} --output json"))["items"]
+
+    control_plane.start_clock()
+    for objects in (shop.CLUSTER_OBJECTS, shop.OBJECTS):
+        items = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
+        kubectl(f"apply --filename - <<< {shlex.quote(items)}")
+        kubectl("wait --for condition=Established crd/widgets.example.com")
+    before = wait_until_shop_serves()
+    control_plane.machine.run("kubectl delete namespace shop", timeout=180)
+    kubectl("create configmap later --from-literal=written=afterwards")
+    later = control_plane.get("configmap later")
+    control_plane.say("the namespace is deleted")
+
+    command = f"etcd-manager undelete namespace/shop --yes --cluster {CLUSTER}"
+    output = control_plane.machine.run(f"bash -lc '{command}' 2>&1", timeout=240).stdout
+    control_plane.say(output)
+
+    after = wait_until_shop_serves()
+    control_plane.say("the shop serves again")
+    assert list(map(shop.without_generated_fields, after)) == list(map(shop.without_generated_fields, before))
+    assert control_plane.get("configmap later") == later
+    assert shop.PASSWORD not in output
