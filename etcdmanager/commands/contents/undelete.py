@@ -31,7 +31,7 @@ from etcdmanager.undelete import report
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.executor import Executor
 from etcdmanager.undelete.live import read_live_objects, read_revision
-from etcdmanager.undelete.model import Action, Candidate, Document, LiveObjects, Plan, get_uid
+from etcdmanager.undelete.model import Action, Candidate, Document, LiveObjects, Plan, Role, SkipReason, get_uid
 from etcdmanager.undelete.plan import build_plan
 from etcdmanager.undelete.rewrite import attach_owners, remap_owners
 from etcdmanager.undelete.search import CLUSTER_IDENTITY, HistorySearch, SearchResult
@@ -94,18 +94,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         found = _search(arguments, target, client)
         _require_same_cluster(client, found, target)
         plan, stuck = _plan_against_cluster(client, found, arguments.wait)
-        refused = None
-        if stuck and not arguments.finish_deletion:
-            refused = RefusedError(
-                f"{stuck[0].key} is still terminating, so it cannot be recreated: {'; '.join(stuck[0].causes[:3])}",
-                code="still-terminating",
-                hint="fix the cause and run the command again, or add --finish-deletion to remove the finalizers",
-            )
         command_plan = CommandPlan(
             kind="UndeletePlan",
             document={**target.identity_fields, **report.build_plan_document(found, plan, stuck)},
-            text=report.format_plan(found, plan) + report.format_stuck_deletions(stuck, will_finish=refused is None),
-            refused=refused,
+            text=report.format_plan(found, plan)
+            + report.format_stuck_deletions(stuck, will_finish=arguments.finish_deletion),
+            refused=_find_refusal(found, plan, () if arguments.finish_deletion else stuck),
             is_empty=not plan.steps,
         )
         if (code := show_plan_or_confirm(arguments, target.cluster, command_plan)) is not None:
@@ -199,6 +193,23 @@ def _read_blocking(
     return live, {step.key: live.terminating[step.key] for step in steps if step.key in live.terminating}
 
 
+def _find_refusal(found: SearchResult, plan: Plan, stuck: Sequence[StuckDeletion]) -> RefusedError | None:
+    for each in plan.skipped:
+        if each.reason is SkipReason.STAYS_DELETED and found.candidates[each.key].role is Role.NAMED:
+            return RefusedError(
+                f"cannot bring back {each.key}: {each.detail}",
+                code="cannot-undelete",
+                hint="choose an earlier time with --at; etcd-manager log shows when the deletion began",
+            )
+    if not stuck:
+        return None
+    return RefusedError(
+        f"{stuck[0].key} is still terminating, so it cannot be recreated: {'; '.join(stuck[0].causes[:3])}",
+        code="still-terminating",
+        hint="fix the cause and run the command again, or add --finish-deletion to remove the finalizers",
+    )
+
+
 def _execute(
     arguments: argparse.Namespace,
     target: Target,
@@ -259,9 +270,9 @@ def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
     plan = build_plan(candidates, live)
     files = _write_manifests(plan, Path(arguments.output))
     text = (
-        f"{report.format_plan(found, plan)}\n\nWrote {len(files)} files to {arguments.output}, including the values of "
-        "Secrets. The cluster has not been changed.\nUnlike undelete itself, kubectl create -f does not restore "
-        "references to recreated owners, and does not release volumes to their claims."
+        f"{report.format_plan(found, plan)}\n\nWrote {len(files)} file{'s' * (len(files) != 1)} to {arguments.output}, "
+        "with Secret values in full. The cluster has not been changed.\nUnlike undelete itself, kubectl create -f "
+        "does not restore references to recreated owners, and does not release volumes to their claims."
     )
     document = {**target.identity_fields, **report.build_plan_document(found, plan, ()), "files": files}
     print_result(get_common_options(arguments), "UndeletePlan", document, text)

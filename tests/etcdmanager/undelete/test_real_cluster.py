@@ -2,12 +2,15 @@
 
     KUBE_APISERVER=… .venv/bin/pytest tests/etcdmanager/undelete/test_real_cluster.py
 
-kube-controller-manager must be in the same directory. No kubelet runs, so Pods stay Pending.
+kube-controller-manager must be in the same directory. No kubelet runs, so Pods stay Pending. Secrets are encrypted
+at rest.
 """
 
 from __future__ import annotations
 
+import base64
 import json
+import os
 import signal
 import stat
 import subprocess
@@ -27,7 +30,7 @@ from tests.etcdmanager.undelete.samples import Document, manifest, owned_by
 from tests.support.closed_port import closed_port_url
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.kube_api_server import PROGRAM, require_program
-from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_cluster, wait_until
+from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_cluster, recorded_etcd, wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -38,8 +41,8 @@ HELD = {"finalizers": ["example.com/cleanup"]}
 class Cluster:
     """The recorded cluster, as a user of kubectl and etcd-manager sees it. Objects are named by their manifests."""
 
-    def __init__(self, recorded: RecordedCluster, scratch: Path) -> None:
-        self.recorded, self.api, self._scratch = recorded, recorded.open_api(), scratch
+    def __init__(self, recorded: RecordedCluster, directory: Path) -> None:
+        self.recorded, self.api, self._directory = recorded, recorded.open_api(), directory
 
     def path(self, document: Document) -> str:
         version, metadata = document["apiVersion"], document["metadata"]
@@ -77,8 +80,9 @@ class Cluster:
         self.recorded.sync()
         argv = [
             *(sys.executable, "-m", "etcdmanager.cli", "undelete", "--kubeconfig", self.recorded.kubeconfig),
-            *("--backup-store", self.recorded.store_url, "--name", CLUSTER_NAME, "--scratch", self._scratch),
+            *("--backup-store", self.recorded.store_url, "--name", CLUSTER_NAME, "--scratch", self._directory),
             *("--kube-apiserver", require_program(PROGRAM, "kube-apiserver"), "--binaries", etcd_binaries(VERSION)),
+            *("--encryption-config", self._directory / "encryption.json"),
             *words,
         ]
         return subprocess.Popen(
@@ -101,8 +105,19 @@ class Cluster:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     program = Path(require_program(PROGRAM, "Kubernetes' API server")).with_name("kube-controller-manager")
     directory = tmp_path_factory.mktemp("cluster")
-    with recorded_cluster(directory) as recorded, (directory / "kube-controller-manager.log").open("wb") as log:
-        cluster = Cluster(recorded, directory / "scratch")
+    provider = {"aesgcm": {"keys": [{"name": "test", "secret": base64.b64encode(os.urandom(32)).decode()}]}}
+    configuration = {
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "EncryptionConfiguration",
+        "resources": [{"resources": ["secrets"], "providers": [provider]}],
+    }
+    (directory / "encryption.json").write_text(json.dumps(configuration))
+    encryption = [f"--encryption-provider-config={directory}/encryption.json"]
+    with (
+        recorded_cluster(directory, api_server_arguments=encryption) as recorded,
+        (directory / "kube-controller-manager.log").open("wb") as log,
+    ):
+        cluster = Cluster(recorded, directory)
         cluster.create(samples.definition("Widget"))
         argv = [
             program,
@@ -230,6 +245,9 @@ def test_stuck_namespace_is_explained_and_finished_only_with_consent(cluster: Cl
     assert "widgets.example.com/held has the finalizers example.com/cleanup" in output
     assert cluster.get(widget)["metadata"]["uid"] == widget["metadata"]["uid"]
 
+    during = cluster.get(namespace)["metadata"]["resourceVersion"]
+    assert "already being deleted" in cluster.undelete("namespace/stuck", "--at", during, *CONFIRM, code=4)
+
     cluster.undelete("namespace/stuck", "--finish-deletion", "--wait", "10s", *CONFIRM)
 
     assert cluster.get(namespace)["status"]["phase"] == "Active"
@@ -352,4 +370,17 @@ def test_large_namespace_is_complete_after_a_killed_run_is_repeated(cluster: Clu
     assert not any(each["metadata"].get("annotations") for each in found)
 
     cluster.delete(namespace)
-    assert "Recreated 1002 of 1002 objects" in cluster.undelete("ns/large", *CONFIRM).replace("1003", "1002")
+    assert "Recreated 1003 of 1003 objects" in cluster.undelete("ns/large", *CONFIRM)
+
+
+def test_history_of_another_cluster_is_refused_but_can_be_exported(cluster: Cluster, tmp_path: Path) -> None:
+    with recorded_etcd(tmp_path) as other:
+        for name in ("kube-system", "foreign"):
+            value = json.dumps(manifest("Namespace", name, metadata={"uid": f"other {name}"})).encode()
+            other.call(other.client.put(f"/registry/namespaces/{name}".encode(), value))
+        revision = other.sync()
+    words = ("ns/foreign", "--at", str(revision), "--backup-store", other.store_url)
+
+    assert "is not the cluster that" in cluster.undelete(*words, *CONFIRM, code=4)
+    assert not cluster.find(manifest("Namespace", "foreign"))
+    assert "Wrote 1 file " in cluster.undelete(*words, "--output", str(tmp_path / "out"))
