@@ -84,7 +84,7 @@ class HistorySearch:
                 if not (keys := [key for key in map(parse_object_key, stored) if key]):
                     raise NotFoundError(
                         f"{selector} did not exist at {format_time(point.time)}{selector.suggestion}",
-                        code="object-not-found",
+                        code="key-not-found",
                         hint="omit --at to use the last moment before the deletion",
                     )
                 _add_roots(roots, selector, keys)

@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, get_confirmation_mode, show_plan_or_confirm
@@ -18,11 +17,10 @@ from agents.errors import AgentError, RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.atomic import durable_write
 from agents.values.durations import parse_human_duration
-from etcdmanager.apiserver.decoder import open_decoder
-from etcdmanager.apiserver.locate import add_api_server_options, find_api_server
+from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.commands.common.kube_access import add_kubeconfig_option, open_cluster_api
-from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import Target, resolve_target
+from etcdmanager.commands.contents.data_source import open_object_decoder
 from etcdmanager.commands.contents.object_output import format_yaml
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.objects.names import ObjectKey, ObjectSelector, join_object_arguments, resolve_selector
@@ -71,7 +69,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--wait",
-        type=partial(parse_human_duration, where="--wait"),
         default="45s",
         metavar="DURATION",
         help="wait this long for a deletion to finish, and retry temporary failures for this long (default: 45s)",
@@ -93,7 +90,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     with ParallelClient(open_cluster_api(arguments)) as client:
         found = _search(arguments, target, client)
         _require_same_cluster(client, found, target)
-        plan, stuck = _plan_against_cluster(client, found, arguments.wait)
+        plan, stuck = _plan_against_cluster(client, found, parse_human_duration(arguments.wait))
         command_plan = CommandPlan(
             kind="UndeletePlan",
             document={**target.identity_fields, **report.build_plan_document(found, plan, stuck)},
@@ -145,9 +142,7 @@ def _search(arguments: argparse.Namespace, target: Target, client: ParallelClien
             lambda: timeline.resolve("latest", now=datetime.now(UTC)).revision >= revision, _RECORDING_DELAY
         )
     scratch, now = Path(arguments.scratch).absolute(), target.now()
-    with open_decoder(
-        lambda: find_api_server(arguments, etcd_binary_directories(arguments, arguments.etcd)), scratch=scratch
-    ) as decoder:
+    with open_object_decoder(arguments) as decoder:
         search = HistorySearch(timeline, decoder.decode, scratch=scratch)
         if arguments.at:
             return search.read_at(selectors, timeline.resolve(arguments.at, now=now))
@@ -225,12 +220,13 @@ def _execute(
     target.record_event(
         "undelete", f"{subject}: started to recreate {report.count_objects(len(plan.steps))}{forced}", arguments.reason
     )
+    wait = parse_human_duration(arguments.wait)
     for each in stuck:
-        finish_deletion(client, each, arguments.wait)
+        finish_deletion(client, each, wait)
     executor = Executor(client, plan, report_progress=StepReporter().show)
     outcomes = executor.outcomes.values()
     try:
-        executor.run(arguments.wait)
+        executor.run(wait)
     except KeyboardInterrupt:
         log.warning("interrupted; run the same command again to recreate the remaining objects")
         raise
