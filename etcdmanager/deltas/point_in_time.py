@@ -140,6 +140,24 @@ class RestorePointFinder:
                 return RestorePoint(path=path, at=self._first_observed_at(path))
         raise newest or self._no_deltas_error("")
 
+    def find_before_revision(self, revision: int) -> RestorePoint:
+        """Return the restore point just before a revision, in the newest delta chain that recorded the revision.
+
+        Raises:
+            NotFoundError: If no chain recorded the revision, or the one before it cannot be restored.
+        """
+        chains = self._deltas.list()
+        if not chains:
+            raise self._no_deltas_error("")
+        recorded = [lineage for lineage, spans in chains.items() if any(s.first <= revision <= s.last for s in spans)]
+        if not recorded:
+            raise NotFoundError(
+                f"revision {revision} is not in any delta in {self._deltas.url}",
+                code="revision-not-covered",
+                hint="to see the recorded changes and their revisions, run: etcd-manager log",
+            )
+        return self.find_by_revision(revision - 1, in_chain=max(recorded))
+
     def find_by_time(
         self, at: datetime, *, told: Mapping[str, object] | None = None, nearest: bool = False
     ) -> RestorePoint:
@@ -154,9 +172,7 @@ class RestorePointFinder:
             NotFoundError: If no revision was observed by that time, or the evidence is missing.
         """
         chains = self._deltas.list()
-        lineage = max((lineage for lineage in chains if lineage.started_at <= at), default=None)
-        if lineage is None:
-            raise self._no_deltas_error(f" from {format_timestamp(at)} or earlier")
+        lineage = self._find_chain_at(chains, at)
         spans = chains[lineage]
         unreadable: dict[ListedBackup, AccessError] = {}
         fulls = select_chain_backups(iter_base_backups(self._backups, unreadable=unreadable), lineage, chains)
@@ -233,6 +249,12 @@ class RestorePointFinder:
         """Return whether a later delta chain has the same revision number, so that the number alone is ambiguous."""
         later = (spans for lineage, spans in self._deltas.list().items() if lineage > point.path.lineage)
         return any(span.first <= point.path.revision <= span.last for spans in later for span in spans)
+
+    def _find_chain_at(self, chains: Iterable[DeltaChainId], at: datetime) -> DeltaChainId:
+        chain_id = max((lineage for lineage in chains if lineage.started_at <= at), default=None)
+        if chain_id is None:
+            raise self._no_deltas_error(f" from {format_timestamp(at)} or earlier")
+        return chain_id
 
     def _no_deltas_error(self, when: str) -> NotFoundError:
         return NotFoundError(f"{self._deltas.url} holds no deltas{when}", code="no-deltas", hint=_NO_DELTAS_HINT)

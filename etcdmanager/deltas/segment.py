@@ -197,13 +197,15 @@ def _split_messages(chunks: Iterable[bytes], where: str) -> Iterator[bytes]:
 
 def _find_message_bounds(content: bytes, at: int) -> tuple[int, int] | None:
     """Return the start and end of the length-prefixed message at offset `at`, or None if it is incomplete."""
-    length = 0
+    length = shift = 0
     # A 64-bit varint has at most ten bytes.
-    for index, byte in enumerate(content[at : at + 10]):
-        length |= (byte & 0x7F) << 7 * index
+    for byte in content[at : at + 10]:
+        at += 1
         if byte < 0x80:
-            begin = at + index + 1
-            return (begin, begin + length) if begin + length <= len(content) else None
+            end = at + (length | byte << shift)
+            return (at, end) if end <= len(content) else None
+        length |= (byte & 0x7F) << shift
+        shift += 7
     return None
 
 
@@ -227,7 +229,10 @@ def _decode_changes(
         revision, key = kv.mod_revision, kv.key
         if not newest <= revision <= last:
             raise VerificationError(
-                f"{where}: a change of revision {revision} is out of order or out of range (it follows revision {newest})",
+                (
+                    f"{where}: a change of revision {revision} is out of order or out of range (it follows revision "
+                    f"{newest})"
+                ),
                 code="delta-format",
             )
         newest = revision
@@ -254,13 +259,16 @@ def _parse_segment(
         first=first,
         last=last,
         changes=tuple(_decode_changes(_split_messages(chunks, where), first, last, select, where)),
-        moments=tuple(
-            RevisionTime(at=parse_timestamp(str(at), where=where), revision=int(revision)) for at, revision in moments
-        ),
+        moments=tuple(RevisionTime(at=_parse_time(str(at), where), revision=int(revision)) for at, revision in moments),
         leases=tuple(sorted((int(lease, 16), int(ttl)) for lease, ttl in leases.items())),
         etcd_version=str(header.get("etcdVersion", "")),
         undated=tuple((int(begin), int(end)) for begin, end in undated),
     )
+
+
+def _parse_time(text: str, where: str) -> datetime:
+    # A merged delta has tens of thousands of times, and the general parser would take a third of its decoding time.
+    return datetime.fromisoformat(text) if text.endswith("Z") else parse_timestamp(text, where=where)
 
 
 def _encode_varint(number: int) -> bytes:

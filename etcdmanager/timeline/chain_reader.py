@@ -49,8 +49,11 @@ class ChainReader:
         copying rewrite a delta long after its changes happened.
         """
         position = ChainPosition(revision=self.first_revision - 1)
-        if not isinstance(since, datetime):
-            return position if since is None else ChainPosition(revision=max(since - 1, position.revision))
+        if since is None:
+            return position
+        if isinstance(since, int):
+            # For a revision after the chain, the last delta is still read, to find the time at which the chain ends.
+            return ChainPosition(revision=max(min(since, self.last_revision) - 1, position.revision))
         spans = _order_for_reading(self._spans, without_contained=True)
         low, high = 0, len(spans)
         while low < high:

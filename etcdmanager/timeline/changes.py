@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
@@ -14,10 +13,8 @@ from etcdmanager.deltas.segment import DeltaSegment, KeyFilter
 from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.timeline.chain_reader import ChainPosition, ChainReader, UnreadableDelta
 from etcdmanager.timeline.change_kind import ChangeClassifier
-from etcdmanager.timeline.model import GapKind, HistoryGap, TimedChange
-
-#: An inclusive limit of a range: a time, a revision, or None for no limit.
-Bound = datetime | int | None
+from etcdmanager.timeline.dating import DeltaTimes
+from etcdmanager.timeline.model import Bound, GapKind, HistoryGap, TimedChange
 
 #: A full backup may be this much newer than the last delta while the collector works, because it buffers heartbeats.
 _MAX_DELTA_DELAY = timedelta(minutes=2)
@@ -40,9 +37,7 @@ def iter_changes(
         if not is_first:
             yield _describe_new_chain(reader.chain, last_time)
         # A revision refers to one chain only, but a time applies to all chains.
-        scan = _ChainScan(
-            reader, since if is_first else _as_time(since) or last_time, until if is_last else _as_time(until)
-        )
+        scan = _ChainScan(reader, since if is_first else _as_time(since), until if is_last else _as_time(until))
         yield from scan.run(select, is_continuation=not is_first)
         last_time = scan.position.time
     if scan.is_finished:
@@ -80,7 +75,7 @@ class _ChainScan:
         self._until = until
         self._classifier = ChangeClassifier()
         self.position = ChainPosition(revision=reader.first_revision - 1)
-        #: True once the end of the range was reached, or a gap was reported for the rest of the chain.
+        #: True once the end of the range was reached.
         self.is_finished = False
 
     def run(self, select: KeyFilter, *, is_continuation: bool) -> Iterator[TimedChange | HistoryGap]:
@@ -97,25 +92,27 @@ class _ChainScan:
             if isinstance(item, UnreadableDelta):
                 unreadable.append(item)
                 continue
-            if self.position.revision < self._reader.first_revision:
-                yield from self._check_start(item, is_continuation=is_continuation)
+            yield from self._check_start(item, is_continuation=is_continuation)
             if item.first > self.position.revision + 1:
                 yield self._describe_gap(item.first - 1, item.moments[0].at if item.moments else None, unreadable)
             unreadable.clear()
             yield from self._scan_segment(item)
             if self.is_finished:
                 return
-        if last_revision is not None and self.position.revision >= last_revision:
+        yield from self._check_end(unreadable)
+
+    def _check_end(self, unreadable: Sequence[UnreadableDelta]) -> Iterator[HistoryGap]:
+        """Yield a gap if the range extends into unreadable deltas at the end of the chain."""
+        if isinstance(self._until, int) and self.position.revision >= self._until:
             self.is_finished = True
         elif unreadable:
             if self.position.time is None and isinstance(unreadable[-1].error, AccessError):
                 raise unreadable[-1].error
             yield self._describe_gap(self._reader.last_revision, None, unreadable)
-            self.is_finished = True
 
     def _check_start(self, segment: DeltaSegment, *, is_continuation: bool) -> Iterator[HistoryGap]:
         """Yield a gap if the range starts before the chain's oldest delta."""
-        if segment.first != self._reader.first_revision or not segment.moments:
+        if not self.position.revision < segment.first == self._reader.first_revision or not segment.moments:
             return
         oldest = segment.moments[0].at
         # A chain's first delta is written when the chain starts, so a later one means that deltas have expired.
@@ -149,61 +146,37 @@ class _ChainScan:
 
     def _scan_segment(self, segment: DeltaSegment) -> Iterator[TimedChange | HistoryGap]:
         """Yield the part of a delta that is in the range and was not yet read, and advance the position."""
-        revisions = [moment.revision for moment in segment.moments]
-
-        def find_time(revision: int) -> datetime:
-            index = min(bisect_left(revisions, revision), len(revisions) - 1)
-            return segment.moments[index].at if revisions else self.position.time or self._reader.chain.started_at
-
-        unread, last = max(segment.first, self.position.revision + 1), segment.last
-        first = unread
-        if isinstance(self._since, datetime):
-            first = max([first, *(moment.revision + 1 for moment in segment.moments if moment.at < self._since)])
-        if isinstance(self._until, datetime):
-            last = max([unread - 1, *(moment.revision for moment in segment.moments if moment.at <= self._until)])
-        elif self._until is not None:
-            last = min(last, self._until)
+        chain = self._reader.chain
+        times = DeltaTimes(segment, self.position.time, chain.started_at)
+        first, last = times.find_range(self._since, self._until)
+        unread = self.position.revision + 1
         # If the first revision after the end time is undated, it may have been written before that time.
         last_undated = last + isinstance(self._until, datetime)
         gaps = [
-            HistoryGap(
-                kind=GapKind.UNDATED,
-                reason=f"revisions {begin} to {end} were written while no leader was recording changes",
-                start=find_time(begin - 1) if begin > segment.first else self.position.time,
-                end=find_time(end),
-                first_revision=begin,
-                last_revision=end,
-            )
-            for begin, end in sorted(segment.undated, reverse=True)
-            if end >= first and begin <= last_undated
+            gap
+            for gap in reversed(times.undated)
+            if gap.last_revision >= max(first, unread) and gap.first_revision <= last_undated
         ]
         for change in segment.changes:
-            if change.revision > last:
-                break
-            if change.revision < unread:
+            revision = change.revision
+            if not unread <= revision <= last:
                 continue
-            time = find_time(change.revision)
-            kind = self._classifier.classify(change, time)
-            if change.revision < first:
+            # Changes before the range are classified too, because they show which keys exist.
+            kind = self._classifier.classify(change, times.find_earliest_time(revision))
+            if revision < first:
                 continue
-            while gaps and gaps[-1].first_revision <= change.revision:
+            while gaps and gaps[-1].first_revision <= revision:
                 yield gaps.pop()
-            yield TimedChange(
-                time=time,
-                revision=change.revision,
-                chain=self._reader.chain,
-                key=change.key,
-                kind=kind,
-                value=change.value,
-            )
+            time = times.find_time(revision)
+            yield TimedChange(time=time, revision=revision, chain=chain, key=change.key, kind=kind, value=change.value)
         yield from reversed(gaps)
         self.is_finished = last < segment.last
-        self.position = ChainPosition(revision=segment.last, time=find_time(segment.last))
+        self.position = ChainPosition(revision=segment.last, time=times.find_time(segment.last))
 
 
 def _find_unrecorded_end(backups: BackupStore, reader: ChainReader, end: ChainPosition) -> Iterator[HistoryGap]:
     """Yield a gap if the newest full backup shows that the cluster kept changing long after the last delta."""
-    if end.time is None:
+    if end.time is None or end.revision < reader.last_revision:
         return
     full = next(iter_base_backups(backups, since=end.time + _MAX_DELTA_DELAY), None)
     if full is not None and (full.cluster_id != reader.chain.cluster_id or full.revision > end.revision):

@@ -11,6 +11,9 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.deltas.chain import DeltaChainId
 
+#: An inclusive limit of a range: a time, a revision, or None for no limit.
+Bound = datetime | int | None
+
 
 class ChangeKind(StrEnum):
     """The effect of a change on its key."""

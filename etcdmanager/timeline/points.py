@@ -24,16 +24,10 @@ def find_point_by_time(backups: BackupStore, at: datetime) -> TimelinePoint:
     Raises:
         NotFoundError: If every backup is newer than `at`.
     """
-    point = None
-    try:
-        found = RestorePointFinder(backups).find_by_time(at, nearest=True)
-    except NotFoundError as error:
-        if error.code not in {"no-deltas", "time-not-covered"}:
-            raise
-    else:
-        point = _convert_restore_point(found)
-        if found.is_complete:
-            return point
+    found = _find_in_deltas(backups, at)
+    point = _convert_restore_point(found) if found else None
+    if point and found and found.is_complete:
+        return point
     listed = _list_backups(backups)
     full = next((backup for backup in reversed(listed) if backup.taken_at <= at), None)
     if full is not None and (point is None or full.taken_at > point.time):
@@ -89,6 +83,20 @@ def find_point_by_revision(backups: BackupStore, revision: int, chain: DeltaChai
             code="revision-not-covered",
             hint="to see the revisions of the full backups, run: etcd-manager list-backups",
         ) from error
+
+
+def _find_in_deltas(backups: BackupStore, at: datetime) -> RestorePoint | None:
+    try:
+        found = RestorePointFinder(backups).find_by_time(at, nearest=True)
+    except NotFoundError as error:
+        if error.code not in {"no-deltas", "time-not-covered"}:
+            raise
+        return None
+    full = found.path.full
+    if full.key_id and not backups.keys().keys:
+        # Without a key, every delta would be reported as a gap. Decrypting raises the error that asks for the key.
+        next(backups.decrypt_snapshot(full.name, backups.stream_snapshot(full.name)))
+    return found
 
 
 def _find_backup_with_revision(backups: BackupStore, revision: int, chain: DeltaChainId | None) -> TimelinePoint | None:

@@ -14,12 +14,13 @@ from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
 from etcdmanager.deltas.segment import KeyFilter
 from etcdmanager.deltas.store import DeltaStore
-from etcdmanager.timeline.changes import Bound, iter_changes
-from etcdmanager.timeline.model import ChangeKind, GapKind, HistoryGap, KeyState, TimedChange, TimelinePoint
+from etcdmanager.timeline.changes import iter_changes
+from etcdmanager.timeline.model import Bound, ChangeKind, GapKind, HistoryGap, KeyState, TimedChange, TimelinePoint
 from etcdmanager.timeline.points import find_latest_state, find_point_by_revision, find_point_by_time
 from etcdmanager.timeline.state import OverlaidKeyspace, open_full_backup
 
 __all__ = [
+    "Bound",
     "ChangeKind",
     "GapKind",
     "HistoryGap",
@@ -65,7 +66,7 @@ class Timeline:
     def changes(
         self, *, since: Bound, until: Bound, select: KeyFilter, chain: DeltaChainId | None = None
     ) -> Iterator[TimedChange | HistoryGap]:
-        """Yield the changes to the keys that pass `select`, oldest first, with a `HistoryGap` wherever some are unknown.
+        """Yield the changes to the keys that pass `select`, oldest first, and a `HistoryGap` for each gap.
 
         `since` and `until` are inclusive times or revisions, and None is the start or end of the recorded history.
         `chain` limits the result to one delta chain. One delta is held in memory at a time.
