@@ -182,6 +182,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
 
         # Restore the data as of 15 minutes ago
         etcd-manager restore-backup --at 15m
+        etcd-manager restore-backup --before 18202994
 
         # Restore without a member whose machine is permanently down
         etcd-manager restore-backup latest --gone etcd-b

@@ -22,7 +22,11 @@ from etcdmanager.commands.cluster.membership_safety import find_member_status, i
 from etcdmanager.commands.common.latest_report import read_latest_report
 from etcdmanager.commands.common.leader_requests import new_request_id, request_backup_and_wait
 from etcdmanager.commands.common.target import Target, add_cluster_arguments, current_user, resolve_target
-from etcdmanager.commands.recovery.restore_point import add_point_in_time_options, create_point_in_time_backup
+from etcdmanager.commands.recovery.restore_point import (
+    add_point_in_time_options,
+    create_point_in_time_backup,
+    get_requested_point,
+)
 from etcdmanager.config.spec import KOPS_NAMES
 from etcdmanager.control.backup_request import BackupRequest
 from etcdmanager.status.formatting import format_count, format_size
@@ -72,7 +76,7 @@ def run(arguments: argparse.Namespace) -> None:
     until = parse_pin_expiry(keep or "", where="--keep")
     target = resolve_target(arguments, etcd)
     require_cluster(target.store)  # Fail early so that nothing is written to a mistyped store URL.
-    if arguments.at:
+    if get_requested_point(arguments):
         _create_point_in_time_backup(arguments, target)
         return
     now = datetime.now(UTC)

@@ -31,7 +31,7 @@ from agents.cli.core import CommonOptions, get_common_options, print_result
 from agents.cli.progress import StepReporter
 from agents.codec.encode import encode_attributes
 from agents.diagnostics.diagnosis import try_observe, value_or_none
-from agents.errors import SpecError, VerificationError
+from agents.errors import NotFoundError, SpecError, VerificationError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.backups.preflight import RestoreCandidate, build_restore_candidate
@@ -75,6 +75,7 @@ from etcdmanager.commands.recovery.restore_point import (
     build_point_in_time_plan_document,
     create_backup_for_plan,
     format_point_in_time_plan,
+    get_requested_point,
     plan_point_in_time_restore,
     resolves_to_latest_full_backup,
 )
@@ -151,26 +152,26 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Restore a backup, or only show the plan."""
-    options = get_common_options(arguments)
-    if not arguments.at and set(arguments.words) <= set(ETCD_CLUSTER_NAMES):
+    options, at = get_common_options(arguments), get_requested_point(arguments)
+    if not at and set(arguments.words) <= set(ETCD_CLUSTER_NAMES):
         raise SpecError(
             "no backup specified",
             code="usage",
             hint="specify latest, a name from `etcd-manager list-backups`, or a point in time with --at",
         )
-    etcd, backup_name = parse_etcd_and_backup(arguments, default="" if not arguments.at else "latest")
+    etcd, backup_name = parse_etcd_and_backup(arguments, default="latest" if at else "")
     target = resolve_target(arguments, etcd)
     control = target.control
     allowed = get_confirmation_mode(arguments, target.cluster)
     if backup_name == AUTO:
-        backup_name = "latest" if is_latest_alias(arguments.at) else find_backup_before(target.backups, arguments.at)
-    elif arguments.at and backup_name != "latest":
+        backup_name = "latest" if is_latest_alias(at) else find_backup_before(target.backups, at)
+    elif at and backup_name != "latest":
         raise SpecError(
-            f"cannot combine the backup name {backup_name} with --at: specify only one of them",
+            f"cannot combine the backup name {backup_name} with --at or --before: specify only one of them",
             code="usage",
             hint="to restore the last backup before a point in time, pass `auto` as the backup name: auto --at TIME",
         )
-    elif arguments.at and not resolves_to_latest_full_backup(target, arguments.at):
+    elif at and not resolves_to_latest_full_backup(target, at):
         return _restore_to_point(target, control, arguments, options, allowed)
     # Skip verifying the backup on this machine if the restore is already confirmed and the command will wait for its
     # result. Each member verifies the backup before anything is stopped, so corruption is still reported.
@@ -221,7 +222,7 @@ def _restore_to_point(
     ]
     if allowed is ConfirmationMode.PLAN:
         confirm_options = format_confirm_options(plan.judgement, target, arguments)
-        confirm_line = f"To proceed: etcd-manager restore-backup {target.etcd} --at {plan.exact} {confirm_options}"
+        confirm_line = f"To proceed: etcd-manager restore-backup {target.etcd} {plan.option} {confirm_options}"
         document = build_point_in_time_plan_document(plan) | {
             "refused": build_refusal_documents(plan.judgement.refused)
         }
@@ -234,6 +235,16 @@ def _restore_to_point(
     restore_plan = _build_plan(target, control, backup, arguments, verify=not arguments.wait, point=plan)
     require_restore_allowed(restore_plan.judgement)
     return _queue_and_watch(restore_plan, control, arguments, options)
+
+
+def _resolve_backup(backups: BackupStore, name: str, stored: Sequence[ListedBackup]) -> ListedBackup:
+    """Find a backup by name. A number that matches no name is probably a revision, so the error explains that form."""
+    try:
+        return backups.resolve(name, stored)
+    except NotFoundError as error:
+        if name.isdecimal():
+            error.hint = f"if {name} is a revision, pass --before {name} to undo its change, or --at {name} to keep it"
+        raise
 
 
 def _build_plan(
@@ -258,7 +269,7 @@ def _build_plan(
     """
     backups = target.backups
     stored = backups.list()
-    listed = backups.resolve(backup_name, stored)
+    listed = _resolve_backup(backups, backup_name, stored)
     started = time.monotonic()
     from_manifest = None if verify else load_verified_from_manifest(backups, listed)
     if from_manifest is not None and from_manifest.manifest is not None and not from_manifest.manifest.etcd_cluster:

@@ -1,6 +1,6 @@
 """Build a backup of a past time or revision from deltas, on this machine.
 
-This implements `restore-backup --at` and `backup-now --at`.
+This implements --at and --before for `restore-backup` and `backup-now`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from agents.codec.encode import encode, encode_attributes
 from agents.errors import NotFoundError, SpecError
 from agents.values.durations import format_age
-from agents.values.timestamps import format_timestamp
+from agents.values.timestamps import MICROSECOND, format_timestamp
 from etcdmanager.backups.preflight import RestoreCandidate, list_manifest_members
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.commands.common.node_config import etcd_binary_directories
@@ -44,17 +44,30 @@ class PointInTimePlan:
     exact: str
     #: Extra directories to search for etcd binaries.
     directories: tuple[str, ...] = ()
+    #: The first revision that is discarded, if --before named one, and otherwise 0.
+    before_revision: int = 0
+
+    @property
+    def option(self) -> str:
+        """The option that selects exactly this point in a later command."""
+        return f"--before {self.before_revision}" if self.before_revision else f"--at {self.exact}"
 
 
 def add_point_in_time_options(parser: argparse.ArgumentParser) -> None:
-    """Add --at, --nearest and --binaries."""
-    parser.add_argument(
+    """Add --at, --before, --nearest and --binaries."""
+    point = parser.add_mutually_exclusive_group()
+    point.add_argument(
         "--at",
         metavar="TIME|REVISION|latest",
         help=(
             "use the data as of a timestamp (2026-08-22T02:47:30Z), an age (15m), a revision, "
             "or the newest point in backups and deltas (latest, now)"
         ),
+    )
+    point.add_argument(
+        "--before",
+        metavar="REVISION|TIME",
+        help="like --at, but use the data from just before a revision or time that `etcd-manager log` printed",
     )
     parser.add_argument(
         "--nearest",
@@ -71,6 +84,39 @@ def add_point_in_time_options(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="search DIR for etcd and its tools, which --at needs; repeatable",
     )
+
+
+def get_requested_point(arguments: argparse.Namespace) -> str:
+    """Return the value of --at, or the value of --at that is equivalent to --before. Return "" if neither is set.
+
+    Raises:
+        SpecError: If the value of --before is invalid.
+    """
+    before = _parse_before(arguments)
+    if before is None:
+        return arguments.at or ""
+    return str(before - 1) if isinstance(before, int) else format_timestamp(before - MICROSECOND)
+
+
+def _parse_before(arguments: argparse.Namespace) -> int | datetime | None:
+    from etcdmanager.deltas.point_in_time import parse_restore_point
+
+    text = getattr(arguments, "before", None)
+    if text is None:
+        return None
+    now = datetime.now(UTC)
+    before = parse_restore_point(text, now=now, option="--before")
+    if isinstance(before, datetime):
+        _require_past(before, f"--before {text}", now)
+    elif before < 2:
+        raise SpecError(f"--before {text}: no data exists before revision 1", code="usage")
+    return before
+
+
+def _require_past(requested: datetime, option: str, now: datetime) -> None:
+    if requested > now:
+        current = format_timestamp(now.replace(microsecond=0))
+        raise SpecError(f"{option} is in the future; the current time is {current}", code="usage")
 
 
 def resolves_to_latest_full_backup(target: Target, at: str | None) -> bool:
@@ -120,6 +166,7 @@ def plan_point_in_time_restore(target: Target, control: ControlStore, arguments:
         ),
         exact=exact,
         directories=directories,
+        before_revision=before if isinstance(before := _parse_before(arguments), int) else 0,
     )
 
 
@@ -152,7 +199,7 @@ def _resolve_restore_path(
     """Return the point that --at selects, the manifest of its base backup, and the etcd binary directories."""
     from etcdmanager.backups.scratch_etcd import find_etcd_binaries
 
-    point = _find_point(arguments.at, target, nearest=arguments.nearest)
+    point = _find_point(arguments, target)
     name = point.path.full.name
     base = target.backups.read_manifest(name)
     if base is None:
@@ -171,10 +218,13 @@ def _resolve_restore_path(
     return point, base, directories
 
 
-def _find_point(at: str, target: Target, *, nearest: bool) -> RestorePoint:
+def _find_point(arguments: argparse.Namespace, target: Target) -> RestorePoint:
     from etcdmanager.commands.common.latest_report import read_latest_report
     from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
 
+    if isinstance(before := _parse_before(arguments), int):
+        return RestorePointFinder(target.backups).find_before_revision(before)
+    at = get_requested_point(arguments)
     if is_latest_alias(at):
         if (point := find_latest_point(target.backups).point) is None:
             raise NotFoundError(
@@ -187,19 +237,16 @@ def _find_point(at: str, target: Target, *, nearest: bool) -> RestorePoint:
     finder, requested = RestorePointFinder(target.backups), parse_restore_point(at, now=now)
     if isinstance(requested, int):
         return finder.find_by_revision(requested)
-    if requested > now:
-        raise SpecError(
-            f"--at {at} is in the future; the current time is {format_timestamp(now.replace(microsecond=0))}",
-            code="usage",
-        )
-    return finder.find_by_time(requested, told=encode(read_latest_report(target).deltas), nearest=nearest)
+    _require_past(requested, f"--at {at}", now)
+    return finder.find_by_time(requested, told=encode(read_latest_report(target).deltas), nearest=arguments.nearest)
 
 
 def format_point_in_time_plan(plan: PointInTimePlan) -> list[str]:
     """Return the plan's lines that describe the full backup and the deltas of a point-in-time restore."""
     path, at, now = plan.point.path, plan.point.at, plan.judgement.found.now
+    relation = f"the last one before {plan.before_revision}," if plan.before_revision else "the latest revision"
     return [
-        f"Revision {path.revision}, the latest revision as of {format_timestamp(at)} ({format_age(now - at)} ago)",
+        f"Revision {path.revision}, {relation} as of {format_timestamp(at)} ({format_age(now - at)} ago)",
         f"  full backup   {path.full.name}, revision {path.full.revision}",
         (
             f"  deltas        {len(path.spans)} from chain {path.lineage}: "
