@@ -3,8 +3,8 @@
 
     benchmarks/growth.py [--times 10]
 
-Each workload runs at a base size and at ten times that size. Cost is counted in Python bytecode instructions and store
-calls, which do not depend on the machine or its load. Exits with 1 if a cost grows faster than its input.
+Each workload runs at a base size and at ten times that size. Cost is counted in Python bytecode instructions and in
+peak allocated bytes, which do not depend on the machine's load. Exits with 1 if a cost grows faster than its input.
 `tests/architecture/test_growth.py` runs the same checks.
 """
 
@@ -13,8 +13,9 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+import tracemalloc
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import FrameType
@@ -31,17 +32,29 @@ from etcdmanager.backups.meta import META, SNAPSHOT
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.control.history import ClusterHistory, HistoryEvent
-from etcdmanager.deltas.chain import RevisionSpan, find_covering_spans, group_contiguous_spans, last_reachable_revision
+from etcdmanager.deltas.chain import (
+    DeltaChainId,
+    RevisionSpan,
+    find_covering_spans,
+    group_contiguous_spans,
+    last_reachable_revision,
+)
+from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
+from etcdmanager.deltas.store import DeltaStore
+from etcdmanager.timeline.timeline import Timeline
 from nodeup.engine.graph import build_graph
 from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import Directory, File
 from nodeup.resources.image import ImageArchive
 from protokube.renewal.requests import select_requests_to_sign
-from tests.support.snapshot import bolt_database
+from tests.fakes.leader import make_upstream_meta
+from tests.support.snapshot import bolt_database, manifest, snapshot
 
 NOW = datetime(2026, 12, 24, tzinfo=UTC)
 #: Allowed factor above linear growth. At these sizes, an O(n log n) cost grows 13 times for ten times the input.
 GROWTH_TOLERANCE = 1.35
+#: Allowed factor above linear growth for memory, because dictionaries and sets grow by doubling.
+_MEMORY_TOLERANCE = 2
 
 if TYPE_CHECKING:
     from _typeshed import TraceFunction
@@ -52,18 +65,23 @@ WorkloadFactory = Callable[[int, Path], Callable[[], object]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GrowthMeasurement:
-    """The cost of a workload at two input sizes, in bytecode instructions."""
+    """The cost of a workload at two input sizes, in bytecode instructions and peak allocated bytes."""
 
     what: str
     size: int
     steps: int
     more_steps: int
     times: int
+    peak_bytes: int
+    more_peak_bytes: int
 
     @property
     def is_superlinear(self) -> bool:
-        """Return whether the cost grew faster than the input."""
-        return self.more_steps > GROWTH_TOLERANCE * self.times * self.steps
+        """Return whether the steps or the memory grew faster than the input."""
+        return (
+            self.more_steps > GROWTH_TOLERANCE * self.times * self.steps
+            or self.more_peak_bytes > _MEMORY_TOLERANCE * self.times * self.peak_bytes
+        )
 
 
 def prepare_key_count(size: int, room: Path) -> Callable[[], object]:
@@ -97,6 +115,43 @@ def prepare_delta_chain(size: int, room: Path) -> Callable[[], object]:
         last_reachable_revision(spans, after=0),
         group_contiguous_spans(spans, at_most=20),
     )
+
+
+def _write_changes(size: int, room: Path) -> Timeline:
+    """Write a full backup of `size` keys and `size` deltas, which update those keys in turn. Return their timeline."""
+    backups, chain = BackupStore(LocalStore(room / "store")), DeltaChainId(cluster_id=1, started_at=NOW)
+    name, content = f"{NOW:%Y-%m-%dT%H:%M:%SZ}-000001", snapshot(size)
+    backups.write_snapshot(name, [content])
+    backups.commit(name, make_upstream_meta(), replace(manifest(content), taken_at=NOW, revision=size + 1, keys=size))
+    for number in range(size):
+        revision = size + 2 + number
+        segment = DeltaSegment(
+            cluster_id=1,
+            first=revision,
+            last=revision,
+            changes=(Change(revision=revision, key=b"key%d" % number, value=b"v" * 100),),
+            moments=(RevisionTime(at=NOW + timedelta(seconds=number), revision=revision),),
+        )
+        DeltaStore(backups.store).write(chain, segment)
+    return Timeline(backups)
+
+
+def prepare_change_log(size: int, room: Path) -> Callable[[], object]:
+    """Return a workload that lists the changes in the newer half of the deltas, as `log` does."""
+    timeline, since = _write_changes(size, room), NOW + timedelta(seconds=size // 2)
+    return lambda: sum(1 for _ in timeline.changes(since=since, until=None, select=lambda _: True))
+
+
+def prepare_past_state(size: int, room: Path) -> Callable[[], object]:
+    """Return a workload that applies deltas to a full backup and reads every key, as `view` does."""
+    timeline = _write_changes(size, room)
+
+    def work() -> int:
+        point = timeline.resolve("latest", now=NOW + timedelta(seconds=size))
+        with timeline.open_state(point, scratch=room) as state:
+            return sum(len(state.get(key).value) for key in state.keys(b"key"))
+
+    return work
 
 
 def prepare_history_read(size: int, room: Path) -> Callable[[], object]:
@@ -133,6 +188,8 @@ WORKLOADS: dict[str, WorkloadFactory] = {
     "keys of a database, counted": prepare_key_count,
     "backups in the store, expired": prepare_backup_expiry,
     "deltas, chained": prepare_delta_chain,
+    "changes in deltas, listed": prepare_change_log,
+    "keys and deltas of a past state, read": prepare_past_state,
     "events of the history, read": prepare_history_read,
     "files and images of a machine, ordered": prepare_resource_graph,
     "nodes that ask for certificates, answered": prepare_renewal_selection,
@@ -159,13 +216,33 @@ def count_instructions(work: Callable[[], object]) -> int:
     return count
 
 
+def measure_peak_bytes(work: Callable[[], object]) -> int:
+    """Return the highest amount of memory that `work` has allocated at one time."""
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
 def measure(what: str, *, size: int = 30, times: int = 10) -> GrowthMeasurement:
     """Measure a workload at both sizes, after a warm-up run that excludes the cost of imports and caches."""
-    counted = []
+    counted, peaks = [], []
     for each in (size, size, size * times):
         with tempfile.TemporaryDirectory() as work_dir:
-            counted.append(count_instructions(WORKLOADS[what](each, Path(work_dir))))
-    return GrowthMeasurement(what=what, size=size, steps=counted[1], more_steps=counted[2], times=times)
+            work = WORKLOADS[what](each, Path(work_dir))
+            counted.append(count_instructions(work))
+            peaks.append(measure_peak_bytes(work))
+    return GrowthMeasurement(
+        what=what,
+        size=size,
+        steps=counted[1],
+        more_steps=counted[2],
+        times=times,
+        peak_bytes=peaks[1],
+        more_peak_bytes=peaks[2],
+    )
 
 
 def main() -> int:
@@ -182,15 +259,16 @@ def main() -> int:
             str(result.steps),
             str(result.more_steps),
             f"{result.more_steps / result.steps:.1f}",
+            f"{result.more_peak_bytes / result.peak_bytes:.1f}",
             "MISSED" if result.is_superlinear else "",
         )
         for result in results
     ]
     print(
         format_table(
-            ("WORK", "SIZE", "STEPS", f"STEPS AT {options.times} x", "TIMES", ""),
+            ("WORK", "SIZE", "STEPS", f"STEPS AT {options.times} x", "TIMES", "MEMORY TIMES", ""),
             rows,
-            right={"SIZE", "STEPS", "TIMES"},
+            right={"SIZE", "STEPS", "TIMES", "MEMORY TIMES"},
         )
     )
     return 1 if any(result.is_superlinear for result in results) else 0

@@ -11,6 +11,4 @@ from benchmarks.growth import WORKLOADS, measure
 def test_cost_grows_linearly_with_input_size(workload: str) -> None:
     result = measure(workload)
 
-    assert not result.is_superlinear, (
-        f"{result.steps} steps for {result.size}, {result.more_steps} for {result.times} times as many"
-    )
+    assert not result.is_superlinear, result

@@ -1,0 +1,173 @@
+#!/usr/bin/env python3
+"""Measure `log`, `get --at`, `view` and `undelete` with a 400 MB database and a day of deltas in a directory store.
+
+    KUBE_APISERVER=PATH benchmarks/history.py [--megabytes 400] [--hours 24] [--rate 20] [--json]
+
+Each command runs once in a new process, and its result is checked. Exits with 1 if a command fails or misses its target.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import psutil
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from agents.cli.core import format_table
+from agents.host.local import LocalHost
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi
+from agents.stores.local import LocalStore
+from agents.values.timestamps import format_timestamp
+from benchmarks.history_data import (
+    CLUSTER,
+    DELETED_NAMESPACE,
+    DELETED_OBJECTS,
+    DELETION_AGE,
+    HistoryBuilder,
+    create_templates,
+)
+from etcdmanager.backups.store import BackupStore
+from tests.support.etcd_server import running_etcd
+from tests.support.kube_api_server import PROGRAM, running_api_server_on
+
+_SAMPLE_SECONDS = 0.1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommandMeasurement:
+    """The cost of one command."""
+
+    name: str
+    seconds: float
+    target_seconds: float
+    #: CPU time of the command and the servers that it started.
+    cpu_seconds: float
+    #: The command's peak RSS, which includes the pages of the unpacked database that it mapped.
+    rss_mib: int
+    #: The command's highest sampled RSS without mapped files.
+    heap_mib: int
+    #: The sum of the peak RSS of the servers that the command started.
+    servers_mib: int
+    #: "MISSED" if the command was too slow, "FAILED" if its result was wrong, and otherwise "".
+    problem: str
+
+
+def main() -> int:
+    """Run the benchmark and print the results."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--megabytes", type=int, default=400, help="size of the database")
+    parser.add_argument("--hours", type=int, default=24, help="period that the deltas cover")
+    parser.add_argument("--rate", type=int, default=20, help="changes per second")
+    parser.add_argument("--store", type=Path, help="build the store in this empty directory and keep it, for profiling")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    if not os.access(os.environ.get(PROGRAM, ""), os.X_OK):
+        raise SystemExit(f"set {PROGRAM} to the path of kube-apiserver")
+    with tempfile.TemporaryDirectory(prefix="history-", dir=os.environ.get("BENCH_DIR")) as directory:
+        results = measure_all(Path(directory), options)
+    load = round(os.getloadavg()[0], 1)
+    if options.json:
+        print(json.dumps({"load": load, "commands": [asdict(result) for result in results]}))
+    else:
+        header = ("COMMAND", "SECONDS", "TARGET", "CPU", "RSS MiB", "HEAP MiB", "SERVERS MiB", "")
+        rows = [tuple(map(str, asdict(result).values())) for result in results]
+        print(f"{format_table(header, rows, right=set(header[1:]))}\nload {load}")
+    return int(any(result.problem for result in results))
+
+
+def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMeasurement]:
+    """Build the store, and run each command against it. A small live cluster receives the undeleted objects."""
+    live, large, store = directory / "live", directory / "large", (options.store or directory / "store").absolute()
+    live.mkdir()
+    large.mkdir()
+    end = datetime.now(UTC).replace(microsecond=0)
+    with running_etcd(live) as etcd, running_api_server_on(live, etcd.url) as kubeconfig:
+        access = read_kubeconfig_access(LocalHost(), str(kubeconfig))
+        with KubeApi(access) as api:
+            templates = asyncio.run(create_templates(api, etcd))
+        builder = HistoryBuilder(
+            templates=templates, backups=BackupStore(LocalStore(store)), end=end, rate=options.rate, hours=options.hours
+        )
+        asyncio.run(builder.build(etcd, large, size_bytes=options.megabytes * 10**6))
+        # Times are relative to the end of the deltas, because building the store takes a while.
+        since, at = (format_timestamp(end - age) for age in (timedelta(hours=1), 2 * DELETION_AGE))
+        source = ["--backup-store", f"file://{store}"]
+        servers = [
+            *source,
+            "--scratch",
+            directory,
+            "--kube-apiserver",
+            os.environ[PROGRAM],
+            "--binaries",
+            etcd.binaries,
+        ]
+        get = ["get", "deployment/obj-0000002", "--namespace", DELETED_NAMESPACE, "--at", at, "-o", "yaml", *servers]
+        undelete = ["undelete", f"namespace/{DELETED_NAMESPACE}", "--kubeconfig", kubeconfig, *servers]
+        results = [
+            measure("log --since 1h", 3, ["log", "--since", since, *source], expect="deleted"),
+            measure("get --at", 10, get, expect="kind: Deployment"),
+            measure("view", 30, ["view", "--at", at, *servers, "--", "echo", "is-ready"], expect="is-ready"),
+            measure("undelete", 60, [*undelete, "--yes", "--cluster", CLUSTER], expect=DELETED_NAMESPACE),
+        ]
+        with KubeApi(access) as api:
+            paths = ("/api/v1/{}/configmaps", "/api/v1/{}/secrets", "/apis/apps/v1/{}/deployments")
+            count = sum(1 for path in paths for _ in api.iter_objects(path.format(f"namespaces/{DELETED_NAMESPACE}")))
+    if count != DELETED_OBJECTS:
+        print(f"undelete recreated {count} of {DELETED_OBJECTS} objects", file=sys.stderr)
+        results[-1] = replace(results[-1], problem="FAILED")
+    return results
+
+
+def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, expect: str) -> CommandMeasurement:
+    """Run an etcd-manager command, whose output must contain `expect`."""
+    peaks: dict[int, int] = {}
+    heap, before, started = 0, os.times(), time.monotonic()
+    with tempfile.TemporaryFile("w+") as output:
+        process = psutil.Popen([sys.executable, "-m", "etcdmanager.cli", *words], stdout=output, stderr=output)
+        while process.poll() is None:
+            with suppress(psutil.Error, OSError, KeyError):
+                heap = max(heap, _read_memory_mib(process.pid)["RssAnon"])
+                for member in (process, *process.children(recursive=True)):
+                    peaks[member.pid] = _read_memory_mib(member.pid)["VmHWM"]
+            with suppress(psutil.TimeoutExpired):
+                process.wait(_SAMPLE_SECONDS)
+        seconds, after = time.monotonic() - started, os.times()
+        output.seek(0)
+        text = output.read()
+    problem = "MISSED" if seconds > target_seconds else ""
+    if process.returncode or expect not in text:
+        print(f"etcd-manager {name} failed with exit code {process.returncode}:\n{text[-4000:]}", file=sys.stderr)
+        problem = "FAILED"
+    cpu = after.children_user + after.children_system - before.children_user - before.children_system
+    return CommandMeasurement(
+        name=name,
+        seconds=round(seconds, 1),
+        target_seconds=target_seconds,
+        cpu_seconds=round(cpu, 1),
+        rss_mib=peaks.pop(process.pid, 0),
+        heap_mib=heap,
+        servers_mib=sum(peaks.values()),
+        problem=problem,
+    )
+
+
+def _read_memory_mib(pid: int) -> dict[str, int]:
+    lines = (line.split() for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    return {words[0].rstrip(":"): int(words[1]) >> 10 for words in lines if words[-1] == "kB"}
+
+
+if __name__ == "__main__":
+    sys.exit(main())
