@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     size = _read_database_size(changes.target)
     groups = {"resource": tally.by_resource, "namespace": tally.by_namespace, "writer": tally.by_writer}
     ranked = {title: _rank(group, arguments.sort, arguments.limit) for title, group in groups.items()}
-    remaining = size and size.time_until_quota(tally.total.growth_bytes, period)
+    remaining = size.time_until_quota(tally.total.growth_bytes, period) if size else None
     lines = [f"{_format_usage_table(title, rows)}\n" for title, rows in ranked.items() if rows]
     lines += [f"warning: {gap}" for gap in gaps]
     lines.append(

@@ -1,4 +1,4 @@
-"""Run `log` and `top` on the recorded history of a real etcd without Kubernetes."""
+"""Run `log` and `top` on the recorded history of a real etcd, without an API server."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from etcdmanager.cli import run_command_line
 from etcdmanager.objects.usage import DatabaseSize
-from tests.support.recorded_cluster import recorded_etcd
+from tests.support.recorded_cluster import RecordedCluster, recorded_etcd
 
 pytestmark = pytest.mark.etcd
 
@@ -24,6 +24,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
     with recorded_etcd(tmp_path_factory.mktemp("history")) as cluster:
         call, client = cluster.call, cluster.client
         call(client.put_many([(b"app/mode", b"blue"), (b"app/old", b"x" * 100), (b"app-2/\x1b[2J\n", b"")]))
+        _write_and_delete_custom_resource(cluster)
         start = cluster.sync() + 1
         call(client.put(b"app/mode", b"green"))
         call(client.delete(b"app/old"))
@@ -32,6 +33,20 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
             call(client.put_many([(b"bulk/%02d%02d" % (batch, n), b"v") for n in range(100)]))
         cluster.sync()
         return cluster.store_directory, start
+
+
+def _write_and_delete_custom_resource(cluster: RecordedCluster) -> None:
+    names = {"plural": "widgets", "kind": "Widget", "shortNames": ["wd"]}
+    definition = {"spec": {"group": "example.com", "scope": "Namespaced", "names": names}}
+    definition_key = b"/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com"
+    key = b"/registry/example.com/widgets/shop/blue"
+    cluster.call(cluster.client.put(definition_key, json.dumps(definition).encode()))
+    cluster.call(cluster.client.put(b"/registry/example.com/widgets/shop/corrupt", b"not an object"))
+    for size in (1, 2):
+        widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "blue"}, "size": size}
+        cluster.call(cluster.client.put(key, json.dumps(widget).encode()))
+    for deleted in (key, definition_key):
+        cluster.call(cluster.client.delete(deleted))
 
 
 @pytest.fixture
@@ -58,6 +73,20 @@ def test_log_escapes_control_characters(store, capsys) -> None:
 def test_first_diff_is_against_the_version_before_the_range(history, store, capsys) -> None:
     assert run_command_line(["log", "app/mode", "--diff", "--since", str(history[1]), *store]) == 0
     assert "\n-blue\n+green\n" in capsys.readouterr().out
+
+
+def test_custom_resource_is_found_by_the_short_name_of_its_deleted_definition(store, capsys) -> None:
+    assert run_command_line(["log", "wd", "blue", "-n", "shop", "--diff", *store]) == 0
+    output = capsys.readouterr()
+    assert {"-size: 1", "+size: 2", "-size: 2"} <= set(output.out.splitlines())
+    assert "etcd-manager undelete widgets.example.com/blue --namespace shop" in output.err
+
+
+def test_undecodable_object_fails_the_diff_but_does_not_hide_other_objects(store, capsys) -> None:
+    assert run_command_line(["log", "-n", "shop", "--diff", *store]) == 6
+    output = capsys.readouterr().out
+    assert "# cannot show this change" in output
+    assert "+size: 2" in output
 
 
 def test_empty_log_suggests_a_next_step(store, capsys) -> None:

@@ -21,8 +21,10 @@ pytestmark = pytest.mark.slow
 ARGUMENTS = ("--watch-cache=false",)
 #: These types are not served by default in every supported version.
 OPTIONAL = {"certificates.k8s.io", "resource.k8s.io", "admissionregistration.k8s.io", "coordination.k8s.io"}
-#: kube-apiserver crashes if the name of an APIService is not VERSION.GROUP.
+#: Probes are written straight to etcd, without validation. kube-apiserver crashes if the name of an APIService is not
+#: VERSION.GROUP, or if a priority level has no spec.
 PROBE = "v1.probe.example.com"
+PROBE_SPECS = {"PriorityLevelConfiguration": {"type": "Limited", "limited": {"limitResponse": {"type": "Reject"}}}}
 SECRETS = "/api/v1/namespaces/shop/secrets"
 
 
@@ -87,7 +89,8 @@ def test_api_server_finds_every_type_under_the_computed_key(cluster: RecordedClu
             namespace = "probes" if resource["namespaced"] else ""
             name = ObjectKey(resource["name"], "" if group == "events.k8s.io" else group, namespace, PROBE)
             metadata = {"name": PROBE, "namespace": namespace, "uid": version}
-            value = json.dumps({"apiVersion": version, "kind": resource["kind"], "metadata": metadata})
+            spec = PROBE_SPECS.get(resource["kind"], {})
+            value = json.dumps({"apiVersion": version, "kind": resource["kind"], "metadata": metadata, "spec": spec})
             cluster.call(cluster.client.put(name.etcd_key, value.encode()))
             scope = f"/namespaces/{namespace}" if namespace else ""
             assert api.get(f"{_path(version)}{scope}/{resource['name']}/{PROBE}")["metadata"]["uid"] == version
