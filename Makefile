@@ -80,6 +80,7 @@ test-machines: $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-i
 test-kubernetes: $(VENV) $(ETCD)  ## boot a two-node Kubernetes cluster from user data (needs root)
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/apiserver/test_real_api_server.py
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/undelete/test_real_cluster.py -k "with_its_contents or second_run"
+	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/objects/test_real_api_server.py
 	$(PYTEST) -s tests/kubernetes/test_cluster.py
 
 test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, with the real kops if KOPS is set (needs root)
