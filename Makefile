@@ -81,6 +81,7 @@ test-kubernetes: $(VENV) $(ETCD)  ## boot a two-node Kubernetes cluster from use
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/apiserver/test_real_api_server.py
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/undelete/test_real_cluster.py -k "with_its_contents or second_run"
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/objects/test_real_api_server.py
+	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/contents/test_real_api_server.py
 	$(PYTEST) -s tests/kubernetes/test_cluster.py
 
 test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, with the real kops if KOPS is set (needs root)

@@ -18,6 +18,7 @@ from etcdmanager.commands.contents.data_source import (
 )
 from etcdmanager.commands.contents.key_selection import (
     add_object_arguments,
+    require_objects,
     resolve_selection,
 )
 from etcdmanager.commands.contents.open_backup import add_revision_option
@@ -56,7 +57,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     positionals = split_positionals(arguments, [arguments.backup, arguments.prefix, *arguments.names])
     with open_source(arguments, choose_source(arguments, positionals)) as keys:
         selection = resolve_selection(arguments, positionals, [keys])
-        sizes = {key: keys.stored_bytes(key) for key in selection.list_keys(keys)}
+        names = require_objects(arguments, keys, selection) if selection.selectors else selection.list_keys(keys)
+        sizes = {key: keys.stored_bytes(key) for key in names}
         prefix = selection.prefixes[0] if len(selection.prefixes) == 1 else REGISTRY
         _print_groups(arguments, sizes, prefix, keys.revision)
     return ExitCode.OK

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import logging
+import os
 import re
 import shlex
 import sys
@@ -28,8 +28,6 @@ from etcdmanager.timeline.timeline import Timeline
 if TYPE_CHECKING:
     from etcdmanager.apiserver.decoder import ObjectDecoder
     from etcdmanager.timeline.timeline import KeyState
-
-log = logging.getLogger(__name__)
 
 _BUILT_IN_NAMES = frozenset({"all", *(name for known in BUILT_IN_TYPES for name in known.names)})
 _TYPE_OR_OBJECT = re.compile(r"([A-Za-z][A-Za-z0-9-]*)([.,][A-Za-z0-9.,-]*)?(/[^/]*)?")
@@ -96,9 +94,9 @@ def split_positionals(
     backups: list[str] = []
     error = None
     while words and len(backups) < max_backups:
-        is_backup = _is_backup(words[0], words[1:])
-        if len(words) <= min_words and not _is_backup_name(words[0]):
+        if len(words) <= min_words and not _is_certainly_backup(words[0]):
             break
+        is_backup = _is_backup(words[0], words[1:])
         if is_backup is None:
             error = _find_backup_error(arguments, words[0])
             is_backup = error is None
@@ -141,7 +139,7 @@ def open_source(arguments: argparse.Namespace, source: DataSource, *, is_baselin
         timeline = Timeline(target.backups)
         point = timeline.resolve(source.text, now=target.now())
         if point.gap is not None:
-            log.warning("%s", point.gap)
+            print(f"warning: {point.gap}", file=sys.stderr)
         with timeline.open_state(point, scratch=Path(arguments.scratch)) as state:
             yield state
         if not get_common_options(arguments).json:
@@ -189,17 +187,18 @@ def _format_time(time: datetime) -> str:
     return format_timestamp(time.replace(microsecond=0))
 
 
-def _is_backup_name(word: str) -> bool:
+def _is_certainly_backup(word: str) -> bool:
+    # Unlike Path.is_file, os.path.isfile does not raise an error for a key that is too long to be a path.
+    if is_file_source(word) and os.path.isfile(word):  # noqa: PTH113
+        return True
     return word == "-" or word.lower() in {*LATEST_ALIASES, "oldest"} or bool(re.match(r"\d{4}-\d\d", word))
 
 
 def _is_backup(word: str, following: Sequence[str]) -> bool | None:
     """Return whether a positional argument names a backup, or None if only the store can tell."""
-    if _is_backup_name(word):
+    if _is_certainly_backup(word) or (following and following[0].startswith("/")):
         return True
     if is_file_source(word) and word != "/" and source_may_exist(Path(word)):
-        return True
-    if following and following[0].startswith("/"):
         return True
     if word in {"", "/"} or word.startswith("/registry"):
         return False

@@ -107,11 +107,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         # kubectl would read an index among the manifests as an object, and fail.
         if not as_yaml:
             _write_private_file(out / INDEX, dump_json(index).encode())
+        noun = ("manifest" if as_yaml else "value") + ("" if len(items) == 1 else "s")
         print_result(
             get_common_options(arguments),
             "BackupExtract",
             {"directory": str(out), **index},
-            f"wrote {len(items)} {'manifests' if as_yaml else 'values'} at revision {keys.revision} to {out}",
+            f"wrote {len(items)} {noun} at revision {keys.revision} to {out}",
         )
     return ExitCode.OK
 

@@ -1,0 +1,72 @@
+"""Find and merge kubeconfigs as kubectl does, and run credential plugins. No request is sent."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from pathlib import Path
+
+import pytest
+
+from agents.errors import AccessError, NotFoundError, SpecError
+from agents.host.local import LocalHost
+from agents.kube.access import KubeAccess, read_kubeconfig_access, read_merged_access
+from agents.kube.credential_plugin import run_credential_plugin
+from etcdmanager.commands.common.kube_access import open_cluster_api
+
+
+def write_kubeconfig(path: Path, name: str, **user: object) -> str:
+    document = {
+        "current-context": name,
+        "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
+        "clusters": [{"name": name, "cluster": {"server": f"https://{name}.invalid"}}],
+        "users": [{"name": name, "user": user}],
+    }
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(json.dumps(document))
+    return str(path)
+
+
+def find_server(kubeconfig: str | None = None, context: str | None = None) -> str:
+    return open_cluster_api(argparse.Namespace(kubeconfig=kubeconfig, context=context)).server
+
+
+def run_plugin(directory: Path, script: str) -> KubeAccess:
+    plugin = directory / "plugin"
+    plugin.write_text(f"#!/bin/sh\n{script}\n")
+    plugin.chmod(0o700)
+    settings = {"command": "./plugin", "args": ["a b"], "env": [{"name": "SUFFIX", "value": "c"}]}
+    path = write_kubeconfig(directory / "config", "prod", exec=settings)
+    return read_merged_access(LocalHost(), [path], run_plugin=run_credential_plugin)
+
+
+def test_kubeconfig_is_chosen_in_the_order_of_kubectl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("KUBECONFIG", raising=False)
+    write_kubeconfig(tmp_path / ".kube/config", "home")
+    first, second = (write_kubeconfig(tmp_path / name, name) for name in ("first", "second"))
+    assert find_server() == "https://home.invalid"
+
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/missing:{first}::{second}")
+    assert find_server() == "https://first.invalid"
+    assert find_server(context="second") == find_server(second) == "https://second.invalid"
+    with pytest.raises(SpecError, match="named 'third', found first, second"):
+        find_server(context="third")
+
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/missing")
+    with pytest.raises(NotFoundError, match="no kubeconfig found"):
+        find_server()
+
+
+def test_plugin_gets_its_arguments_and_environment_but_daemons_do_not_run_it(tmp_path: Path) -> None:
+    access = run_plugin(tmp_path, """printf '{"status": {"token": "%s"}}' "$1-$SUFFIX" """)
+
+    assert access.token.reveal() == b"a b-c"
+    with pytest.raises(SpecError, match="exec is not supported"):
+        read_kubeconfig_access(LocalHost(), str(tmp_path / "config"))
+
+
+@pytest.mark.parametrize(("script", "message"), [("exit 7", "exit code 7"), ("echo {}", "neither a token nor")])
+def test_plugin_failure_is_reported(tmp_path: Path, script: str, message: str) -> None:
+    with pytest.raises(AccessError, match=message):
+        run_plugin(tmp_path, script)
