@@ -45,6 +45,7 @@ def test_commands_are_extracted_from_incident_runbook() -> None:
 
     assert len(found) > 30
     assert ("etcd-manager", "restore-backup", "2026-12-18T00:32:18Z-716333", "--gone", "etcd-b") in found
+    assert ("etcd-manager", "undelete", "namespace/shop") in found
 
 
 @pytest.mark.parametrize("package", ["agents", "nodeup", "protokube", "etcdmanager"])
