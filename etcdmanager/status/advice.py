@@ -46,7 +46,18 @@ POSITIONAL_CLUSTER_SUBCOMMANDS = (
         "watch",
     ),
 )
-OPTION_CLUSTER_SUBCOMMANDS = ("add-backup", "browse", "diff", "dump", "extract", "get")
+OPTION_CLUSTER_SUBCOMMANDS = (
+    "add-backup",
+    "browse",
+    "diff",
+    "dump",
+    "extract",
+    "get",
+    "log",
+    "top",
+    "undelete",
+    "view",
+)
 _CLUSTER_NAMES = tuple(row.kops_name for row in KOPS_CLUSTERS)
 _KOPS_NAMES = {row.cluster_name: row.kops_name for row in KOPS_CLUSTERS}
 _WITH_KOPS = re.compile(r" \(with kops: [^()]*\)")

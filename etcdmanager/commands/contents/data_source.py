@@ -170,8 +170,8 @@ def open_object_decoder(arguments: argparse.Namespace) -> AbstractContextManager
 
 
 def format_cluster_options(arguments: argparse.Namespace) -> list[str]:
-    """Return the options with which the user selected the cluster, for a command that a hint suggests."""
-    names = ("state", "name", "backup_store", "config", "key_file", *(() if arguments.etcd == "main" else ("etcd",)))
+    """Return the options that selected the cluster, for a command in an error hint. The CLI adds --etcd to hints."""
+    names = ("state", "name", "backup_store", "config", "key_file")
     given = {name: get_option(arguments, name) for name in names}
     return [f"--{name.replace('_', '-')} {shlex.quote(value)}" for name, value in given.items() if value]
 
