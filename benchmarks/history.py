@@ -90,7 +90,9 @@ def main() -> int:
 
 def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMeasurement]:
     """Build the store, and run each command against it. A small live cluster receives the undeleted objects."""
-    live, large, store = directory / "live", directory / "large", (options.store or directory / "store").absolute()
+    live, large = directory / "live", directory / "large"
+    # Commands derive the cluster's name from the layout of a kops state store.
+    store = (options.store or directory).absolute() / CLUSTER / "backups/etcd/main"
     live.mkdir()
     large.mkdir()
     end = datetime.now(UTC).replace(microsecond=0)
@@ -120,7 +122,7 @@ def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMea
             measure("log --since 1h", 3, ["log", "--since", since, *source], expect="deleted"),
             measure("get --at", 10, get, expect="kind: Deployment"),
             measure("view", 30, ["view", "--at", at, *servers, "--", "echo", "is-ready"], expect="is-ready"),
-            measure("undelete", 60, [*undelete, "--yes", "--cluster", CLUSTER], expect=DELETED_NAMESPACE),
+            measure("undelete", 60, [*undelete, "--yes", "--cluster", CLUSTER], expect="Recreated"),
         ]
         with KubeApi(access) as api:
             paths = ("/api/v1/{}/configmaps", "/api/v1/{}/secrets", "/apis/apps/v1/{}/deployments")
