@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from agents.cli.suggestions import did_you_mean
 from agents.errors import SpecError
 from etcdmanager.objects.resource_types import BUILT_IN_TYPES, ResourceType, built_in_type, custom_resource_type
 
@@ -225,7 +224,7 @@ def _check_unknown_type(type_name: str, resource: str, types: Sequence[ResourceT
         is_typo = "." not in _split_type_name(type_name.lower())[1]
     else:
         closest = difflib.get_close_matches(resource, names, n=1)
-        suggestion = f"; did you mean {closest[0]}?" if closest else did_you_mean(resource, names)
+        suggestion = f"; did you mean {closest[0]}?" if closest else ""
         is_typo = bool(difflib.get_close_matches(resource, names, n=1, cutoff=_TYPO_SIMILARITY))
     if is_typo or not resource.endswith("s"):
         msg = f"unknown resource type {type_name!r}{suggestion}"
