@@ -3,7 +3,7 @@
 
     KUBE_APISERVER=PATH benchmarks/history.py [--megabytes 400] [--hours 24] [--rate 20] [--json]
 
-Each command runs once in a new process, and its result is checked. Exits with 1 if a command fails or misses its target.
+Each command runs once in a new process, and its result is checked. Exits with 1 after a failure or a missed target.
 """
 
 from __future__ import annotations
