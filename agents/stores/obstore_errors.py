@@ -54,8 +54,11 @@ _NO_IDENTITY_HINT = (
     "service account or managed identity to the machine"
 )
 #: Matches the errors of Azure, S3 and Google for an object under a retention policy. By status code alone they would
-#: look like conflicts.
-_IMMUTABLE = re.compile(r"immutable|ObjectLocked|RetentionPolicyNotMet|retention policy", re.IGNORECASE)
+#: look like conflicts. A single word is not enough, because other responses contain the bucket's name and the key.
+_IMMUTABLE = re.compile(
+    r'(<Code>|"reason": ?")(BlobImmutable|ObjectLocked|RetentionPolicyNotMet)|\bis immutable|retention policy',
+    re.IGNORECASE,
+)
 #: Error codes for an object in an archive tier. Azure sends them with status 409, which obstore reports as "already
 #: exists".
 _ARCHIVED = frozenset({"InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"})

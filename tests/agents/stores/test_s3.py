@@ -314,6 +314,17 @@ def test_error_keywords_in_store_url_do_not_affect_error_type() -> None:
         open_store("s3://immutable/NoSuchBucket", environment={"S3_ENDPOINT": server.url, **KEYS}).create("lock", b"1")
 
 
+@pytest.mark.parametrize(
+    ("status", "code", "expected"), [(404, "NoSuchKey", NotFoundError), (503, "SlowDown", TransientError)]
+)
+def test_bucket_named_immutable_is_not_mistaken_for_retention_policy(
+    status: int, code: str, expected: type[Exception]
+) -> None:
+    body = f"<Error><Code>{code}</Code><Resource>/immutable-backups/objectlocked/lock</Resource></Error>".encode()
+    with http_server(lambda _: FakeResponse(status=status, body=body)) as server, pytest.raises(expected):
+        open_s3_store(server).read("lock")
+
+
 def test_s3_error_code_conditional_request_conflict_is_raised_as_conflict_error() -> None:
     in_progress = FakeResponse(status=409, body=error_document("ConditionalRequestConflict"))
     with http_server(lambda _: in_progress) as server, pytest.raises(ConflictError):
