@@ -11,7 +11,8 @@ object:
     delete                       may be denied: backups are then kept forever, which is harmless
 
 A service that checks and writes non-atomically may pass by luck. A store that passes is therefore probably safe, and a
-store that fails is certainly unsafe.
+store that accepts a wrong write is certainly unsafe. A rejected write may be a passing fault of the service or a proxy.
+A manager repeats the check in that case, because a failure switches the cluster to the election by majority for good.
 
 A manager runs the check once, before it first acquires the lock in a store, and records the success in its data
 directory. Programs that only read the store never run it. A store that failed is checked again every hour, because
@@ -22,6 +23,7 @@ over a lock that others renew there.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -71,6 +73,13 @@ _CHECK_VERSION = 1
 RECHECK_INTERVAL = timedelta(hours=1)
 #: Interval at which the check is repeated if it could not run, for example because the bucket does not exist yet.
 _RETRY_INTERVAL = timedelta(minutes=5)
+#: Pauses, in seconds, before the check is repeated after a rejected write. They delay no election, because a manager
+#: does not vote during the first 7 s after its start.
+_CONFIRMATION_PAUSES = (1.0, 4.0)
+
+
+class _WriteRejectedError(SpecError):
+    """The store rejected a conditional write that it should have accepted."""
 
 
 class ConditionalWriteCheck:
@@ -84,9 +93,11 @@ class ConditionalWriteCheck:
         path: str,
         *,
         elapsed: Callable[[], float] = boot_clock,
+        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         """Initialize the check. `path` is the file that records a successful check."""
         self._store, self._host, self._path, self._elapsed = store, host, path, elapsed
+        self._sleep = sleep
         service = {name: environment[name] for name in _SERVICE_VARIABLES if environment.get(name)}
         self._success_record = dump_json({"trial": _CHECK_VERSION, "store": store.url, "service": service})
         self._has_passed = False
@@ -127,10 +138,21 @@ class ConditionalWriteCheck:
         if self._refusal is not None:
             raise self._refusal
 
+    def _check_until_confirmed(self) -> None:
+        for pause in _CONFIRMATION_PAUSES:
+            try:
+                check_conditional_writes(self._store)
+            except _WriteRejectedError as error:
+                log.debug("repeating the conditional-write check in %.0f s: %s", pause, error)
+                self._sleep(pause)
+            else:
+                return
+        check_conditional_writes(self._store)
+
     def _run_check(self) -> bool:
         """Run the check and record a success. Return False if the store fails it or is too full to be checked."""
         try:
-            check_conditional_writes(self._store)
+            self._check_until_confirmed()
         except (SpecError, TransientError) as error:
             if isinstance(error, SpecError):
                 self._refusal = error
@@ -214,13 +236,10 @@ def _create_concurrently(store: Store, key: str) -> str:
     def race() -> str:
         with ThreadPoolExecutor(_CONCURRENT_CREATES, thread_name_prefix="store-proof") as pool:
             versions = [version for version in pool.map(create, range(_CONCURRENT_CREATES)) if version is not None]
-        if len(versions) != 1:
-            fault = (
-                "allows several concurrent clients to create the same object"
-                if versions
-                else "rejects creating an object that does not exist"
-            )
-            raise _build_unsupported_error(store, fault)
+        if not versions:
+            raise _build_unsupported_error(store, "rejects creating an object that does not exist", _WriteRejectedError)
+        if len(versions) > 1:
+            raise _build_unsupported_error(store, "allows several concurrent clients to create the same object")
         return versions[0]
 
     return _expect_success(store, key, "", race)
@@ -231,13 +250,14 @@ def _expect_success(store: Store, key: str, fault: str, write: Callable[[], str]
     try:
         return write()
     except ConflictError as error:
-        raise _build_unsupported_error(store, fault) from error
+        raise _build_unsupported_error(store, fault, _WriteRejectedError) from error
     except SpecError as error:
         if error.code != "store-unusable":
             raise
         if "NotImplemented" not in str(error):
             store.write(key, b"0")  # If this fails too, the cause is a setting such as the region, not the condition.
-        raise _build_unsupported_error(store, f"does not support conditional writes ({error})") from error
+        fault = f"does not support conditional writes ({error})"
+        raise _build_unsupported_error(store, fault, _WriteRejectedError) from error
 
 
 def _expect_conflict(store: Store, fault: str, write: Callable[[], str]) -> None:
@@ -260,9 +280,9 @@ def _delete_test_object(store: Store, key: str) -> None:
         log.info("failed to delete test object %s/%s: %s", store.url, key, error)
 
 
-def _build_unsupported_error(store: Store, fault: str) -> SpecError:
+def _build_unsupported_error(store: Store, fault: str, kind: type[SpecError] = SpecError) -> SpecError:
     scheme = store.url.partition("://")[0]
-    return SpecError(
+    return kind(
         f"{store.url} cannot hold the leader lock: it {fault}",
         code=STORE_UNFIT,
         hint=_HINTS_BY_SCHEME.get(scheme, _HINTS_BY_SCHEME[""]),

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from agents.clock import SystemClock
-from agents.errors import TransientError
+from agents.errors import AgentError, ConflictError, SpecError, TransientError
 from agents.host.local import LocalHost
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import STORE_FULL
@@ -90,3 +90,24 @@ def test_supports_lock_is_unknown_during_outage_and_keeps_its_result_afterwards(
 
     assert not check.supports_lock()
     assert ConditionalWriteCheck(MemoryStore(), {}, LocalHost(), f"{tmp_path}/other").supports_lock()
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        SpecError("RequestTimeout: the connection was idle", code="store-unusable"),
+        SpecError("NotImplemented: 501 from a proxy", code="store-unusable"),
+        ConflictError("ConditionalRequestConflict", code="store-conflict"),
+    ],
+)
+@pytest.mark.parametrize(("times", "is_supported"), [(2, True), (99, False)])
+def test_store_is_unfit_only_if_it_keeps_rejecting_writes(
+    tmp_path: Path, error: AgentError, times: int, *, is_supported: bool
+) -> None:
+    store = FaultyStore(MemoryStore(), Fault(method="replace_if_unchanged", error=error, times=times))
+    pauses: list[float] = []
+    check = ConditionalWriteCheck(store, {}, LocalHost(), f"{tmp_path}/trial", sleep=pauses.append)
+
+    assert check.supports_lock() is is_supported
+    assert len(pauses) == 2
+    assert store.list() == ()
