@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import argparse
 from datetime import UTC, datetime
+from functools import partial
 
 from agents.cli.core import format_table, get_common_options, print_result
 from agents.cli.progress import StepReporter
-from agents.errors import AgentError, NotFoundError, SpecError
+from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backups.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.store import BackupStore
@@ -22,6 +23,7 @@ from etcdmanager.commands.common.target import (
     open_store_with_node_credentials,
     resolve_target,
 )
+from etcdmanager.control.store import CONTROL, LOCK_KEY, ControlStore
 from etcdmanager.control.url_hints import hint_for_empty_store
 from etcdmanager.status.formatting import format_size
 
@@ -70,6 +72,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         else:
             rows.append((backup.text, format_size(copied.size_bytes), "copied"))
             items.append({"name": backup.text, "ok": True, "sizeBytes": copied.size_bytes})
+    _notify_leader(target)
     text = (
         format_table(("NAME", "SIZE", "RESULT"), rows, right={"SIZE"})
         if rows
@@ -79,3 +82,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         get_common_options(arguments), "BackupCopies", {"from": source.url, "to": target.url, "items": items}, text
     )
     return ExitCode.OK if failed is None else get_exit_code(failed)
+
+
+def _notify_leader(target: BackupStore) -> None:
+    """Ring the doorbell if managers use the store. A secondary store has no control directory, and gets none."""
+    if none_on_error(AgentError, partial(target.store.child(CONTROL).exists, LOCK_KEY)):
+        ControlStore(target.store).ring_doorbell()

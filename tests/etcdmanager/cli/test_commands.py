@@ -604,6 +604,18 @@ def test_copy_backups_copies_valid_backups_and_reports_corrupt_ones(
     assert run("copy-backups", "--latest", "--to", str(tmp_path / "second"))[0] == ExitCode.OK
 
 
+@pytest.mark.usefixtures("sample")
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_copy_backups_notifies_leader_of_destination(run: Run, tmp_path: Path, *, has_leader: bool) -> None:
+    destination = LocalStore(tmp_path / "second")
+    if has_leader:
+        destination.write("control/_lock.json", b"{}")
+
+    assert run("copy-backups", "--latest", "--to", str(tmp_path / "second"))[0] == ExitCode.OK
+
+    assert bool(ControlStore(destination).read_doorbell()) is has_leader
+
+
 def test_restore_plan_mentions_newer_backup_with_missing_data(
     run: Run, control: ControlStore, sample: SampleBackups
 ) -> None:
