@@ -1,6 +1,7 @@
 """Create, connect and supervise the components of a running etcd-manager. This module makes no decisions.
 
     TaskGroup ─┬─ gossip           tracks which peers are reachable
+               ├─ departed peers   forgets the managers that have left the cluster
                ├─ member loop      keeps the local etcd in its desired state (etcd outlives the manager)
                ├─ names            maintains the members' host names while no leader publishes them
                ├─ lock controller  renews or watches the leader lock
@@ -58,6 +59,7 @@ from etcdmanager.leadership.elector import ElectionSetup, PeerGroup
 from etcdmanager.leadership.lease_exchange import LeaseExchange
 from etcdmanager.leadership.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate
 from etcdmanager.leadership.store_check import ConditionalWriteCheck
+from etcdmanager.member.departed_peers import forget_departed_peers
 from etcdmanager.member.handlers import MemberHandlers
 from etcdmanager.member.leadership import LeaderTracker
 from etcdmanager.member.loop import MemberController
@@ -293,6 +295,7 @@ class Manager:
         try:
             loops = [
                 gossip.run(),
+                forget_departed_peers(gossip, handlers.describer.read_member_names),
                 exchange.run(),
                 member.run(detach=False),
                 handlers.names.update_while_leaderless(gossip.list_healthy_peers),

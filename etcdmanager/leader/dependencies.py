@@ -32,7 +32,7 @@ class KnownManagers:
         self._gossip = gossip
 
     def list_peer_ids(self) -> tuple[str, ...]:
-        """Return the sorted IDs of all peers ever learned from configuration, discovery or gossip."""
+        """Return the sorted IDs of all peers that are known from configuration, discovery or gossip."""
         return tuple(
             sorted((self._gossip.local_peer_info.id, *(sight.id for sight in self._gossip.list_peer_health())))
         )

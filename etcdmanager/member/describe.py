@@ -132,6 +132,14 @@ class MemberDescriber:
             return status
         return replace(status, quota_bytes=await self._read_running_quota())
 
+    async def read_member_names(self) -> tuple[str, ...]:
+        """Return the names in the local etcd's member list, or () if etcd is not running. etcd's errors propagate."""
+        address = await self.find_client_address()
+        if address is None:
+            return ()
+        async with self._etcd.connection(address) as client:
+            return tuple(member.name for member in (await client.members()).members)
+
     async def _read_running_quota(self) -> int:
         """Return the quota that the running etcd was started with, which etcd itself reports only since 3.6.
 

@@ -4,7 +4,9 @@ A peer is healthy if there was recent contact with it in either direction.
 
                  ┌───────── named by discovery, a caller or a leader's view ──────┐
                  v                                                                │
-    unknown ─> known ── Ping in either direction succeeds ──> healthy ── timeout ──> known (forever: the map only grows)
+    unknown ─> known ── Ping in either direction succeeds ──> healthy ── timeout ──> known
+
+A peer stays known until it has left the cluster for good (`member.departed_peers`).
 
 Managers of this project ping every 2 s and consider a peer unhealthy after 5 s. While an upstream manager is healthy,
 upstream's 5 s and 60 s apply instead, because upstream rejects a leader whose view omits a peer that it still considers
@@ -107,6 +109,8 @@ class _EndpointActivity:
 @dataclass(slots=True)
 class _KnownPeer:
     id: str
+    #: The monotonic time at which this peer was added.
+    known_since: float
     discovered: tuple[str, ...] = ()
     info: PeerInfo | None = None
     last_contact: float | None = None
@@ -173,6 +177,8 @@ class Gossip:
         self._discovery_interval = discovery_interval
         self._compatible = compatible
         self._peers: dict[str, _KnownPeer] = {}
+        #: The peer IDs from the last successful poll of each discovery source, by the source's position.
+        self._listed: dict[int, frozenset[str]] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._changed = asyncio.Event()
         self._self_client: PeerClient | None = None
@@ -272,8 +278,22 @@ class Gossip:
             self._record_contact(self._get_or_add_peer(info.id), info)
 
     def count_known_peers(self) -> int:
-        """Return the number of other managers that have ever been known."""
+        """Return the number of other managers that are known, healthy or not."""
         return len(self._peers)
+
+    def list_vanished_peers(self, *, silent_for: timedelta) -> frozenset[str]:
+        """Return the peers that no discovery source lists and that have had no contact for the time `silent_for`."""
+        if len(self._listed) < len(self._discoveries):
+            return frozenset()
+        limit = self._clock.monotonic() - silent_for.total_seconds()
+        silent = (known.id for known in self._peers.values() if (known.last_contact or known.known_since) < limit)
+        return frozenset(silent).difference(*self._listed.values())
+
+    def forget_peer(self, peer_id: str) -> None:
+        """Stop pinging and counting a known peer. It is added again if it calls or is discovered."""
+        known = self._peers.pop(peer_id)
+        if known.task is not None:
+            known.task.cancel()
 
     async def request_lease(self, peer_id: str, request: LeaseRequest) -> LeaseResponse | None:
         """Ping a peer with a lease request, and return None if the peer does not respond or does not support leases.
@@ -328,12 +348,13 @@ class Gossip:
 
     async def _run_discovery(self) -> None:
         while True:
-            for discovery in self._discoveries:
+            for position, discovery in enumerate(self._discoveries):
                 try:
                     seeds = await asyncio.to_thread(discovery.poll)
                 except AgentError as error:
                     log.warning("peer discovery failed: %s", error)
                     continue
+                self._listed[position] = frozenset(seed.id for seed in seeds)
                 for seed in seeds:
                     if seed.id != self.local_peer_info.id:
                         self._get_or_add_peer(seed.id).discovered = seed.endpoints
@@ -345,7 +366,7 @@ class Gossip:
     def _get_or_add_peer(self, peer_id: str) -> _KnownPeer:
         known = self._peers.get(peer_id)
         if known is None:
-            known = self._peers[peer_id] = _KnownPeer(id=peer_id)
+            known = self._peers[peer_id] = _KnownPeer(id=peer_id, known_since=self._clock.monotonic())
             log.info("discovered peer %s", peer_id)
             if self._tasks is not None:
                 known.task = self._tasks.create_task(self._run_ping_loop(known))

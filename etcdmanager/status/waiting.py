@@ -85,7 +85,10 @@ def _election_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
             "majority-needed: the store cannot hold the leader lock, so a majority of the managers must elect the "
             f"leader; {picture.missing_voters} more must be reachable"
         )
-        hint = "start the other managers, even with empty volumes; if they were removed for good, restart this manager"
+        hint = (
+            "start the other managers, even with empty volumes; if they were removed for good, lower the member count, "
+            "and restart this manager unless it recovers within four minutes"
+        )
         return (WaitingEntry(reason=reason, since=picture.leaderless_since or picture.now, hint=hint),)
     lock, delay = picture.lock, picture.takeover_delay
     if lock is None or delay is None or any(peer.id == lock.holder and peer.healthy for peer in picture.sights):

@@ -8,12 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.store import CONTROL, LOCK_KEY
 from etcdmanager.leadership.election import MAJORITY_KEY
 from etcdmanager.leadership.lock import decode_lock_record
 from etcdmanager.leadership.lock_record import LONG_TTL, MINORITY_DELAY, LockRecord
+from etcdmanager.member.departed_peers import FORGET_AFTER
+from protokube.peers import DiscoveredPeer, dump_peers
 from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, take_backup, wait_for_restore
-from tests.support.managers import ManagerGroup, manager_group
+from tests.support.managers import VERSION, ManagerGroup, manager_group
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -95,5 +98,36 @@ def test_majority_forms_backs_up_fails_over_and_restores(tmp_path: Path) -> None
             await wait_for_restore(group, queue_restore(group, backup))
             await group.until_healthy()
             assert await read_value(group, "etcd-a", b"key") == b"first"
+
+        asyncio.run(scenario())
+
+
+@pytest.mark.timeout(600)
+def test_last_manager_of_shrunk_cluster_becomes_leader_without_restart(tmp_path: Path) -> None:
+    with manager_group(tmp_path, 3) as group:
+        peers_file = tmp_path / "peers.json"
+        peers_file.write_bytes(
+            dump_peers([DiscoveredPeer(member=name, addresses=(group.address(name),)) for name in group.names])
+        )
+        group.peers_files = dict.fromkeys(group.names, peers_file)
+
+        def list_members() -> list[str]:
+            return [name for name, manager in group.managers.items() if any(manager.data_dir.glob("data/*/member"))]
+
+        async def scenario() -> None:
+            group.store.child(CONTROL).write(MAJORITY_KEY, b"{}")
+            group.start_all()
+            await group.until_healthy(within=120)
+            group.control.write_spec(ClusterSpec(member_count=1, etcd_version=VERSION))
+            await group.until(lambda: len(list_members()) == 1, within=150)
+            (survivor,) = list_members()
+            for name in set(group.names) - {survivor}:
+                group.kill(name)
+            peers_file.write_bytes(dump_peers([]))
+
+            await group.until(lambda: bool(group.find_wait_reason("majority-needed", survivor)))
+            epoch = read_lock(group).epoch
+            await group.until(lambda: read_lock(group).epoch > epoch, within=FORGET_AFTER.total_seconds() + 60)
+            await take_backup(group, "r1")
 
         asyncio.run(scenario())
