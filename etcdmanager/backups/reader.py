@@ -88,8 +88,7 @@ class BackupReader:
     def read_lock_write_time(self) -> datetime | None:
         """Return the store's modification time of the leader lock file, or None if there is no such file.
 
-        The result is not the store's current time. A leader rewrites the lock about every 75 seconds, and only once
-        per election if the store has no conditional writes.
+        The result is not the store's current time. A leader rewrites the lock about every 75 seconds.
         """
         return self._list_control_times().get(LOCK_KEY)
 
