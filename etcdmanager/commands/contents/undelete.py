@@ -91,13 +91,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         found = _search(arguments, target, client)
         _require_same_cluster(client, found, target)
         plan, stuck = _plan_against_cluster(client, found, parse_human_duration(arguments.wait))
+        refused = _find_refusal(found, plan, () if arguments.finish_deletion else stuck)
         command_plan = CommandPlan(
             kind="UndeletePlan",
             document={**target.identity_fields, **report.build_plan_document(found, plan, stuck)},
             text=report.format_plan(found, plan)
             + report.format_stuck_deletions(stuck, will_finish=arguments.finish_deletion),
-            refused=_find_refusal(found, plan, () if arguments.finish_deletion else stuck),
-            is_empty=not plan.steps,
+            refused=refused,
+            is_empty=not plan.steps and refused is None,
         )
         if (code := show_plan_or_confirm(arguments, target.cluster, command_plan)) is not None:
             return code
