@@ -399,7 +399,7 @@ class Manager:
     def _create_election(
         self, store: Store, setup: MemberSetup, me: LockCandidate, gossip: Gossip, leadership: LeaderTracker
     ) -> Election:
-        static = self._config.static
+        static, store_check = self._config.static, self._create_store_check(store, setup.layout)
 
         def read_member_count() -> int:
             spec = static.cluster_spec if static is not None else ControlStore(store).read_spec()
@@ -413,7 +413,7 @@ class Manager:
             ElectionSetup(
                 control=self._open_lock_store(),
                 me=me,
-                supports_lock=self._create_store_check(store, setup.layout).supports_lock,
+                supports_lock=store_check.supports_lock,
                 group=lambda: PeerGroup(
                     known_count=gossip.count_known_peers(),
                     healthy=frozenset(peer.id for peer in gossip.list_healthy_peers() if peer.id != me.id),
@@ -422,7 +422,7 @@ class Manager:
                 read_member_count=read_member_count,
                 highest_epoch=lambda: leadership.highest_epoch,
                 accept_epoch=accept_epoch,
-                retained_control=store.child(CONTROL),
+                recheck_store=store_check.recheck,
             )
         )
 

@@ -16,7 +16,7 @@ import logging
 from contextlib import suppress
 from datetime import timedelta
 
-from agents.errors import AgentError
+from agents.errors import AgentError, TransientError
 from agents.stores.protocol import ImmutableObjectError, unwrap_store
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.leadership.lock import LeaderLock
@@ -29,6 +29,9 @@ log = logging.getLogger(__name__)
 #: The marker in the control store. Only its existence matters.
 MAJORITY_KEY = "_majority.json"
 _MARKER_CONTENT = b'{"election": "majority"}\n'
+#: Time without a leader, while the store responds, after which the store is checked again. A bucket can lose its
+#: conditional writes, for example when versioning is turned on at Hetzner.
+_RECHECK_STORE_AFTER = timedelta(seconds=30)
 
 
 class _MarkerFoundError(Exception):
@@ -55,6 +58,8 @@ class Election:
         self._should_check_marker = True
         #: The earliest time of the next step, after an attempt to choose the kind of election has failed.
         self._retry_at = 0.0
+        #: The time since which there has been no leader although the store was available.
+        self._leaderless_since = setup.elapsed()
 
     @property
     def lease(self) -> LeaderLease | None:
@@ -120,7 +125,7 @@ class Election:
         if self.current is self._lock:
             try:
                 if self._is_lock_usable():
-                    self._lock.step()
+                    self._step_lock()
                     return
             except (_MarkerFoundError, ImmutableObjectError):
                 # A retention policy can be added long after the store has passed its check.
@@ -134,6 +139,19 @@ class Election:
             self.current.release()
         finally:
             self.current.step_down_for(timedelta(days=1))
+
+    def _step_lock(self) -> None:
+        """Use the lock, and check the store again if it responds but no manager can acquire the lock."""
+        try:
+            self._lock.step()
+        except TransientError:
+            self._leaderless_since = self.elapsed()
+            raise
+        finally:
+            if self._lock.is_held:
+                self._leaderless_since = self.elapsed()
+            elif self.elapsed() - self._leaderless_since > _RECHECK_STORE_AFTER.total_seconds():
+                self._setup.recheck_store()
 
     def _is_lock_usable(self) -> bool:
         if self._lock.lease is not None or self._lock.orphaned_epoch is not None:

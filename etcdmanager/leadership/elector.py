@@ -59,8 +59,8 @@ class ElectionSetup:
     #: The highest epoch on this manager's disk, and the function that records a vote there (`member.leadership`).
     highest_epoch: Callable[[], int]
     accept_epoch: Callable[[str, int], bool]
-    #: A client for the control store that works around a retention policy, by adding an object for each write.
-    retained_control: Store | None = None
+    #: Checks the store again, which may change the result of `supports_lock`.
+    recheck_store: Callable[[], None] = lambda: None
     now: Callable[[], datetime] = lambda: datetime.now(UTC)
     elapsed: Callable[[], float] = boot_clock
 

@@ -18,7 +18,6 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from agents.errors import AgentError, SpecError
-from agents.stores.protocol import ImmutableObjectError
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
@@ -246,14 +245,9 @@ class MajorityElection(Elector):
             log.debug("cannot read the member count for the election: %s", error)
 
     def _publish(self, term: _Term) -> None:
-        is_first, term.is_published = not term.is_published, True
+        term.is_published = True
         content = encode_lock_record(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL))
         try:
-            try:
-                self._setup.control.write(LOCK_KEY, content)
-            except ImmutableObjectError:
-                # Each write now leaves an object that cannot be deleted, so the record is written once per epoch.
-                if is_first and self._setup.retained_control is not None:
-                    self._setup.retained_control.write(LOCK_KEY, content)
+            self._setup.control.write(LOCK_KEY, content)
         except AgentError as error:
             log.debug("cannot publish the leader in %s: %s", LOCK_KEY, error)

@@ -138,6 +138,19 @@ class ConditionalWriteCheck:
         if self._refusal is not None:
             raise self._refusal
 
+    def recheck(self) -> None:
+        """Repeat a check that has passed, at most every five minutes. Only a definite failure changes the result."""
+        if not self._has_passed or self._elapsed() < self._next_check_at:
+            return
+        self._next_check_at = self._elapsed() + _RETRY_INTERVAL.total_seconds()
+        try:
+            self._check_until_confirmed()
+        except AgentError as error:
+            log.warning("no manager can acquire the leader lock, and the store check failed: %s", error)
+            if isinstance(error, SpecError) and error.code == STORE_UNFIT:
+                self._host.remove(self._path)
+                self._has_passed, self._refusal = False, error
+
     def _check_until_confirmed(self) -> None:
         for pause in _CONFIRMATION_PAUSES:
             try:
