@@ -165,19 +165,22 @@ def verify_restored(view: Restoring) -> a.RuleResult:
                 *(f"{name} does not respond" for name in unreachable),
             )
         )
-        start = f"start {', '.join(unreachable)}: the restore then completes automatically" if unreachable else ""
+        if not reasons:
+            hint = "etcd is still starting; a database of several GiB takes minutes to load"
+        elif waits_for_all:
+            hint = f"start {', '.join(unreachable)}: the restore then completes automatically" if unreachable else ""
+        else:
+            hint = (
+                "start those members; for machines that are permanently off: "
+                f"{format_restore_command(view)} --supersede --gone NAME"
+            )
         return a.Wait(
             code="restored-members-starting",
             reason=(
                 "restored members that are not serving yet: "
                 f"{', '.join(not_serving)}{' (' + reasons + ')' if reasons else ''}"
             ),
-            hint=start
-            if waits_for_all
-            else (
-                "start those members; for machines that are permanently off: "
-                f"{format_restore_command(view)} --supersede --gone NAME"
-            ),
+            hint=hint,
         )
     if claim.verified_at is not None:
         return None

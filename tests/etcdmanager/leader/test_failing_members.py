@@ -114,6 +114,7 @@ def test_leader_waits_for_member_that_is_switching_to_restored_data_instead_of_r
     action = decide_next_action(replace(view, peers=peers)).action
     assert isinstance(action, a.Wait)
     assert action.code == "restored-members-starting"
+    assert "still starting" in action.hint
 
 
 @pytest.mark.parametrize("peer", ["etcd-a", "etcd-c"])
