@@ -195,6 +195,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # List the changes in a namespace during the last hour
         etcd-manager log --namespace shop --since 1h
 
+        # Find out what was deleted in any namespace during the last hour
+        etcd-manager log --deleted
+
         # Show each version of a Secret as a YAML diff, with its values hidden
         etcd-manager log secret/db --namespace shop --diff
 
@@ -212,14 +215,17 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "get": """
         # Print a Deployment as it was 15 minutes ago
         etcd-manager get deployment/web --namespace shop --at 15m -o yaml
+
         # List everything that a namespace contained at 02:50 UTC
         etcd-manager get --namespace shop --at 02:50
+
         # Print the stored bytes of a key in the newest full backup
         etcd-manager get latest /registry/configmaps/default/settings --print-value-only
         """,
         "diff": """
         # Show how a namespace differs from an hour ago
         etcd-manager diff --namespace shop --at 1h --live -o yaml
+
         # Show the keys that changed between two backups
         etcd-manager diff 2026-11-20T10 latest /registry/
         """,
@@ -233,6 +239,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "extract": """
         # Write manifests for the ConfigMaps that a namespace had an hour ago
         etcd-manager extract configmaps --namespace shop --at 1h --out manifests
+
         # Write the stored bytes of a namespace's Secrets to files
         etcd-manager extract latest /registry/secrets/prod/ --out secrets
         """,

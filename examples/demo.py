@@ -23,6 +23,7 @@ import sys
 import tempfile
 import textwrap
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -135,14 +136,14 @@ def _run_nodeup(*arguments: str, expected: int = 0) -> subprocess.CompletedProce
     return _run_program([sys.executable, "-m", "nodeup.cli", *arguments], expected=expected)
 
 
-def _run_program(argv: list[str], *, expected: int = 0) -> subprocess.CompletedProcess[str]:
-    """Run a program in a subprocess and check its exit code."""
+def _run_program(argv: list[str], *, expected: int | None = 0) -> subprocess.CompletedProcess[str]:
+    """Run a program in a subprocess and check its exit code, unless `expected` is None."""
     done = subprocess.run(argv, cwd=_ROOT, capture_output=True, text=True, check=False, timeout=TIMEOUT_SECONDS * 2)
     output = f"{done.stderr}{done.stdout}"[-3000:]
     if done.returncode in {_INTERRUPTED, -signal.SIGINT}:
         raise KeyboardInterrupt  # Ctrl-C goes to the whole process group, and the child may exit first.
     check(
-        done.returncode == expected,
+        expected in {None, done.returncode},
         f"`{' '.join(argv[1:4])} …` exited with code {done.returncode}, expected {expected}: {output}",
     )
     return done
@@ -169,8 +170,11 @@ async def _run_etcd_steps(report: DemoReport, managers: DemoManagers) -> None:
         await managers.wait_until_all_serving()
         step.facts.append("all three members are serving over TLS")
     with report.step("write keys and leases") as step:
+        # The history of a new cluster begins a few seconds after its first write, when the leader starts to record it.
+        await _poll_log(managers, "the history has not started", lambda done: done.returncode == 0)
         await _write_sample_data(managers)
-        step.facts.append(f"{KEYS} keys, {LEASES} leases")
+        await _wait_for_log_rows(managers, "created")
+        step.facts.append(f"{KEYS} keys, {LEASES} leases, recorded in the backup store")
     await _kill_and_restart_leader(report, managers)
     expected_data, backup = await _take_and_verify_backup(report, managers)
     await _delete_all_data(report, managers)
@@ -251,14 +255,26 @@ async def _delete_all_data(report: DemoReport, managers: DemoManagers) -> None:
 
 async def _show_deletion_in_log(report: DemoReport, managers: DemoManagers) -> None:
     with report.step("find the deletion (etcd-manager log)") as step:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        # The leader writes the changes to the backup store a few seconds after they happen.
-        while (output := _run_etcd_manager(managers, "log", "demo/leased/").stdout).count(" deleted ") < LEASES:
-            check(time.monotonic() < deadline, f"the log does not show {LEASES} deleted keys:\n{output}")
-            await asyncio.sleep(1)
+        output = await _wait_for_log_rows(managers, "deleted")
         print(textwrap.indent(f"$ etcd-manager log demo/leased/\n{output}", " " * 5), end="", flush=True)
         time_text, revision, *_ = output.splitlines()[-1].split()
         step.facts.append(f"deleted at {time_text}, in revision {revision}")
+
+
+async def _wait_for_log_rows(managers: DemoManagers, change: str) -> str:
+    """Return the log once it shows a change to every leased key. The leader stores changes within a few seconds."""
+    problem = f"the log does not show {LEASES} {change} keys"
+    return await _poll_log(managers, problem, lambda done: done.stdout.count(f" {change} ") >= LEASES)
+
+
+async def _poll_log(
+    managers: DemoManagers, problem: str, is_ready: Callable[[subprocess.CompletedProcess[str]], bool]
+) -> str:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not is_ready(done := _run_etcd_manager(managers, "log", "demo/leased/", expected=None)):
+        check(time.monotonic() < deadline, f"{problem}:\n{done.stdout}{done.stderr}")
+        await asyncio.sleep(1)
+    return done.stdout
 
 
 async def _try_unsafe_restores(report: DemoReport, managers: DemoManagers, backup: str) -> None:
@@ -315,7 +331,9 @@ async def _verify_restored_data(report: DemoReport, managers: DemoManagers, expe
             ]
 
 
-def _run_etcd_manager(managers: DemoManagers, *arguments: str, expected: int = 0) -> subprocess.CompletedProcess[str]:
+def _run_etcd_manager(
+    managers: DemoManagers, *arguments: str, expected: int | None = 0
+) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", "etcdmanager.cli", *arguments, "--backup-store", managers.store_url]
     return _run_program(argv, expected=expected)
 

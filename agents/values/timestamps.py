@@ -35,6 +35,11 @@ def format_timestamp(moment: datetime) -> str:
     return f"{text.rstrip('0').rstrip('.')}Z"
 
 
+def format_second(moment: datetime) -> str:
+    """Format a timezone-aware datetime in UTC without its fraction, for tables and messages."""
+    return format_timestamp(moment.replace(microsecond=0))
+
+
 MICROSECOND = timedelta(microseconds=1)
 MILLISECOND = timedelta(milliseconds=1)
 SECOND = timedelta(seconds=1)

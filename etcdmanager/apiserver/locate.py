@@ -43,13 +43,13 @@ def add_api_server_options(parser: argparse.ArgumentParser) -> None:
         "--kube-apiserver",
         default="",
         metavar="PATH",
-        help="decode objects with this binary (default: the cluster's own on a control-plane node, otherwise PATH)",
+        help="decode objects with this binary (default: this control-plane node's own, or else search $PATH)",
     )
     parser.add_argument(
         "--encryption-config",
         default="",
         metavar="FILE",
-        help="decrypt objects with this EncryptionConfiguration (default: the one of this node's kube-apiserver)",
+        help="decrypt objects with this EncryptionConfiguration (default: the file that this node uses)",
     )
     parser.add_argument(
         "--binaries", action="append", default=[], metavar="DIR", help="search DIR for etcd; repeatable"

@@ -97,7 +97,7 @@ class ObjectSelector:
     name: str = ""
     #: None if no resource is selected, or if the resource is neither built in nor defined by a known CRD.
     resource_type: ResourceType | None = None
-    #: For an unknown resource, a suffix such as "; did you mean pods?" to show if nothing matches.
+    #: For a likely mistake, a suffix such as "; did you mean pods?" to show if nothing matches.
     suggestion: str = ""
 
     @cached_property
@@ -166,6 +166,8 @@ def resolve_selector(
         namespace=namespace if found.namespaced else "",
         name=name,
         resource_type=found,
+        # The name is kept as typed, because some types, such as Roles, allow capital letters.
+        suggestion="" if name == name.lower() else f"; names are case-sensitive, did you mean {name.lower()}?",
     )
 
 
@@ -183,6 +185,9 @@ def join_object_arguments(words: Sequence[str]) -> tuple[str, ...]:
         msg = f"cannot combine the forms TYPE NAME and TYPE/NAME in {' '.join(words)!r}"
         raise SpecError(msg, hint="write every object as TYPE/NAME, and give the namespace with --namespace")
     listed = [word.strip() for word in words[0].split(",") if word.strip()]
+    if not listed:
+        msg = f"no resource type found in {words[0]!r}"
+        raise SpecError(msg, hint="for example: deployment/web --namespace shop")
     types = [name for word in listed for name in (_ALL if word.lower() == "all" else (word,))]
     return tuple(f"{type_name}/{name}" for type_name in types for name in words[1:]) or tuple(types)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from etcdmanager.objects.names import parse_object_key
-from etcdmanager.objects.writes import WriteAction, WriteDescription
+from etcdmanager.objects.writes import WriteDescription
 
 #: An estimate beyond this is meaningless, and could overflow a timedelta.
 _HORIZON = timedelta(days=3650)
@@ -51,8 +51,7 @@ class UsageTally:
             return
         self.by_resource[name.qualified_resource].add(usage)
         self.by_namespace[name.namespace or "(cluster-scoped)"].add(usage)
-        is_deletion = write.action in {WriteAction.DELETING, WriteAction.DELETED}
-        self.by_writer[write.writer or ("(deletions)" if is_deletion else "(unknown)")].add(usage)
+        self.by_writer[write.writer or ("(deletions)" if write.action.is_deletion else "(unknown)")].add(usage)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,11 +17,20 @@ from etcdmanager.objects.names import ObjectKey
 #: How much older than a write a field manager's time can be and still belong to that write. The margin covers
 #: the rounding to seconds, the delay of the watch, and the difference between two machines' clocks.
 _MAX_DELAY = timedelta(seconds=5)
-#: The deletion of a namespace or a CRD explains the deletion of its objects. Controllers create and delete the types
-#: with a negative rank all the time.
-_DELETION_RANKS = {"namespaces": 2, "customresourcedefinitions": 1} | dict.fromkeys(
-    ("pods", "replicasets", "controllerrevisions", "endpoints", "endpointslices", "ipaddresses", "jobs"), -1
+#: The deletion of a namespace or a CRD explains the deletion of its objects.
+_DELETION_RANKS = {"namespaces": 2, "customresourcedefinitions": 1}
+#: Controllers, kubelets and network plugins create and delete objects of these types in normal operation.
+_ROUTINE_RESOURCES = frozenset(
+    {
+        *("pods", "replicasets.apps", "controllerrevisions.apps", "jobs.batch", "resourceclaims.resource.k8s.io"),
+        *("endpoints", "endpointslices.discovery.k8s.io", "ipaddresses.networking.k8s.io"),
+        *("nodes", "csinodes.storage.k8s.io", "volumeattachments.storage.k8s.io"),
+        *("events", "leases.coordination.k8s.io", "certificatesigningrequests.certificates.k8s.io"),
+        *("ciliumendpoints.cilium.io", "ciliumidentities.cilium.io", "ciliumnodes.cilium.io"),
+    }
 )
+#: kube-controller-manager creates these objects in every namespace.
+_DEFAULT_OBJECTS = frozenset({("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")})
 
 
 class WriteAction(Enum):
@@ -32,6 +41,11 @@ class WriteAction(Enum):
     #: The object has a deletionTimestamp. It still exists, but waits for finalizers or for its grace period.
     DELETING = "deleting"
     DELETED = "deleted"
+
+    @property
+    def is_deletion(self) -> bool:
+        """Whether the object is deleted or being deleted."""
+        return self in {WriteAction.DELETING, WriteAction.DELETED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,8 +87,13 @@ class WriteInterpreter:
         return WriteDescription(action=action, writer=writer)
 
 
+def is_deletion(value: bytes | None) -> bool:
+    """Return True if a write deletes its key, which None stands for, or stores an object that is being deleted."""
+    return value is None or ((metadata := read_metadata(value)) is not None and metadata.deletion_time is not None)
+
+
 class DeletionTracker:
-    """Tracks the objects that are deleted or being deleted, and were not created again."""
+    """Tracks the objects that are deleted or being deleted, do not exist again, and are not left to controllers."""
 
     def __init__(self) -> None:
         #: In the order in which the deletions began.
@@ -82,7 +101,9 @@ class DeletionTracker:
 
     def record(self, name: ObjectKey, action: WriteAction) -> None:
         """Record the next write."""
-        if action in {WriteAction.DELETING, WriteAction.DELETED}:
+        if name.qualified_resource in _ROUTINE_RESOURCES or (name.qualified_resource, name.name) in _DEFAULT_OBJECTS:
+            return
+        if action.is_deletion:
             self._deleted[name] = None
         else:
             self._deleted.pop(name, None)

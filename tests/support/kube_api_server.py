@@ -6,6 +6,7 @@ KUBE_APISERVER names the binary, which is not part of this project.
 from __future__ import annotations
 
 import base64
+import json
 import os
 import subprocess
 import time
@@ -131,3 +132,15 @@ def _await_ready(kubeconfig: Path, process: subprocess.Popen[bytes]) -> None:
         return
     msg = f"kube-apiserver is not ready after four minutes: {last}"
     raise AssertionError(msg)
+
+
+def write_encryption_config(path: Path, key: bytes) -> Path:
+    """Write a configuration that encrypts Secrets and ConfigMaps with a key that repeats the byte `key`."""
+    keys = {"keys": [{"name": "one", "secret": base64.b64encode(key * 32).decode()}]}
+    resources = [
+        {"resources": [resource], "providers": [{provider: keys}, {"identity": {}}]}
+        for resource, provider in (("secrets", "aesgcm"), ("configmaps", "aescbc"))
+    ]
+    header = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
+    path.write_text(json.dumps({**header, "resources": resources}))
+    return path

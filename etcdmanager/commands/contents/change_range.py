@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import NotFoundError, SpecError, VerificationError
-from agents.values.timestamps import format_timestamp
+from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.commands.common.target import Target, resolve_target
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
@@ -45,10 +45,7 @@ class ChangeRange:
 
 
 def add_range_options(parser: argparse.ArgumentParser, *, default_since: str) -> None:
-    """Add the options that `log` and `top` share. `default_since` describes the default for the help."""
-    scope = parser.add_mutually_exclusive_group()
-    scope.add_argument("-n", "--namespace", default="", metavar="NAMESPACE", help="include only this namespace")
-    scope.add_argument("-A", "--all-namespaces", action="store_true", help="include all namespaces (the default)")
+    """Add the options that `resolve_range` reads, and --all. `default_since` describes the default for the help."""
     parser.add_argument(
         "--since",
         default="",
@@ -121,11 +118,6 @@ class EarlierValues(ExitStack):
         """Discard the state, because any key may have changed during a gap."""
         self.close()
         self._state, self._is_opened = None, False
-
-
-def format_second(time: datetime) -> str:
-    """Format a time in UTC without its fraction."""
-    return format_timestamp(time.replace(microsecond=0))
 
 
 def describe_gap(gap: HistoryGap) -> dict[str, object]:

@@ -10,13 +10,12 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.cli.core import get_common_options
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
-from agents.values.timestamps import format_timestamp
+from agents.values.timestamps import format_second
 from etcdmanager.apiserver.locate import add_api_server_options, find_api_server
 from etcdmanager.backups.selection import LATEST_ALIASES
 from etcdmanager.backups.sources import source_may_exist
@@ -144,7 +143,7 @@ def open_source(arguments: argparse.Namespace, source: DataSource, *, is_baselin
             yield state
         if not get_common_options(arguments).json:
             which = "the latest recorded state" if source == RecordedPoint() else "the state"
-            print_note(arguments, f"read {which} at revision {state.revision} ({_format_time(point.time)})")
+            print_note(arguments, f"read {which} at revision {state.revision} ({format_second(point.time)})")
         return
     with open_backup_keyspace(arguments, source.name, revision=source.revision) as keys:
         is_silent = is_baseline or source.revision or is_file_source(source.name)
@@ -169,9 +168,12 @@ def open_object_decoder(arguments: argparse.Namespace) -> AbstractContextManager
     )
 
 
-def format_cluster_options(arguments: argparse.Namespace) -> list[str]:
-    """Return the options that selected the cluster, for a command in an error hint. The CLI adds --etcd to hints."""
-    names = ("state", "name", "backup_store", "config", "key_file")
+def format_cluster_options(arguments: argparse.Namespace, *others: str) -> list[str]:
+    """Return the options that selected the cluster, and the options named in `others`, for a suggested command.
+
+    --etcd is omitted, because the CLI adds it to the hints of errors.
+    """
+    names = ("state", "name", "backup_store", "config", "key_file", *others)
     given = {name: get_option(arguments, name) for name in names}
     return [f"--{name.replace('_', '-')} {shlex.quote(value)}" for name, value in given.items() if value]
 
@@ -181,10 +183,6 @@ def print_note(arguments: argparse.Namespace, text: str) -> None:
     if get_common_options(arguments).verbosity >= 0:
         sys.stdout.flush()
         print(f"note: {text}", file=sys.stderr)
-
-
-def _format_time(time: datetime) -> str:
-    return format_timestamp(time.replace(microsecond=0))
 
 
 def _is_certainly_backup(word: str) -> bool:
@@ -231,6 +229,6 @@ def _describe_newer_changes(arguments: argparse.Namespace, revision: int) -> str
         return ""
     return (
         f"this backup ends at revision {revision}, but changes are recorded up to revision {latest.revision} "
-        f"({_format_time(latest.time)}): to read them, replace the backup name with "
+        f"({format_second(latest.time)}): to read them, replace the backup name with "
         f"{'--to' if 'to' in arguments else '--at'} latest"
     )

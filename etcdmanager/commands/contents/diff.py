@@ -70,7 +70,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--show-secrets", action="store_true", help="show the values of Secrets in YAML diffs")
     parser.add_argument("--show-managed-fields", action="store_true", help="keep managedFields in YAML diffs")
     add_kubeconfig_option(parser)
-    add_source_options(parser, at_help="instead of the backup BEFORE, start from")
+    add_source_options(parser, at_help="instead of reading the backup BEFORE, start at")
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

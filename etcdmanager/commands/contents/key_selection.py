@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import argparse
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, SpecError
+from etcdmanager.backups.keyspace import format_key
 from etcdmanager.commands.common.option_values import parse_key
 from etcdmanager.commands.contents.data_source import Positionals, format_cluster_options
+from etcdmanager.deltas.buffer import is_heartbeat_key
 from etcdmanager.objects.names import (
     CRD_PREFIX,
+    REGISTRY,
     ObjectSelector,
     join_object_arguments,
     parse_object_key,
     resolve_selector,
 )
+from etcdmanager.timeline.timeline import TimedChange
 
 if TYPE_CHECKING:
+    from etcdmanager.commands.contents.change_range import ChangeRange
     from etcdmanager.timeline.timeline import KeyState
 
 _MAX_NAMESPACES_IN_HINT = 5
@@ -48,14 +54,49 @@ class KeySelection:
         return tuple(key for prefix in self.prefixes for key in state.keys(prefix) if self.matches(key))
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeSelection:
+    """The objects and the etcd key whose changes `log` and `top` show. With neither, every key is selected."""
+
+    selectors: tuple[ObjectSelector, ...] = ()
+    key: bytes = b""
+    #: False to select `key` and the keys below it, so that `app` does not match `app-2/mode`.
+    is_prefix: bool = False
+
+    @property
+    def names_heartbeats(self) -> bool:
+        """Whether the user named keys that are hidden by default, such as Leases or Events."""
+        return any(map(is_heartbeat_key, (self.key, self.key + b"/", *(one.prefixes[0] for one in self.selectors))))
+
+    def matches(self, key: bytes) -> bool:
+        """Return True if the key is selected."""
+        if not self.key and not self.selectors:
+            return True
+        below = self.key if self.is_prefix else self.key.removesuffix(b"/") + b"/"
+        if self.key and (key == self.key or key.startswith(below)):
+            return True
+        return any(one.matches(key) for one in self.selectors)
+
+    def __str__(self) -> str:
+        return ", ".join(map(str, self.selectors)) or format_key(self.key) or "any key"
+
+
 def add_object_arguments(parser: argparse.ArgumentParser, *, default_namespace: str = "all namespaces") -> None:
     """Add the positional arguments [NAME ...], --namespace and --all-namespaces."""
     parser.add_argument("names", nargs="*", default=[], metavar="NAME", help="object names, as in kubectl")
-    group = parser.add_mutually_exclusive_group()
-    group.add_argument(
-        "-n", "--namespace", metavar="NAMESPACE", help=f"select objects in NAMESPACE (default: {default_namespace})"
+    _add_namespace_options(parser, default_namespace)
+
+
+def add_change_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments that `resolve_change_selection` reads."""
+    parser.add_argument(
+        "objects",
+        nargs="*",
+        metavar="OBJECT",
+        help="objects as in kubectl (deploy/web, secret db, pods,svc), or an etcd key and the keys below it",
     )
-    group.add_argument("-A", "--all-namespaces", action="store_true", help="select objects in all namespaces")
+    _add_namespace_options(parser, "all namespaces")
+    parser.add_argument("--prefix", action="store_true", help="treat OBJECT as a prefix of etcd keys")
 
 
 def has_namespace_option(arguments: argparse.Namespace) -> bool:
@@ -76,30 +117,55 @@ def resolve_selection(
         NotFoundError: If the first word is neither a backup nor a resource type.
     """
     words, wants_objects = positionals.words, has_namespace_option(arguments)
-    if not words:
-        selector = resolve_selector("", namespace=arguments.namespace or "", custom_resources=tuple)
-        return KeySelection(selectors=(selector,) if wants_objects else ())
-    raw = _parse_prefix(words[0], states)
-    if len(words) == 1 and (not words[0] or words[0].startswith("/")):
-        if arguments.namespace:
-            raise SpecError(
-                f"cannot combine --namespace with the etcd key {words[0]}",
-                code="usage",
-                hint="name the objects as in kubectl, such as deployment/web",
-            )
+    raw = _parse_prefix(words[0], states) if words else KeySelection()
+    if _is_key(arguments, words) or not (words or wants_objects):
         return raw
     may_be_key = len(words) == 1 and not wants_objects and positionals.backup_error is None
     if may_be_key and any(state.keys(raw.prefix) for state in states):
         return raw
-    namespace = "" if arguments.all_namespaces else arguments.namespace or default_namespace
     backup_error = None if wants_objects else positionals.backup_error
     has_other_meaning = backup_error is not None or (may_be_key and bool(positionals.backups))
-    if selectors := _resolve_objects(words, namespace, states, is_optional=has_other_meaning):
+    try:
+        selectors = _resolve_objects(
+            arguments,
+            words,
+            lambda: (state.get(key).value for state in states for key in state.keys(CRD_PREFIX)),
+            default_namespace=default_namespace,
+        )
+    except SpecError:
+        if not has_other_meaning:
+            raise
+        selectors = ()
+    if not has_other_meaning or any(one.resource_type or _has_objects(one, states) for one in selectors):
         return KeySelection(selectors=selectors)
     if backup_error is not None:
         backup_error.hint = backup_error.hint or f"{words[0]} is not a known resource type either"
         raise backup_error
     return raw
+
+
+def resolve_change_selection(arguments: argparse.Namespace, changes: ChangeRange) -> ChangeSelection:
+    """Interpret the words as `resolve_selection` does, but read a full backup only for a type that is not built in.
+
+    Without a backup it is unknown which keys exist, so a word such as `jobs/1` selects both the object and the key.
+
+    Raises:
+        SpecError: If the words are neither a key nor object names.
+    """
+    words, wants_objects = arguments.objects, has_namespace_option(arguments)
+    if _is_key(arguments, words, is_forced=arguments.prefix):
+        return ChangeSelection(key=parse_key(words[0]), is_prefix=arguments.prefix)
+    if not (words or wants_objects):
+        return ChangeSelection()
+    key = parse_key(words[0]) if len(words) == 1 and not wants_objects else b""
+    read_catalog = cache(lambda: _read_catalog(changes, key))
+    try:
+        selectors = _resolve_objects(arguments, words, lambda: read_catalog().definitions)
+    except SpecError:
+        if not key or not read_catalog().may_hold_key:
+            raise
+        selectors = ()
+    return ChangeSelection(selectors=selectors, key=key)
 
 
 def require_objects(arguments: argparse.Namespace, state: KeyState, selection: KeySelection) -> tuple[bytes, ...]:
@@ -130,6 +196,26 @@ def suggest_log_command(arguments: argparse.Namespace, objects: str, namespace: 
     return f"to see creations and deletions, run: etcd-manager log {options}"
 
 
+def _add_namespace_options(parser: argparse.ArgumentParser, default: str) -> None:
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument(
+        "-n", "--namespace", metavar="NAMESPACE", help=f"select objects in NAMESPACE (default: {default})"
+    )
+    group.add_argument("-A", "--all-namespaces", action="store_true", help="select objects in all namespaces")
+
+
+def _is_key(arguments: argparse.Namespace, words: Sequence[str], *, is_forced: bool = False) -> bool:
+    """Return True if the words can only be an etcd key. Raise SpecError if a key is combined with other selections."""
+    key = next((word for word in words if is_forced or not word or word.startswith("/")), None)
+    if key is not None and (arguments.namespace or len(words) > 1):
+        raise SpecError(
+            f"cannot combine {'--namespace' if arguments.namespace else 'other names'} with the etcd key {key!r}",
+            code="usage",
+            hint="give one etcd key, or name the objects as in kubectl, such as deployment/web",
+        )
+    return key is not None
+
+
 def _parse_prefix(text: str, states: Sequence[KeyState]) -> KeySelection:
     """Prefer the text as typed, because a key can contain something that looks like an escape sequence."""
     literal, unescaped = text.encode(errors="surrogateescape"), parse_key(text)
@@ -138,36 +224,53 @@ def _parse_prefix(text: str, states: Sequence[KeyState]) -> KeySelection:
 
 
 def _resolve_objects(
-    words: Sequence[str], namespace: str, states: Sequence[KeyState], *, is_optional: bool
+    arguments: argparse.Namespace,
+    words: Sequence[str],
+    read_definitions: Callable[[], Iterable[bytes]],
+    *,
+    default_namespace: str = "",
 ) -> tuple[ObjectSelector, ...]:
-    """Return the selectors for object names. If `is_optional` is set, return none for an unknown resource type."""
-    try:
-        selectors = tuple(
-            resolve_selector(text, namespace=namespace, custom_resources=lambda: _read_definitions(states))
-            for text in join_object_arguments(words)
-        )
-    except SpecError:
-        if is_optional:
-            return ()
-        raise
-    if is_optional and not any(one.resource_type or _has_objects(one, states) for one in selectors):
-        return ()
-    return selectors
+    """Return the selectors for object names. `read_definitions` returns the stored CustomResourceDefinitions."""
+    namespace = "" if arguments.all_namespaces else arguments.namespace or default_namespace
+    return tuple(
+        resolve_selector(text, namespace=namespace, custom_resources=lambda: _parse_definitions(read_definitions()))
+        for text in join_object_arguments(words) or ("",)
+    )
 
 
 def _has_objects(selector: ObjectSelector, states: Sequence[KeyState]) -> bool:
     return any(KeySelection(selectors=(selector,)).list_keys(state) for state in states)
 
 
-def _read_definitions(states: Sequence[KeyState]) -> Iterator[dict[str, Any]]:
-    for state in states:
-        for key in state.keys(CRD_PREFIX):
-            try:
-                definition = parse_json(state.get(key).value)
-            except ValueError:  # The definition is encrypted. Its objects can still be named by their plural.
-                continue
-            if isinstance(definition, dict):
-                yield definition
+def _parse_definitions(values: Iterable[bytes]) -> Iterator[dict[str, Any]]:
+    for value in values:
+        try:
+            definition = parse_json(value)
+        except ValueError:  # The definition is encrypted. Its objects can still be named by their plural.
+            continue
+        if isinstance(definition, dict):
+            yield definition
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Catalog:
+    #: The stored CustomResourceDefinitions that existed at any time since the start of the range.
+    definitions: tuple[bytes, ...]
+    #: True if stored keys start with the word, or if the cluster does not hold Kubernetes data.
+    may_hold_key: bool
+
+
+def _read_catalog(changes: ChangeRange, key: bytes) -> _Catalog:
+    timeline = changes.timeline
+    written = timeline.changes(since=changes.since, until=None, select=lambda found: found.startswith(CRD_PREFIX))
+    values = {item.key: item.value for item in written if isinstance(item, TimedChange) and item.value}
+    try:
+        with timeline.open_state(timeline.resolve("latest", now=changes.now), scratch=changes.scratch) as state:
+            values |= {found: state.get(found).value for found in state.keys(CRD_PREFIX)}
+            may_hold_key = bool(key and state.keys(key)) or not state.keys(REGISTRY + b"namespaces/")
+    except NotFoundError:  # The deltas have no full backup yet.
+        may_hold_key = False
+    return _Catalog(definitions=tuple(values.values()), may_hold_key=may_hold_key)
 
 
 def _make_not_found_error(

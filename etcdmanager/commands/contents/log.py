@@ -6,7 +6,7 @@ import argparse
 import json
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -14,23 +14,22 @@ from typing import TYPE_CHECKING
 from agents.cli.colors import colorize
 from agents.cli.core import API_VERSION, get_common_options
 from agents.exit_codes import ExitCode
-from agents.values.timestamps import format_timestamp
-from etcdmanager.apiserver.locate import add_api_server_options, find_api_server
+from agents.values.timestamps import format_second, format_timestamp
+from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.backups.keyspace import format_key
-from etcdmanager.commands.common.target import get_option
 from etcdmanager.commands.contents.change_range import (
     ChangeRange,
     EarlierValues,
     add_range_options,
     describe_gap,
     escape_controls,
-    format_second,
     resolve_range,
 )
-from etcdmanager.commands.contents.log_filter import LogFilter, build_log_filter
+from etcdmanager.commands.contents.data_source import format_cluster_options, open_object_decoder
+from etcdmanager.commands.contents.key_selection import ChangeSelection, add_change_arguments, resolve_change_selection
 from etcdmanager.deltas.buffer import is_heartbeat_key
 from etcdmanager.objects.names import ObjectKey, parse_object_key
-from etcdmanager.objects.writes import DeletionTracker, WriteDescription, WriteInterpreter
+from etcdmanager.objects.writes import DeletionTracker, WriteDescription, WriteInterpreter, is_deletion
 from etcdmanager.timeline.timeline import ChangeKind, HistoryGap, TimedChange
 
 if TYPE_CHECKING:
@@ -43,13 +42,8 @@ _HEADER = _ROW.format("TIME", "REVISION", "CHANGE", "NAMESPACE", "OBJECT", "WRIT
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
-    parser.add_argument(
-        "objects",
-        nargs="*",
-        metavar="OBJECT",
-        help="objects as in kubectl (deploy/web, secret db, pods,svc), or an etcd key and the keys below it",
-    )
-    parser.add_argument("--prefix", action="store_true", help="treat each OBJECT as a prefix of etcd keys")
+    add_change_arguments(parser)
+    parser.add_argument("--deleted", action="store_true", help="show only deletions, including unfinished ones")
     parser.add_argument("--diff", action="store_true", help="show each version as a YAML diff")
     parser.add_argument("--show-secrets", action="store_true", help="show the values of Secrets in diffs")
     add_range_options(parser, default_since="1h, or the whole history if OBJECT is given")
@@ -60,44 +54,77 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the selected changes while they are read. Notes and hints go to stderr."""
     options = get_common_options(arguments)
     changes = resolve_range(arguments, whole_history=bool(arguments.objects))
-    selection = build_log_filter(arguments, changes)
-    items = changes.timeline.changes(since=changes.since, until=changes.until, select=selection.select)
+    selection = resolve_change_selection(arguments, changes)
+    keys = _KeyFilter(selection, shows_noise=arguments.all or selection.names_heartbeats)
     output = _JsonOutput(changes) if options.json else _TextOutput(color=options.color)
-    interpreter, deletions, shown = WriteInterpreter(), DeletionTracker(), 0
     with _open_differ(arguments, changes) if arguments.diff else nullcontext() as differ:
-        for item, diff in differ.add_diffs(items) if differ else ((item, "") for item in items):
-            if isinstance(item, HistoryGap):
-                output.write_gap(item)
-                if item.loses_changes:
-                    interpreter = WriteInterpreter()
-                continue
-            write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)
-            name = parse_object_key(item.key)
-            output.write_change(item, name, write, diff)
-            if name is not None and not is_heartbeat_key(item.key):
-                deletions.record(name, write.action)
-            shown += 1
+        items = changes.timeline.changes(since=changes.since, until=changes.until, select=keys.select)
+        first, deleted = _write_changes(items, output, differ, only_deletions=arguments.deleted)
     output.finish()
     if differ is not None and differ.error is not None:
         raise differ.error
-    if not shown:
-        _write_note(_explain_empty_result(selection, changes))
-    elif (deleted := deletions.most_significant) and not options.json and options.verbosity >= 0:
-        _write_note(f"hint: to bring back {deleted}, run: {_build_undelete_command(deleted, arguments)}")
+    if first is None:
+        _write_note(_explain_empty_result(keys, changes, "deletions of" if arguments.deleted else "changes to"))
+    elif not options.json and options.verbosity >= 0:
+        if changes.since is None and not arguments.deleted and first.kind is not ChangeKind.CREATED:
+            subject = parse_object_key(first.key) or format_key(first.key)
+            _write_note(f"note: the recorded history does not include the creation of {subject}")
+        if deleted is not None and not _may_have_returned(deleted, changes):
+            _write_note(f"hint: to bring back {deleted}, run: {_build_undelete_command(deleted, arguments)}")
     return ExitCode.OK
+
+
+def _write_changes(
+    items: Iterable[TimedChange | HistoryGap],
+    output: _TextOutput | _JsonOutput,
+    differ: VersionDiffer | None,
+    *,
+    only_deletions: bool,
+) -> tuple[TimedChange | None, ObjectKey | None]:
+    """Write the changes and gaps. Return the first change that was written, and the most significant deletion."""
+    interpreter, deletions = WriteInterpreter(), DeletionTracker()
+    first: TimedChange | None = None
+
+    def is_shown(change: TimedChange) -> bool:
+        return not only_deletions or is_deletion(change.value)
+
+    for item, diff in differ.add_diffs(items, is_shown) if differ else ((item, "") for item in items):
+        if isinstance(item, HistoryGap):
+            output.write_gap(item)
+            if item.loses_changes:
+                # A deleted object may have come back during the gap, for example in a restore.
+                interpreter, deletions = WriteInterpreter(), DeletionTracker()
+            continue
+        write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)
+        if (name := parse_object_key(item.key)) is not None:
+            deletions.record(name, write.action)
+        if write.action.is_deletion or not only_deletions:
+            output.write_change(item, name, write, diff)
+            first = first or item
+    return first, deletions.most_significant
+
+
+class _KeyFilter:
+    """Selects keys, and hides Leases and Events unless they are asked for."""
+
+    def __init__(self, selection: ChangeSelection, *, shows_noise: bool) -> None:
+        self.selection, self._shows_noise = selection, shows_noise
+        #: True once a key was rejected only because it is noise.
+        self.has_hidden = False
+
+    def select(self, key: bytes) -> bool:
+        if not self.selection.matches(key):
+            return False
+        is_hidden = not self._shows_noise and is_heartbeat_key(key)
+        self.has_hidden |= is_hidden
+        return not is_hidden
 
 
 @contextmanager
 def _open_differ(arguments: argparse.Namespace, changes: ChangeRange) -> Iterator[VersionDiffer]:
-    from etcdmanager.apiserver.decoder import open_decoder
-    from etcdmanager.commands.common.node_config import etcd_binary_directories
     from etcdmanager.commands.contents.log_diff import VersionDiffer
 
-    directories = etcd_binary_directories(arguments, arguments.etcd)
-    with (
-        EarlierValues(changes) as earlier,
-        open_decoder(lambda: find_api_server(arguments, directories), scratch=changes.scratch) as decoder,
-    ):
+    with EarlierValues(changes) as earlier, open_object_decoder(arguments) as decoder:
         yield VersionDiffer(earlier, decoder, show_secrets=arguments.show_secrets)
 
 
@@ -163,18 +190,32 @@ def _write_note(text: str) -> None:
     sys.stderr.write(f"{escape_controls(text)}\n")
 
 
-def _explain_empty_result(selection: LogFilter, changes: ChangeRange) -> str:
-    message = f"No changes to {selection.description} {changes}"
+def _explain_empty_result(keys: _KeyFilter, changes: ChangeRange, what: str) -> str:
+    selection = keys.selection
+    message = f"No {what} {selection} {changes}"
     if unknown := next((one for one in selection.selectors if one.resource and one.resource_type is None), None):
         return f"{message}. {unknown.resource} is not a known resource type{unknown.suggestion or '.'}"
+    if suggestion := next((one.suggestion for one in selection.selectors if one.suggestion), ""):
+        return message + suggestion
     advice = ["Use --since to look further back." if changes.since is not None else "Check the name and namespace."]
-    if selection.has_hidden:
+    if keys.has_hidden:
         advice.append("Use --all to show Leases and Events.")
     if any(one.resource == "events" for one in selection.selectors) and changes.target.etcd == "main":
         advice.append("kops stores Events in a separate cluster: use --etcd events.")
-    if selection.keys and not selection.selectors:
+    if selection.key and not selection.selectors and not selection.is_prefix:
         advice.append("Use --prefix to match the beginning of a key.")
     return f"{message}. {' '.join(advice)}"
+
+
+def _may_have_returned(deleted: ObjectKey, changes: ChangeRange) -> bool:
+    """Return True if the object was created again after --until, or if a gap after --until could hide that."""
+    if changes.until is None:
+        return False
+    key = deleted.etcd_key
+    later = changes.timeline.changes(since=changes.until, until=None, select=lambda other: other == key)
+    return any(
+        item.loses_changes if isinstance(item, HistoryGap) else item.kind is ChangeKind.CREATED for item in later
+    )
 
 
 def _build_undelete_command(deleted: ObjectKey, arguments: argparse.Namespace) -> str:
@@ -184,7 +225,5 @@ def _build_undelete_command(deleted: ObjectKey, arguments: argparse.Namespace) -
         words += ["--namespace", deleted.namespace]
     if arguments.etcd != "main":
         words += ["--etcd", arguments.etcd]
-    for name in ("state", "name", "backup_store", "config", "key_file", "kube_apiserver", "encryption_config"):
-        if value := get_option(arguments, name):
-            words += [f"--{name.replace('_', '-')}", value]
-    return shlex.join([*words, *(word for path in arguments.binaries for word in ("--binaries", path))])
+    words += [word for path in arguments.binaries for word in ("--binaries", path)]
+    return " ".join([shlex.join(words), *format_cluster_options(arguments, "kube_apiserver", "encryption_config")])

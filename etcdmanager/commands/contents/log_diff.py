@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from agents.errors import SpecError, VerificationError
@@ -34,12 +34,15 @@ class VersionDiffer:
         #: The first error that prevented a diff, or None. One such object must not hide the changes to the others.
         self.error: SpecError | VerificationError | None = None
 
-    def add_diffs(self, items: Iterable[TimedChange | HistoryGap]) -> Iterator[tuple[TimedChange | HistoryGap, str]]:
-        """Yield each item with its diff, which is "" for a gap."""
+    def add_diffs(
+        self, items: Iterable[TimedChange | HistoryGap], is_shown: Callable[[TimedChange], bool]
+    ) -> Iterator[tuple[TimedChange | HistoryGap, str]]:
+        """Yield each item with its diff. Gaps have no diff, and changes that are not shown are not decoded."""
         batch: list[_Step] = []
         for item in items:
             if isinstance(item, TimedChange):
-                batch.append(self._advance(item))
+                step = self._advance(item)
+                batch.append(step if is_shown(item) else (item, None, None))
             if isinstance(item, HistoryGap) or len(batch) == _BATCH_CHANGES:
                 yield from self._diff_batch(batch)
                 batch = []

@@ -1,4 +1,4 @@
-"""`etcd-manager top`: show writes and growth by resource, namespace and writer, and the time until etcd's quota."""
+"""`etcd-manager top [OBJECT...]`: show writes and growth, and estimate the time until etcd reaches its quota."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from etcdmanager.commands.contents.change_range import (
     escape_controls,
     resolve_range,
 )
+from etcdmanager.commands.contents.key_selection import ChangeSelection, add_change_arguments, resolve_change_selection
 from etcdmanager.deltas.buffer import is_heartbeat_key
 from etcdmanager.member.runtime.command_line import DEFAULT_QUOTA_BYTES
-from etcdmanager.objects.names import resolve_selector
 from etcdmanager.objects.usage import DatabaseSize, Usage, UsageTally
 from etcdmanager.objects.writes import WriteInterpreter
 from etcdmanager.status.formatting import format_count
@@ -34,6 +34,7 @@ _SORT_FIELDS = {"writes": "writes", "written": "written_bytes", "growth": "growt
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
+    add_change_arguments(parser)
     parser.add_argument("--sort", choices=_SORT_FIELDS, default="writes", help="sort by this column (default writes)")
     parser.add_argument(
         "--limit", type=int, default=10, metavar="N", help="show N rows of each table (default 10; 0 shows all)"
@@ -46,7 +47,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.limit < 0:
         raise SpecError(f"invalid --limit: expected 0 or more, got {arguments.limit}", code="usage")
     changes = resolve_range(arguments)
-    tally, gaps, period = _count_writes(arguments, changes)
+    selection = resolve_change_selection(arguments, changes)
+    tally, gaps, period = _count_writes(changes, selection, shows_noise=arguments.all or selection.names_heartbeats)
     size = _read_database_size(changes.target)
     groups = {"resource": tally.by_resource, "namespace": tally.by_namespace, "writer": tally.by_writer}
     ranked = {title: _rank(group, arguments.sort, arguments.limit) for title, group in groups.items()}
@@ -58,7 +60,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         f"and {_format_growth(tally.total.growth_bytes)} growth in {format_age(period)} of recorded history."
     )
     if not tally.by_resource:
-        lines.append(f"No writes match {changes}. Use --since to look further back.")
+        lines.append(f"No writes to {selection} {changes}. Use --since to look further back.")
     if tally.hidden.writes:
         lines.append(f"{format_count(tally.hidden.writes)} writes to Leases and Events are hidden; --all shows them.")
     lines.append(_format_estimate(size, remaining))
@@ -77,13 +79,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _count_writes(
-    arguments: argparse.Namespace, changes: ChangeRange
+    changes: ChangeRange, selection: ChangeSelection, *, shows_noise: bool
 ) -> tuple[UsageTally, list[HistoryGap], timedelta]:
     """Return the usage, the gaps, and the length of the range without its gaps.
 
     Every key is read even if the tables show only some, because all keys count against the quota.
     """
-    selector = resolve_selector("", namespace=arguments.namespace, custom_resources=tuple)
     tally, interpreter, gaps = UsageTally(), WriteInterpreter(), []
     sizes: dict[bytes, int] = {}
     since = changes.since if isinstance(changes.since, datetime) else None
@@ -107,9 +108,9 @@ def _count_writes(
             sizes[item.key] = size_bytes
             usage = Usage(writes=1, written_bytes=size_bytes, growth_bytes=size_bytes - previous)
             tally.total.add(usage)
-            if selector.namespace and not selector.matches(item.key):
+            if not selection.matches(item.key):
                 continue
-            if is_heartbeat_key(item.key) and not arguments.all:
+            if is_heartbeat_key(item.key) and not shows_noise:
                 tally.hidden.add(usage)
                 continue
             write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)

@@ -22,7 +22,7 @@ from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.host.child import build_parent_death_prefix
 from agents.host.private_file import create_private_file
-from agents.values.timestamps import format_timestamp
+from agents.values.timestamps import format_second
 from etcdmanager.apiserver.locate import ApiServerSetup, add_api_server_options, find_api_server
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
 from etcdmanager.commands.common.node_config import etcd_binary_directories
@@ -85,8 +85,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                 cleanup.callback(signal.signal, number, signal.signal(number, _interrupt))
         work_dir = cleanup.enter_context(blocking_scratch_directory(Path(arguments.scratch).absolute()))
         with timeline.open_state(point, scratch=work_dir) as state:
-            point, time = replace(point, revision=state.revision), point.time.replace(microsecond=0)
-            log.info("starting a view of revision %d, from %s", point.revision, format_timestamp(time))
+            point = replace(point, revision=state.revision)
+            log.info("starting a view of revision %d, from %s", point.revision, format_second(point.time))
             setup = cleanup.enter_context(prepare_view(state, setup, work_dir))
         status = asyncio.run(_serve(setup, work_dir, point, command, get_common_options(arguments)))
     if status:

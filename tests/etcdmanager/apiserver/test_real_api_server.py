@@ -35,7 +35,7 @@ from etcdmanager.apiserver.locate import ApiServerSetup
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.objects.names import parse_object_key
 from etcdmanager.timeline.timeline import Timeline
-from tests.support.kube_api_server import PROGRAM, require_program
+from tests.support.kube_api_server import PROGRAM, require_program, write_encryption_config
 from tests.support.recorded_cluster import RecordedCluster, recorded_cluster, wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -76,17 +76,6 @@ def show_everything(kubeconfig: Path) -> Objects:
     stored = ",".join(name for name in served if name not in {"componentstatuses", "events.events.k8s.io"})
     listed = kubectl(kubeconfig, "get", stored, "--all-namespaces", "--output=json", "--show-managed-fields")
     return by_name(json.loads(listed.stdout)["items"])
-
-
-def write_encryption_config(path: Path, key: bytes) -> Path:
-    keys = {"keys": [{"name": "one", "secret": base64.b64encode(key * 32).decode()}]}
-    resources = [
-        {"resources": [resource], "providers": [{provider: keys}, {"identity": {}}]}
-        for resource, provider in (("secrets", "aesgcm"), ("configmaps", "aescbc"))
-    ]
-    header = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
-    path.write_text(json.dumps({**header, "resources": resources}))
-    return path
 
 
 def add_live_dependencies(kubeconfig: Path, webhook_port: int) -> None:

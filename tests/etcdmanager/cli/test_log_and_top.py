@@ -6,13 +6,17 @@ import json
 import shutil
 import subprocess
 import sys
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
+from agents.codec.documents import dump_json
+from agents.stores.local import LocalStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.objects.usage import DatabaseSize
+from etcdmanager.status.report import build_manager_status_document, build_status
+from tests.etcdmanager.status.views import VIEWS
 from tests.support.recorded_cluster import RecordedCluster, recorded_etcd
 
 pytestmark = pytest.mark.etcd
@@ -25,6 +29,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
         call, client = cluster.call, cluster.client
         call(client.put_many([(b"app/mode", b"blue"), (b"app/old", b"x" * 100), (b"app-2/\x1b[2J\n", b"")]))
         _write_and_delete_custom_resource(cluster)
+        _delete_objects(cluster)
         start = cluster.sync() + 1
         call(client.put(b"app/mode", b"green"))
         call(client.delete(b"app/old"))
@@ -47,6 +52,22 @@ def _write_and_delete_custom_resource(cluster: RecordedCluster) -> None:
         cluster.call(cluster.client.put(key, json.dumps(widget).encode()))
     for deleted in (key, definition_key):
         cluster.call(cluster.client.delete(deleted))
+
+
+def _delete_objects(cluster: RecordedCluster) -> None:
+    """In the namespace blog, delete two ConfigMaps and three generated objects. The ConfigMap `back` is recreated."""
+
+    def put(key: str, **metadata: str) -> None:
+        document = {"apiVersion": "v1", "kind": "Object", "metadata": metadata}
+        cluster.call(cluster.client.put(f"/registry/{key}".encode(), json.dumps(document).encode()))
+
+    generated = ("endpointslices/blog/web-x", "serviceaccounts/blog/default", "cilium.io/ciliumendpoints/blog/web")
+    for key in ("configmaps/blog/gone", "configmaps/blog/back", *generated):
+        put(key)
+        if key.endswith("gone"):
+            put(key, deletionTimestamp="2026-01-01T00:00:00Z")
+        cluster.call(cluster.client.delete(f"/registry/{key}".encode()))
+    put("configmaps/blog/back")
 
 
 @pytest.fixture
@@ -80,6 +101,49 @@ def test_custom_resource_is_found_by_the_short_name_of_its_deleted_definition(st
     output = capsys.readouterr()
     assert {"-size: 1", "+size: 2", "-size: 2"} <= set(output.out.splitlines())
     assert "etcd-manager undelete widgets.example.com/blue --namespace shop" in output.err
+
+
+def test_deleted_lists_only_deletions_and_suggests_an_object_that_is_still_missing(store, capsys) -> None:
+    assert run_command_line(["log", "-n", "blog", "--deleted", *store]) == 0
+    output = capsys.readouterr()
+    assert [row.split()[2] for row in output.out.splitlines()[1:]] == ["deleting", *["deleted"] * 5]
+    assert "undelete configmap/gone --namespace blog" in output.err
+
+
+def test_deleted_with_diff_shows_the_last_version(store, capsys) -> None:
+    assert run_command_line(["log", "widgets", "-n", "shop", "--deleted", "--diff", *store]) == 0
+    assert [line for line in capsys.readouterr().out.splitlines() if "size" in line] == ["-size: 2"]
+
+
+@pytest.mark.parametrize("name", ["endpointslices", "sa", "ciliumendpoints", "cm/back"])
+def test_log_does_not_suggest_undeleting_generated_or_recreated_objects(store, capsys, name: str) -> None:
+    assert run_command_line(["log", name, "-n", "blog", "--deleted", *store]) == 0
+    output = capsys.readouterr()
+    assert output.err == ""
+    # The same holds if the range ends before the object was recreated.
+    revision = output.out.splitlines()[-1].split()[1]
+    assert run_command_line(["log", name, "-n", "blog", "--until", revision, *store]) == 0
+    assert capsys.readouterr().err == ""
+
+
+def test_top_counts_only_the_named_objects(store, capsys) -> None:
+    assert run_command_line(["top", "cm", "back", "-nblog", "--json", *store]) == 0
+    rows = json.loads(capsys.readouterr().out)["resources"]
+    assert [(row["name"], row["usage"]["writes"]) for row in rows] == [("configmaps", 3)]
+
+
+def test_top_takes_the_quota_from_the_status_of_the_fullest_member(history, tmp_path: Path, capsys) -> None:
+    copy = shutil.copytree(history[0], tmp_path / "store")
+    status = build_manager_status_document(build_status(VIEWS["leading"](datetime.now(UTC))))
+    # All members have a quota of 8 GiB in this report. Reduce that of the second member.
+    field = '"quotaBytes": 8589934592'
+    document = json.dumps(json.loads(dump_json(status)))
+    reduced = document.replace(field, '"quotaBytes": 1000000000', 2).replace('"quotaBytes": 1000000000', field, 1)
+    LocalStore(copy).write("control/_status.json", reduced.encode())
+
+    assert run_command_line(["top", "--json", "--backup-store", f"file://{copy}"]) == 0
+    database = json.loads(capsys.readouterr().out)["database"]
+    assert database == {"usedBytes": 315621376, "quotaBytes": 1000000000, "source": "the last status of etcd-b"}
 
 
 def test_undecodable_object_fails_the_diff_but_does_not_hide_other_objects(store, capsys) -> None:

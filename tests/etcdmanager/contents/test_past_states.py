@@ -140,6 +140,7 @@ def test_get_reads_keys_that_look_like_object_names(run: Run, line: str) -> None
 @pytest.mark.parametrize(
     ("line", "expected_code", "message"),
     [
+        ("log , -A", ExitCode.USAGE, "no resource type found"),
         ("get latest", ExitCode.USAGE, "no key or object given"),
         ("get lastest plain/key", ExitCode.NOT_FOUND, "backup 'lastest' does not exist"),
         ("get deploymnet/web -n shop", ExitCode.USAGE, "did you mean deployment"),
@@ -159,6 +160,37 @@ def test_mistakes_are_explained(run: Run, line: str, expected_code: ExitCode, me
     code, _, err = run(line)
 
     assert (code, message in err) == (expected_code, True), err
+
+
+@pytest.mark.parametrize("command", ["log", "top", "get", "browse", "diff --at {at}", "extract --out {{out}}"])
+@pytest.mark.parametrize(
+    ("names", "message"),
+    [
+        ("Secret/db -nshop", ""),
+        ("secrets,secret db --namespace=Shop", ""),
+        ("secret -n shop db", ""),
+        ("wd,secrets -A", ""),
+        ("/registry/secrets/shop/db", ""),
+        ("deploymnet/web -n shop", "did you mean deployment"),
+        ("secret secret/db -n shop", "cannot combine the forms"),
+        ("/registry/secrets/ -n shop", "cannot combine --namespace with the etcd key"),
+        ("/registry/pods/ secret/db -A", "cannot combine other names with the etcd key"),
+        ("secret/db -n shop_1", "invalid namespace"),
+    ],
+)
+def test_all_commands_accept_the_same_names(run: Run, tmp_path: Path, command: str, names: str, message: str) -> None:
+    code, out, err = run(f"{command.replace('{{out}}', str(tmp_path))} {names}")
+
+    if message:
+        assert (code, message in err) == (ExitCode.USAGE, True), err
+    else:
+        assert code in {ExitCode.OK, ExitCode.FINDING}, err
+        assert "secret" in out or list(tmp_path.rglob("db*"))
+
+
+@pytest.mark.parametrize("command", ["log", "get"])
+def test_name_with_capital_letters_gets_a_suggestion(run: Run, command: str) -> None:
+    assert "names are case-sensitive, did you mean db?" in run(f"{command} Secret/DB -n shop")[2]
 
 
 def test_time_that_no_delta_covers_is_reported_even_with_quiet(
