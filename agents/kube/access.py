@@ -104,7 +104,10 @@ def _find_named_entry(
             if entry.get("name") == name:
                 return as_mapping(entry.get(kind), where=f"{path}: {kind} {name}"), path
             names.append(str(entry.get("name")))
-    raise SpecError(f"{', '.join(documents)}: expected a {kind} named {name!r}, found {', '.join(names) or 'none'}")
+    where, found = ", ".join(documents), ", ".join(names) or "none"
+    if kind == "context" and not name:
+        raise SpecError(f"{where}: current-context is not set; available contexts: {found}")
+    raise SpecError(f"{where}: expected a {kind} named {name!r}, found {found}")
 
 
 def _get_string_field(fields: Mapping[str, object], name: str, where: str) -> str:

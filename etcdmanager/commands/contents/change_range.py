@@ -15,8 +15,7 @@ from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.commands.common.target import Target, resolve_target
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.deltas.store import DeltaStore
-from etcdmanager.timeline.changes import Bound
-from etcdmanager.timeline.timeline import HistoryGap, KeyState, TimedChange, Timeline, parse_bound
+from etcdmanager.timeline.timeline import Bound, HistoryGap, KeyState, TimedChange, Timeline, parse_bound
 
 log = logging.getLogger(__name__)
 

@@ -70,3 +70,20 @@ def test_plugin_gets_its_arguments_and_environment_but_daemons_do_not_run_it(tmp
 def test_plugin_failure_is_reported(tmp_path: Path, script: str, message: str) -> None:
     with pytest.raises(AccessError, match=message):
         run_plugin(tmp_path, script)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_kubeconfig_that_was_saved_on_windows_is_read(tmp_path: Path, encoding: str) -> None:
+    path = Path(write_kubeconfig(tmp_path / "config", "prod", token="abc"))
+    lines = [f"{name}: {json.dumps(value)}\r\n" for name, value in json.loads(path.read_text()).items()]
+    path.write_bytes("".join(lines).encode(encoding))
+
+    assert find_server(str(path)) == "https://prod.invalid"
+
+
+def test_missing_current_context_is_named(tmp_path: Path) -> None:
+    path = Path(write_kubeconfig(tmp_path / "config", "prod"))
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"current-context": ""}))
+
+    with pytest.raises(SpecError, match="current-context is not set; available contexts: prod"):
+        find_server(str(path))
