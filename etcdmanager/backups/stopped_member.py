@@ -117,7 +117,8 @@ def open_stopped_member(source: DataDirectory, etcd_version: str) -> Iterator[St
             reason = member.find_reason_to_copy()
         except (OSError, VerificationError) as error:
             # etcd may be able to rebuild the database from the log. If not, it reports the cause.
-            reason = str(error)
+            log.debug("cannot read the data directory: %s", error)
+            reason = "its database or write-ahead log cannot be read directly"
         if reason:
-            log.info("starting etcd on a copy of %s: %s", source.snap.parent, reason)
+            log.info("starting etcd on a copy of the data directory: %s", reason)
         yield None if reason else member

@@ -9,6 +9,7 @@ with recorded_cluster(tmp_path) as cluster, cluster.open_api() as api:
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
@@ -126,6 +127,10 @@ def _recording(directory: Path, etcd: RunningEtcd, keys: KeySource) -> Iterator[
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
+    # Tests run commands in this process and check their stderr, so the collector must not log there.
+    loggers = [logging.getLogger(f"etcdmanager.deltas.{name}") for name in ("collect", "base_backups", "compaction")]
+    for logger in loggers:
+        logger.setLevel(logging.CRITICAL)
     cluster = RecordedCluster(directory, etcd, keys, loop)
     task = cluster.call(_start(cluster.collector))
     try:
@@ -137,6 +142,8 @@ def _recording(directory: Path, etcd: RunningEtcd, keys: KeySource) -> Iterator[
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()
+        for logger in loggers:
+            logger.setLevel(logging.NOTSET)
 
 
 async def _connect(url: str) -> EtcdClient:
