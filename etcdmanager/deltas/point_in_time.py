@@ -343,6 +343,7 @@ def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assum
         return now.astimezone(UTC) - parse_human_duration(_AGO.sub("", plain))
     except (SpecError, OverflowError) as error:
         expected = "a timestamp (2026-08-22T02:47:30Z), an age (15m) or a revision (18202994)"
+        expected = f"a UTC time of day (02:50), {expected}" if assume_utc else expected
         raise SpecError(f"invalid {option} value: expected {expected}, found {text[:60]!r}", code="usage") from error
 
 

@@ -120,7 +120,10 @@ class HistorySearch:
         raise NotFoundError(
             problem + "".join(f"; {gap}" for gap in gaps[-2:]),
             code="deletion-not-found",
-            hint="check the name with etcd-manager log, or add --at TIME with a time at which the object existed",
+            hint=(
+                "etcd-manager log --deleted lists the recorded deletions; "
+                "if the history does not have this one, add --at TIME with a time at which the object existed"
+            ),
         )
 
     def _read_before(

@@ -6,7 +6,6 @@ import io
 import json
 import os
 import shutil
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -149,21 +148,25 @@ def test_watcher_outlasts_timeout_and_shows_time_left_while_restore_advances(
     receipt = RestoreReceipt(
         command=command.name, backup=command.backup, finished_at=EARLIER, members=(), revision=1, keys=1
     )
-    started = time.monotonic()
+    started = restore_watch.time.monotonic()
+
+    def elapsed() -> float:
+        return restore_watch.time.monotonic() - started
 
     class AdvancingRestore(ControlStore):
         def read_progress(self, _: str) -> RestoreProgressReport:
-            download = MemberProgress(step="download", done=int((time.monotonic() - started) * 1e8), total=8 << 30)
+            download = MemberProgress(step="download", done=int(elapsed() * 1e8), total=8 << 30)
             return RestoreProgressReport(phase="prepare", updated_at=EARLIER, members={"etcd-a": download})
 
         def read_receipt(self, _: str) -> RestoreReceipt | None:
-            return receipt if "left" in capsys.readouterr().err and time.monotonic() - started > 2 else None
+            return receipt if elapsed() > 40 else None
 
     target = Target(cluster=CLUSTER, etcd="main", store=store)
-    style = restore_watch.RestoreProgressStyle.BAR
+    style = restore_watch.RestoreProgressStyle.LINES
     watcher = restore_watch.RestoreWatcher(target, AdvancingRestore(store), command, style=style)
 
-    assert watcher.wait_until_finished(timedelta(seconds=1.5)) == receipt
+    assert watcher.wait_until_finished(timedelta(seconds=10)) == receipt
+    assert " left" in capsys.readouterr().err
 
 
 def test_restore_deadline_uses_store_clock_if_local_clock_is_behind(
