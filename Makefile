@@ -64,7 +64,7 @@ fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on mem
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
 .PHONY: conformance test-root test-machines test-kubernetes test-aws test-control-planes test-certificates
-.PHONY: test-vm
+.PHONY: test-api-server test-vm
 .PHONY: crash-matrix simulate soak bench
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	$(PYTEST) -n $(WORKERS) tests/conformance
@@ -77,11 +77,12 @@ test-root: $(VENV) $(ETCD)  ## run the tests that need root: mounts, loop device
 test-machines: $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-init (needs root)
 	$(PYTEST) tests/machines
 
-test-kubernetes: $(VENV) $(ETCD)  ## boot a two-node Kubernetes cluster from user data (needs root)
-	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/apiserver/test_real_api_server.py
-	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/undelete/test_real_cluster.py -k "with_its_contents or second_run"
-	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/objects/test_real_api_server.py
-	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n 0 tests/etcdmanager/contents/test_real_api_server.py
+test-api-server: $(VENV) $(ETCD)  ## test log, get, view and undelete against a real kube-apiserver
+	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n $(WORKERS) --dist loadfile \
+		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
+		-k "not test_real_cluster or with_its_contents or second_run"
+
+test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node Kubernetes cluster from user data (needs root)
 	$(PYTEST) -s tests/kubernetes/test_cluster.py
 
 test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, with the real kops if KOPS is set (needs root)
