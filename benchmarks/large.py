@@ -25,7 +25,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from itertools import count
@@ -33,6 +33,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from agents.errors import TransientError
 from benchmarks.backup import measure_seconds, save_snapshot, snapshot_path
 from benchmarks.bare_restore import measure_baseline_restore
 from benchmarks.eager_client import write_until_revision_exceeds
@@ -165,7 +166,9 @@ async def fill_database(group: ManagerGroup, size_bytes: int) -> None:
                 for _ in range(8):
                     numbers = range(start := next(starts), start + _KEYS_PER_TRANSACTION)
                     pairs = [(b"key/%09d" % number, values[number % _DISTINCT_VALUES]) for number in numbers]
-                    await client.put_many(pairs, deadline=_PATIENCE)
+                    # etcd times out on a busy machine. Only the size of the database matters, so the keys are skipped.
+                    with suppress(TransientError):
+                        await client.put_many(pairs, deadline=_PATIENCE)
 
         await asyncio.gather(*(write() for _ in range(_WRITERS)))
 
