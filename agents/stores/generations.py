@@ -32,7 +32,7 @@ _MARKER_INTERVAL = timedelta(minutes=5)
 _LISTING_LIFETIME = KEEP_SUPERSEDED / 6
 #: Maximum number of old generations that are deleted after one listing, so that the listing is not delayed for long.
 _DELETIONS_PER_LISTING = 16
-#: Pause after a failed deletion. The oldest object is deleted first, so younger ones would fail too.
+#: Pause after a failed deletion. The oldest object is deleted first, so newer ones would fail too.
 _DELETION_BACKOFF = timedelta(minutes=10)
 #: An attempt fails only if another client has just changed the same document.
 _MAX_ATTEMPTS = 64

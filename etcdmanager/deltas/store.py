@@ -156,7 +156,7 @@ class DeltaStore:
 
         Raises:
             AccessError: If the store denies all deletions.
-            ImmutableObjectError: If a retention policy protects a delta. Later deltas are younger, so none is tried.
+            ImmutableObjectError: If a retention policy protects a delta. Newer deltas are then not tried.
         """
         deleted: list[str] = []
         for span in spans:

@@ -134,7 +134,7 @@ class Election:
         self._majority.step()
 
     def release(self) -> None:
-        """Give up the leadership for good, because the manager is stopping."""
+        """Give up the leadership permanently, because the manager is stopping."""
         try:
             self.current.release()
         finally:

@@ -12,7 +12,7 @@ object:
 
 A service that checks and writes non-atomically may pass by luck. A store that passes is therefore probably safe, and a
 store that accepts a wrong write is certainly unsafe. A rejected write may be a passing fault of the service or a proxy.
-A manager repeats the check in that case, because a failure switches the cluster to the election by majority for good.
+A manager repeats the check in that case, because a failure permanently switches the cluster to election by majority.
 
 A manager runs the check once, before it first acquires the lock in a store, and records the success in its data
 directory. Programs that only read the store never run it. A store that failed is checked again every hour, because

@@ -1,4 +1,4 @@
-"""Forget the managers that have left the cluster for good, so that elections no longer count them.
+"""Forget the managers that have permanently left the cluster, so that elections no longer count them.
 
 After a cluster has shrunk from three managers to one, the survivor would otherwise be a minority until it restarts. Its
 lock would stay short-lived, and an election by majority would have no winner.

@@ -14,7 +14,7 @@ from enum import Enum
 from etcdmanager.objects.metadata import FieldManager, read_metadata
 from etcdmanager.objects.names import ObjectKey
 
-#: How much older than a write a field manager's time can be and still belong to that write. The margin covers
+#: The maximum age of a field manager's timestamp that is still attributed to a write. The margin covers
 #: the rounding to seconds, the delay of the watch, and the difference between two machines' clocks.
 _MAX_DELAY = timedelta(seconds=5)
 #: The deletion of a namespace or a CRD explains the deletion of its objects.

@@ -6,7 +6,7 @@ A peer is healthy if there was recent contact with it in either direction.
                  v                                                                │
     unknown ─> known ── Ping in either direction succeeds ──> healthy ── timeout ──> known
 
-A peer stays known until it has left the cluster for good (`member.departed_peers`).
+A peer stays known until it has permanently left the cluster (`member.departed_peers`).
 
 Managers of this project ping every 2 s and consider a peer unhealthy after 5 s. While an upstream manager is healthy,
 upstream's 5 s and 60 s apply instead, because upstream rejects a leader whose view omits a peer that it still considers

@@ -86,7 +86,7 @@ def _election_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
             f"leader; {picture.missing_voters} more must be reachable"
         )
         hint = (
-            "start the other managers, even with empty volumes; if they were removed for good, lower the member count, "
+            "start the other managers, even with empty volumes; if they were removed, lower the member count, "
             "and restart this manager unless it recovers within four minutes"
         )
         return (WaitingEntry(reason=reason, since=picture.leaderless_since or picture.now, hint=hint),)

@@ -63,7 +63,7 @@ class LiveObjects:
 
     #: The candidates, their namespaces and CRDs, and their volumes, if they exist and are not being deleted.
     objects: Mapping[ObjectKey, Document] = field(default_factory=dict)
-    #: Those that are being deleted. A plan treats them as missing, and can run only after they are gone.
+    #: The objects that are being deleted. A plan treats them as missing, and can run only after they are gone.
     terminating: Mapping[ObjectKey, Document] = field(default_factory=dict)
     #: The current UIDs of owners that are not candidates, by the UID in the owner reference.
     owner_uids: Mapping[str, str] = field(default_factory=dict)
@@ -89,7 +89,7 @@ class Skipped:
 
 
 class Action(Enum):
-    """What a step does with its object. The values appear in JSON output."""
+    """The operation that a step performs on its object. The values appear in JSON output."""
 
     CREATE = "create"
     #: The object exists, but its owner references, its volume or its settings have not been restored yet.
@@ -114,7 +114,7 @@ class Step:
     #: Objects that must exist first, if the plan creates them.
     requires: tuple[ObjectKey, ...] = ()
     notes: tuple[str, ...] = ()
-    #: What is lost although the object comes back.
+    #: The data that is lost although the object is recreated.
     losses: tuple[str, ...] = ()
 
 

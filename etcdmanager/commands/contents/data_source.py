@@ -179,7 +179,7 @@ def format_cluster_options(arguments: argparse.Namespace, *others: str) -> list[
 
 
 def print_note(arguments: argparse.Namespace, text: str) -> None:
-    """Write a remark about the result to stderr, unless --quiet is given."""
+    """Write a note about the result to stderr, unless --quiet is given."""
     if get_common_options(arguments).verbosity >= 0:
         sys.stdout.flush()
         print(f"note: {text}", file=sys.stderr)
