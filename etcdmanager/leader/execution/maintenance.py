@@ -9,14 +9,14 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import assert_never
 
-from agents.errors import AgentError, ConflictError, NotFoundError, TransientError
+from agents.errors import AgentError, ConflictError, DeadlineError, NotFoundError, TransientError
 from agents.values.sizes import format_size
 from etcdmanager.etcd.client import DEFRAGMENT_TIMEOUT
 from etcdmanager.etcd.hashes import fetch_comparable_hashes
 from etcdmanager.etcd.responses import HashKV
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.execution.member_calls import SHORT_TIMEOUT, ActionContext, MemberCalls
-from etcdmanager.leader.state.maintenance import HashComparison, MemberHash
+from etcdmanager.leader.state.maintenance import HASH_TIMED_OUT, HashComparison, MemberHash
 from etcdmanager.leader.state.view import ObservedPeer
 from etcdmanager.peering import messages as m
 
@@ -166,9 +166,12 @@ class MaintenanceExecutor:
             *(self._calls.get_etcd_client(peer).status(deadline=SHORT_TIMEOUT) for peer in members)
         )
         revision = min(status.revision for status in statuses)
-        hashes = await fetch_comparable_hashes(
-            lambda at: asyncio.gather(*(self._hash_member_keys(peer, at) for peer in members)), revision
-        )
+
+        async def hash_in_turn(at: int) -> list[HashKV]:
+            # A member may not apply writes while it hashes, so hashing all at once could suspend the quorum.
+            return [await self._hash_member_keys(peer, at) for peer in members]
+
+        hashes = await fetch_comparable_hashes(hash_in_turn, revision)
         comparison = HashComparison(
             at=order.view.now,
             revision=revision,
@@ -193,4 +196,5 @@ class MaintenanceExecutor:
         try:
             return await self._calls.get_etcd_client(peer).hash_kv(revision=revision, deadline=HASH_TIMEOUT)
         except AgentError as error:
-            raise TransientError(f"failed to hash the keys of {peer.id}: {error}", code="hash-not-compared") from error
+            code = HASH_TIMED_OUT if isinstance(error, DeadlineError) else "hash-not-compared"
+            raise TransientError(f"failed to hash the keys of {peer.id}: {error}", code=code) from error

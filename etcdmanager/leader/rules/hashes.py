@@ -18,7 +18,7 @@ from etcdmanager.config.spec import manager_unit_name
 from etcdmanager.etcd.responses import Alarm, RaisedAlarm
 from etcdmanager.leader.actions import CompareHashes, Disarm, Notice, RuleResult
 from etcdmanager.leader.rules.membership import find_spare_peers
-from etcdmanager.leader.state.maintenance import HashComparison
+from etcdmanager.leader.state.maintenance import HASH_TIMED_OUT, HashComparison
 from etcdmanager.leader.state.view import Running
 
 #: Delay before a new leader first compares the members' key hashes. Each member must read its whole database for that,
@@ -175,14 +175,17 @@ def compare_hashes(view: Running) -> RuleResult:
     """Compare the members' keys periodically, provided that all members are serving.
 
     The interval is shorter after a mismatch or an alarm, and the comparison runs immediately if the member list has
-    changed.
+    changed. After a timeout the comparison waits, because etcd keeps hashing and a retry would slow it down further.
     """
     members = view.seen.members
     if members is None or len(view.healthy_peers) < 2 or len(view.healthy_peers) < len(members):
         return None
     comparison, since, now = view.seen.maintenance.hashes, view.seen.maintenance.since, view.seen.now
     every = view.seen.maintenance.policy.compare_hashes_every
-    if comparison is not None and not comparison.covers_exactly_member_ids([m.id for m in members]):
+    failure = view.seen.get_failure("compare_hashes")
+    if failure is not None and failure.code == HASH_TIMED_OUT:
+        due = failure.last + _RECHECK_INTERVAL
+    elif comparison is not None and not comparison.covers_exactly_member_ids([m.id for m in members]):
         due = now
     elif comparison is not None:
         needs_recheck = not comparison.is_consistent or any(a.alarm is Alarm.CORRUPT for a in view.seen.alarms)

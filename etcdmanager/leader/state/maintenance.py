@@ -18,6 +18,8 @@ from etcdmanager.config.spec import (
 )
 from etcdmanager.leader.state.backup_stats import NO_BACKUPS, LatestBackups
 
+#: Error code of a hash comparison in which a member did not finish in time.
+HASH_TIMED_OUT = "hash-timeout"
 _REVISION_SAMPLE_INTERVAL = timedelta(minutes=1)
 
 

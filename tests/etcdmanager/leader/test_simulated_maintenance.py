@@ -8,9 +8,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from agents.errors import TransientError
 from etcdmanager.control.member_requests import MemberOperation, MemberRequest
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.decide import LeaderDecision, decide_next_action
+from etcdmanager.leader.state.maintenance import HASH_TIMED_OUT
 from tests.simulator.world import ClusterModel, PeerModel, running_world
 
 MIB = 1 << 20
@@ -49,6 +51,19 @@ def test_hashes_are_compared_hourly_and_soon_after_leader_change() -> None:
     world.change_leader()
     run_for_minutes(world, 10)
     assert world.history.count("compare_hashes") == 4
+
+
+def test_hashes_are_not_compared_again_for_five_minutes_after_a_timeout() -> None:
+    world = running_world()
+    run_for_minutes(world, 1)
+    world.now += timedelta(minutes=10)
+    error = TransientError("timed out", code=HASH_TIMED_OUT)
+    world.troubles["compare_hashes"] = world.memory.record_failure("compare_hashes", error, world.now)
+
+    run_for_minutes(world, 3)
+    assert "compare_hashes" not in world.history
+    run_for_minutes(world, 4)
+    assert "compare_hashes" in world.history
 
 
 def test_inconsistent_member_is_reported_with_hint_and_keeps_serving() -> None:
