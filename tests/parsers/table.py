@@ -135,7 +135,7 @@ def read_database(content: bytes) -> object:
     sealed = bytearray(content)
     for offset in (0, 4096):
         if len(sealed) >= offset + 80:
-            sealed[offset + 72 : offset + 80] = struct.pack("<Q", bolt._fnv1a(bytes(sealed[offset + 16 : offset + 72])))
+            sealed[offset + 72 : offset + 80] = struct.pack("<Q", bolt.fnv1a(bytes(sealed[offset + 16 : offset + 72])))
 
     def read(path: Path) -> object:
         with path.open("rb") as file:

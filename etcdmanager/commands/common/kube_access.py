@@ -58,6 +58,6 @@ def _find_kubeconfigs(option: str | None) -> list[str]:
         raise NotFoundError(
             f"no kubeconfig found at {' or '.join(candidates)}",
             code="kubeconfig-not-found",
-            hint="use --kubeconfig FILE, or create a kubeconfig with `kops export kubeconfig --admin`",
+            hint="use --kubeconfig FILE or KUBECONFIG to name a kubeconfig with administrator rights",
         )
     return existing if named else existing[:1]

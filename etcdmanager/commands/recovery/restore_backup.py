@@ -243,7 +243,8 @@ def _resolve_backup(backups: BackupStore, name: str, stored: Sequence[ListedBack
         return backups.resolve(name, stored)
     except NotFoundError as error:
         if name.isdecimal():
-            error.hint = f"if {name} is a revision, pass --before {name} to undo its change, or --at {name} to keep it"
+            advice = f"if {name} is a revision, pass --before {name} to undo its change, or --at {name} to keep it"
+            error.hint = f"{error.hint}; {advice}" if error.hint else advice
         raise
 
 
