@@ -44,6 +44,10 @@ CONNECT_TIMEOUT = timedelta(seconds=5)
 CALL_TIMEOUT = timedelta(seconds=30)
 #: The same page size as client-go. An unpaginated list of 5,000 nodes would take 50 MB of memory.
 PAGE_SIZE = 500
+#: How long after its server-side timeout a silent watch counts as a lost connection.
+_WATCH_GRACE = timedelta(seconds=10)
+#: TCP keepalive settings for watches. They detect a server that lost power after about 20 s, without any API request.
+_KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 3), (socket.TCP_KEEPCNT, 3))
 
 
 class ApiServerUnreachableError(TransientError):
@@ -64,6 +68,12 @@ class ThrottledError(TransientError):
     def __init__(self, message: str, *, retry_after: timedelta) -> None:
         super().__init__(message)
         self.retry_after = retry_after
+
+
+class WatchExpiredError(TransientError):
+    """The API server no longer has the resource version that a watch started from. List the objects again."""
+
+    code = "kube-transient"
 
 
 class PatchType(Enum):
@@ -123,6 +133,43 @@ class KubeApi:
             if not query["continue"]:
                 return
 
+    def watch(
+        self, path: str, *, timeout: timedelta, fields: str = "", resource_version: str = ""
+    ) -> Iterator[tuple[str, Document]]:
+        """Yield the type and object of each change to a collection, until the server ends the watch after `timeout`.
+
+        The types are ADDED, MODIFIED, DELETED and BOOKMARK. Without `resource_version`, the watch starts with an ADDED
+        event for each existing object. The watch occupies this client's connection, so use a clone for other requests.
+
+        Raises:
+            WatchExpiredError: If `resource_version` is too old.
+        """
+        query = {
+            "watch": "true",
+            "allowWatchBookmarks": "true",
+            "timeoutSeconds": str(max(1, round(timeout.total_seconds()))),
+            "fieldSelector": fields,
+            "resourceVersion": resource_version,
+        }
+        try:
+            connection = self._get_connection()
+            stream = connection.sock
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, value in _KEEPALIVE:
+                stream.setsockopt(socket.IPPROTO_TCP, option, value)
+            target = self._build_target(path, {name: value for name, value in query.items() if value})
+            connection.request("GET", target, headers=self._build_headers())
+            with connection.getresponse() as response:
+                if response.status >= 300:
+                    raise self._make_response_error(f"WATCH {path}", response, response.read())
+                stream.settimeout((timeout + _WATCH_GRACE).total_seconds())
+                while line := response.readline():
+                    yield _parse_watch_event(line, path)
+        except (OSError, HTTPException) as error:
+            raise _convert_connection_error(error, f"WATCH {path}", self.server) from error
+        finally:
+            self.close()
+
     def create(self, path: str, document: Document, query: Mapping[str, str] | None = None) -> Document:
         """Create an object in the collection at `path`. Raise ConflictError if it already exists."""
         return self._request_json("POST", path, query, document)
@@ -174,16 +221,12 @@ class KubeApi:
     ) -> bytes:
         """Send a request and return the response body, or raise an error if the request fails."""
         deadline = time.monotonic() + self._timeout.total_seconds()
-        headers = {"Accept": "application/json", "User-Agent": "node-agents"}
-        if self._access.token:
-            headers["Authorization"] = f"Bearer {self._access.token.reveal().decode('latin-1')}"
-        body = None
+        headers, body = self._build_headers(), None
         if document is not None:
             headers["Content-Type"], body = content_type, json.dumps(document).encode()
-        target = f"{self._url.path.rstrip('/')}{path}{'?' + urlencode(query) if query else ''}"
         try:
             connection = self._get_connection()
-            connection.request(method, target, body=body, headers=headers)
+            connection.request(method, self._build_target(path, query), body=body, headers=headers)
             response = connection.getresponse()
             content = _read_body(connection.sock, response, deadline)
         except (OSError, HTTPException) as error:
@@ -192,13 +235,24 @@ class KubeApi:
         if response.will_close:
             self.close()
         if response.status >= 300:
-            reason = _extract_error_message(content)
-            message = f"{method} {path} to {self.server} failed with HTTP {response.status}: {reason}"
-            if response.status == 429:
-                seconds = response.getheader("Retry-After") or ""
-                raise ThrottledError(message, retry_after=timedelta(seconds=int(seconds) if seconds.isdecimal() else 1))
-            raise _make_http_error(response.status, message)
+            raise self._make_response_error(f"{method} {path}", response, content)
         return content
+
+    def _build_headers(self) -> dict[str, str]:
+        headers = {"Accept": "application/json", "User-Agent": "node-agents"}
+        if self._access.token:
+            headers["Authorization"] = f"Bearer {self._access.token.reveal().decode('latin-1')}"
+        return headers
+
+    def _build_target(self, path: str, query: Mapping[str, str] | None) -> str:
+        return f"{self._url.path.rstrip('/')}{path}{'?' + urlencode(query) if query else ''}"
+
+    def _make_response_error(self, call: str, response: HTTPResponse, content: bytes) -> AgentError:
+        message = f"{call} to {self.server} failed with HTTP {response.status}: {_extract_error_message(content)}"
+        if response.status == 429:
+            seconds = response.getheader("Retry-After") or ""
+            return ThrottledError(message, retry_after=timedelta(seconds=int(seconds) if seconds.isdecimal() else 1))
+        return _make_http_error(response.status, message)
 
     def _get_connection(self) -> HTTPConnection:
         """Return the open connection, or a new one if there is none or the server has closed it."""
@@ -270,6 +324,19 @@ def _parse_json_object(content: bytes) -> Document | None:
     except ValueError:
         return None
     return parsed if isinstance(parsed, dict) else None
+
+
+def _parse_watch_event(line: bytes, path: str) -> tuple[str, Document]:
+    event = _parse_json_object(line) or {}
+    kind, document = event.get("type"), event.get("object")
+    if not isinstance(kind, str) or not isinstance(document, dict):
+        raise TransientError(f"the watch of {path} ended with an incomplete event", code="kube-transient")
+    if kind == "ERROR":
+        message = f"the watch of {path} failed: {document.get('message') or 'no reason given'}"
+        if document.get("code") == 410:
+            raise WatchExpiredError(message)
+        raise TransientError(message, code="kube-transient")
+    return kind, document
 
 
 def _convert_connection_error(error: Exception, call: str, server: str) -> AgentError:

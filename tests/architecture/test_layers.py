@@ -22,7 +22,7 @@ ORDER = {
     "nodeup": """
         paths data cri spec render bootstrap resources engine assets facts run_context planners load bundle certificates
         status session run explain reset support doctor
-        install commands manual cli
+        install rollout commands manual cli
         """,
     "protokube": """
         spec certificates instance_lock component peers permit

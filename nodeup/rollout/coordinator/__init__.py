@@ -1,0 +1,1 @@
+"""The coordinator, which decides which nodes are updated next and gives them their tasks."""

@@ -1,0 +1,116 @@
+"""The record of a rollout: what was approved, and how far the rollout has come. No I/O.
+
+The record lists only the nodes that are being updated. A finished node is recognized by the configuration that it
+reports, so the size of the record does not depend on the size of the cluster.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import Enum
+
+from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT, AgentsRelease
+from nodeup.spec.boot import Role
+
+#: The same default as `kops rolling-update cluster --drain-timeout`.
+DEFAULT_DRAIN_TIMEOUT = timedelta(minutes=15)
+
+
+class RolloutPhase(Enum):
+    """The state of a rollout."""
+
+    RUNNING = "Running"
+    #: An operator paused the rollout. Nodes that have started finish, and no other node starts.
+    PAUSED = "Paused"
+    #: Like PAUSED, but because of a failure. Resuming retries the step that failed.
+    STOPPED = "Stopped"
+    ABORTING = "Aborting"
+    ABORTED = "Aborted"
+    COMPLETE = "Complete"
+
+    @property
+    def is_final(self) -> bool:
+        """True if the rollout is over, so that another one may start."""
+        return self in {RolloutPhase.ABORTED, RolloutPhase.COMPLETE}
+
+
+class NodeStep(Enum):
+    """The step that a node of the rollout is in."""
+
+    REHEARSING = "Rehearsing"
+    PREPARING = "Preparing"
+    DRAINING = "Draining"
+    APPLYING = "Applying"
+    #: The node's task is withdrawn, and the node is uncordoned.
+    FINISHING = "Finishing"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupTarget:
+    """The approved configuration of one instance group."""
+
+    name: str
+    role: Role
+    revision: str
+    #: The value of rollingUpdate.maxUnavailable: a number of nodes, or a percentage such as "25%".
+    max_unavailable: str = "1"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveNode:
+    """A node that the rollout is working on."""
+
+    name: str
+    uid: str
+    group: str
+    step: NodeStep
+    #: When the step started.
+    since: datetime
+    #: The ID of the node's current task, or "" if the step has no task.
+    task: str = ""
+    #: Whether the rollout cordoned the node. A node that was already cordoned stays cordoned.
+    cordoned: bool = False
+    #: What the step is waiting for, such as the pods that a disruption budget protects.
+    message: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RolloutFailure:
+    """Why a rollout stopped."""
+
+    node: str
+    step: NodeStep
+    message: str
+    details: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollout:
+    """A rollout that a cluster administrator approved."""
+
+    id: str
+    cluster: str
+    started: datetime
+    #: The instance groups to update.
+    groups: tuple[GroupTarget, ...]
+    agents: AgentsRelease | None = None
+    reboot: bool = False
+    health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
+    drain_timeout: timedelta = DEFAULT_DRAIN_TIMEOUT
+    #: True until the rehearsal has passed. No node is changed before that.
+    needs_rehearsal: bool = False
+
+    phase: RolloutPhase = RolloutPhase.RUNNING
+    active: tuple[ActiveNode, ...] = ()
+    #: What the rollout as a whole is waiting for, or "".
+    message: str = ""
+    #: What the rehearsal checked.
+    rehearsal_report: tuple[str, ...] = ()
+    failure: RolloutFailure | None = None
+    finished: datetime | None = None
+
+    @property
+    def needs_coordinator(self) -> bool:
+        """True if there is work for a coordinator."""
+        return self.phase in {RolloutPhase.RUNNING, RolloutPhase.ABORTING} or bool(self.active)

@@ -1,0 +1,91 @@
+"""The tasks that a node performs during a rollout, and their results. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from enum import Enum
+
+#: How long a node may stay unhealthy after a change before it rolls itself back.
+DEFAULT_HEALTH_TIMEOUT = timedelta(minutes=5)
+
+
+class TaskKind(Enum):
+    """What a node does with the configuration in its task. Only APPLY changes the node."""
+
+    #: Report what the configuration would change.
+    PREVIEW = "Preview"
+    #: Like PREVIEW, and download everything that the configuration needs.
+    PREPARE = "Prepare"
+    #: Take a backup, and start the configuration's API server on a copy of it.
+    REHEARSE = "Rehearse"
+    #: Apply the configuration, and keep it only if the node is healthy afterwards.
+    APPLY = "Apply"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentsRelease:
+    """A release of the agents' single-file executable."""
+
+    #: The download URL and the hexadecimal SHA-256 of the executable, by architecture ("amd64" or "arm64").
+    urls: Mapping[str, str]
+    digests: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Task:
+    """An instruction from a cluster administrator to one node."""
+
+    id: str
+    kind: TaskKind
+    cluster: str
+    instance_group: str
+    node: str
+    #: The revision of the configuration that is delivered with the task.
+    revision: str
+    #: The ID of the rollout that the task belongs to, or "" for the preview of a plan.
+    rollout: str = ""
+    agents: AgentsRelease | None = None
+    reboot: bool = False
+    health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SettingChange:
+    """A changed field of the configuration, such as KubeletConfig.logLevel. Secret values are never included."""
+
+    path: str
+    #: The values as short text. An empty string means that the field is not set.
+    old: str
+    new: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preview:
+    """What a configuration would change on a node."""
+
+    settings: tuple[SettingChange, ...] = ()
+    #: The IDs of the files, units and other resources that would change.
+    resources: tuple[str, ...] = ()
+    #: The names of the units and static pods that would restart.
+    restarts: tuple[str, ...] = ()
+    #: Why the node must be drained first. Empty if its pods can keep running.
+    drain_reasons: tuple[str, ...] = ()
+    #: Why the configuration cannot be applied in place. Empty if it can.
+    replace_reasons: tuple[str, ...] = ()
+    #: The Kubernetes version that the node is configured for now, without a leading "v".
+    kubernetes_version: str = ""
+    #: The version that the node's manifests specify now for each etcd cluster.
+    etcd_versions: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskResult:
+    """The details of a finished task. Unlike the task's status, they are not visible to other nodes."""
+
+    task: str
+    #: Set by PREVIEW and PREPARE.
+    preview: Preview | None = None
+    #: Lines for the operator: what a rehearsal checked and found, or the log lines that explain a failure.
+    details: tuple[str, ...] = ()

@@ -1,0 +1,1 @@
+"""The checks that a rollout must pass before it changes any machine."""
