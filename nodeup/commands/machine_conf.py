@@ -49,7 +49,7 @@ def read_unit_options(host: Host) -> UnitOptions:
     from nodeup.bundle.installed import BUNDLE_DIRECTORY
     from nodeup.bundle.manifest import BOOT_CONFIG
 
-    args, bundled = _read_unit_args(host), f"{BUNDLE_DIRECTORY}/{BOOT_CONFIG}"
+    args, bundled = read_unit_args(host), f"{BUNDLE_DIRECTORY}/{BOOT_CONFIG}"
     cache = _get_option_value(args, "--cache") or CACHE_DIRECTORY
     installed = next(
         (conf for conf in (DEFAULT_BOOT_CONFIG, TOOLBOX_BOOT_CONFIG) if boot_config_exists(host, conf)), ""
@@ -80,7 +80,7 @@ def read_unit_environment(host: Host, own: Mapping[str, str]) -> dict[str, str]:
     return merge_unit_environment(own, variables)
 
 
-def _read_unit_args(host: Host) -> list[str]:
+def read_unit_args(host: Host) -> list[str]:
     """Return the unit's arguments in subcommand syntax, or [] if there is no readable unit."""
     for directory in _UNIT_DIRECTORIES:
         try:

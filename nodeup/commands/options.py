@@ -93,6 +93,16 @@ def build_session_options(arguments: argparse.Namespace) -> SessionOptions:
     )
 
 
+def build_unit_session_options() -> SessionOptions:
+    """Return the session options with which nodeup's unit configures this machine on each boot."""
+    from agents.host.local import LocalHost
+    from nodeup.commands.machine_conf import read_unit_args
+
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    add_plan_options(parser, with_root=False)
+    return build_session_options(parser.parse_known_args(read_unit_args(LocalHost()))[0])
+
+
 def _resolve_environment(arguments: argparse.Namespace) -> dict[str, str]:
     """Return this process's environment. If the real machine is being configured, add the variables of nodeup's unit.
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from agents.cli.core import get_common_options, print_result
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
+from agents.kube.options import add_kubeconfig_option, open_cluster_api
 from etcdmanager.backups.key_summary import KeyChanges, compare_keys
 from etcdmanager.backups.keyspace import StoredValue, format_key
-from etcdmanager.commands.common.kube_access import add_kubeconfig_option, open_cluster_api
 from etcdmanager.commands.contents.data_source import (
     DataSource,
     FullBackup,

@@ -16,9 +16,9 @@ from agents.cli.progress import StepReporter
 from agents.errors import AgentError, RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.atomic import durable_write
+from agents.kube.options import add_kubeconfig_option, open_cluster_api
 from agents.values.durations import parse_human_duration
 from etcdmanager.apiserver.locate import add_api_server_options
-from etcdmanager.commands.common.kube_access import add_kubeconfig_option, open_cluster_api
 from etcdmanager.commands.common.target import Target, resolve_target
 from etcdmanager.commands.contents.data_source import open_object_decoder
 from etcdmanager.commands.contents.object_output import format_yaml

@@ -12,7 +12,7 @@ from agents.errors import AccessError, NotFoundError, SpecError
 from agents.host.local import LocalHost
 from agents.kube.access import KubeAccess, read_kubeconfig_access, read_merged_access
 from agents.kube.credential_plugin import run_credential_plugin
-from etcdmanager.commands.common.kube_access import open_cluster_api
+from agents.kube.options import open_cluster_api
 
 
 def write_kubeconfig(path: Path, name: str, **user: object) -> str:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
 #: The admin kubeconfig, which nodeup writes on nodes that run an API server.
-_NODE_KUBECONFIG = "/var/lib/kubectl/kubeconfig"
+NODE_ADMIN_KUBECONFIG = "/var/lib/kubectl/kubeconfig"
 
 
 def add_kubeconfig_option(parser: argparse.ArgumentParser) -> None:
@@ -52,7 +52,7 @@ def _find_kubeconfigs(option: str | None) -> list[str]:
     """
     named = [option] if option else [path for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
     # Unlike Path.expanduser, os.path.expanduser does not raise an error if the home directory is unknown.
-    candidates = [os.path.expanduser(path) for path in named or ("~/.kube/config", _NODE_KUBECONFIG)]  # noqa: PTH111
+    candidates = [os.path.expanduser(path) for path in named or ("~/.kube/config", NODE_ADMIN_KUBECONFIG)]  # noqa: PTH111
     existing = [str(Path(path).absolute()) for path in candidates if os.access(path, os.F_OK)]
     if not existing:
         raise NotFoundError(
