@@ -34,6 +34,7 @@ VERBS: Mapping[str, str] = MappingProxyType(
         "certs": "list or renew the certificates that nodeup manages",
         "revive": "restart exited control-plane components now instead of waiting for kubelet's backoff",
         "reset": "remove the node's configuration from this machine; shows a plan unless --yes --cluster NAME is given",
+        "rollout": "apply the state store's configuration to the running nodes in place; shows a plan unless confirmed",
         "support": (
             "write a support archive with the status, plan, doctor report, journals and versions, without secrets"
         ),

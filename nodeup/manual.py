@@ -11,6 +11,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Inspect and troubleshoot": ("status", "doctor", "verify", "explain", "support"),
         "Recover": ("rollback", "revive", "certs"),
         "Configure this machine": ("plan", "apply", "install", "reset"),
+        "Change the cluster": ("rollout",),
         "Prepare files and assets": ("render", "assets", "bundle"),
     }
 )
@@ -126,6 +127,18 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Preview what would be removed, then remove it
         nodeup reset
         nodeup reset --yes --cluster demo.example.com
+        """,
+        "rollout": """
+        # After `kops update cluster --yes`, show what would change on each instance group
+        nodeup rollout
+        """,
+        "rollout coordinate": """
+        # protokube runs this on control-plane nodes, as the unit nodeup-rollout-coordinator.service
+        nodeup rollout coordinate
+        """,
+        "rollout execute": """
+        # protokube runs this on a node that has a task, as the unit nodeup-rollout-task.service
+        nodeup rollout execute
         """,
         "support": """
         # Write a support archive that contains no secrets

@@ -72,6 +72,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Apply the plan, with retries. After SIGTERM or Ctrl-C, running steps finish but no new step starts."""
     from agents.clock import SystemClock
+    from agents.service.signals import stop_on_signals
     from nodeup.run.attempt import create_recorder
     from nodeup.run.cpu_priority import lower_priority_if_configured
     from nodeup.run.hold import lift_hold, refuse_if_hold_file_exists
@@ -87,7 +88,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             hint="run it as root, or write the files to a directory with `nodeup render --out DIR`",
         )
     host, clock = open_host(options), SystemClock()
-    stopping = _stop_on_signals()
+    stopping = stop_on_signals()
     is_unit = _is_started_by_systemd(options)
     progress = ProgressReporter(host, clock, console=CONSOLE if is_unit else None)
     with hold_apply_lock(host, clock) as lock:
@@ -284,18 +285,3 @@ def _time_limit(text: str, stopping: threading.Event) -> Iterator[Callable[[], b
         yield expired.is_set
     finally:
         timer.cancel()
-
-
-def _stop_on_signals() -> threading.Event:
-    """Return an event that the first SIGTERM or SIGINT sets. A repeated signal terminates the process as usual."""
-    import signal
-
-    stopping = threading.Event()
-
-    def stop(number: int, _frame: object) -> None:
-        stopping.set()
-        signal.signal(number, signal.SIG_DFL)
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, stop)
-    return stopping
