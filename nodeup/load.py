@@ -6,7 +6,7 @@
 
 `kops update cluster` replaces the stored configuration, but a running machine keeps its user data. The machine then
 uses the copy that its last apply saved, or else the earlier version of the object in a versioned bucket. Every source
-must match the hash in user data.
+must match the hash in user data. The only exception is a configuration that a rollout delivered (`nodeup.approval`).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from agents.secret import Secret
 from agents.stores.url import iter_previous_versions, open_blob, open_store, split_blob_url
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import compute_config_hash
-from nodeup.spec.boot import BootConfig, CloudProvider, decode_boot_config
+from nodeup.spec.boot import BootConfig, CloudProvider, Role, decode_boot_config
 from nodeup.spec.migrations import reject_unsupported_config
 from nodeup.spec.node import DEPRECATED_TOKENS, NodeSpec, decode_node_spec
 
@@ -47,6 +47,8 @@ Value = TypeVar("Value")
 
 #: Names of all secrets that nodeup reads from the state store.
 SECRETS = ("dockerconfig", "encryptionconfig", *DEPRECATED_TOKENS)
+#: The only secret that kops-controller sends to a worker. Source: kops cmd/kops-controller/pkg/server/node_config.go.
+_WORKER_SECRET = "dockerconfig"  # noqa: S105 - the secret's name
 #: Size limit for a configuration file, so that reading a file such as /dev/zero terminates. The largest boot
 #: configuration in kops' test data is 60 kB.
 MAX_CONFIG_BYTES = 16 << 20
@@ -64,9 +66,9 @@ _FIX_USER_DATA_HINT = (
 FIX_SPEC_HINT = "fix the cluster spec (kops edit cluster, kops edit instancegroup), then run kops update cluster --yes"
 #: Shown if no source has a configuration that matches the hash in user data.
 _HASH_MISMATCH_HINT = (
-    "if `kops update cluster --yes` was interrupted, run it again; otherwise replace this machine (kops "
-    "rolling-update cluster), or accept the new configuration: copy NodeupConfigHash from the instance group's "
-    "current user data into kube_env.yaml"
+    "if `kops update cluster --yes` was interrupted, run it again; otherwise update this machine in place "
+    "(nodeup rollout) or replace it (kops rolling-update cluster); if it has not joined the cluster, copy "
+    "NodeupConfigHash from the instance group's current user data into kube_env.yaml"
 )
 
 
@@ -112,12 +114,12 @@ def load_node_config(
     from_controller: Callable[[], NodeConfig] | None = None,
     open_blobs: OpenBlobs | None = None,
     saved: NodeConfig | None = None,
-) -> tuple[NodeSpec, NodeConfig | None]:
-    """Return the node's specification and a copy of the configuration to save for later runs.
+) -> tuple[NodeSpec, NodeConfig]:
+    """Return the node's specification and the configuration that it was built from, without private keys.
 
-    The copy is None if there is nothing new to save. `from_controller` is called if the boot configuration names a
-    ConfigServer. `open_blobs` replaces the state stores with a recorder or a bundle. `saved` is the copy from an
-    earlier run, which is used only if the store no longer has this machine's configuration.
+    `from_controller` is called if the boot configuration names a ConfigServer. `open_blobs` replaces the state stores
+    with a recorder or a bundle. `saved` is the copy from an earlier run, which is used only if the store no longer has
+    this machine's configuration.
 
     Raises:
         TransientError: With code "config-hash" if no source has a configuration that matches the hash in user data.
@@ -129,7 +131,8 @@ def load_node_config(
                 f"instance group {boot.instance_group} gets its configuration from kops-controller, "
                 "but this command cannot contact kops-controller"
             )
-        return _load_from_controller(boot, from_controller()), None
+        config = from_controller()
+        return _load_from_controller(boot, config), config
     if not boot.config_url:
         raise SpecError(
             "cannot locate the node configuration: the boot configuration has neither ConfigBase nor ConfigServer"
@@ -144,19 +147,72 @@ def load_node_config(
     if boot.config_hash and compute_config_hash(content) != boot.config_hash:
         if saved is not None:
             log.warning(
-                "%s has changed; this machine keeps its saved configuration until the machine is replaced",
+                "%s has changed; this machine keeps its saved configuration until it is updated (nodeup rollout) "
+                "or replaced",
                 boot.config_url,
             )
-            return _load_from_saved_copy(boot, saved, open_reader), None
+            verify_config_hash(saved.content, boot)
+            spec = decode_node_config(boot, saved, where="saved nodeup config")
+            return add_private_keys(spec, open_reader(get_keyset_and_secret_urls(spec)[0])), saved
         if open_blobs is None:
             content = _find_earlier_config(boot, environment) or content
     verify_config_hash(content, boot)
     spec = _load_from_store(boot, content, open_reader)
-    public = {name: _strip_private_keys(keyset).dump() for name, keyset in spec.keysets.items()}
-    copy = NodeConfig(content=content, secrets=spec.secrets, manifests=spec.manifests, public_keysets=public)
-    # If user data has no configuration hash (on bare metal), the node always uses the state store's current
-    # configuration, so no copy is saved.
-    return spec, copy if boot.config_hash and copy != saved else None
+    return spec, _build_copy(content, spec)
+
+
+def load_group_config(boot: BootConfig, environment: Mapping[str, str]) -> NodeConfig:
+    """Return the configuration that the state store has now for the instance group in `boot`, without private keys.
+
+    `boot.config_base` must be the cluster's directory in the state store, and the hash in `boot` is ignored. For a
+    group of workers, the result has only what kops-controller would serve.
+    """
+
+    def open_reader(url: str) -> BlobReader:
+        return open_store(url, environment=environment)
+
+    content = _read_blob_with(boot.config_url, open_reader)
+    if boot.role is not Role.NODE:
+        return _build_copy(content, _load_from_store(boot, content, open_reader))
+    spec = _decode_and_validate(content, boot, where=boot.config_url)
+    secrets = _read_secrets(open_reader(get_keyset_and_secret_urls(spec)[1]), spec, names=(_WORKER_SECRET,))
+    return NodeConfig(content=content, secrets=secrets)
+
+
+def restrict_to_role(config: NodeConfig, role: Role) -> NodeConfig:
+    """Return the part of a node's configuration that `load_group_config` returns for the node's role."""
+    if role is not Role.NODE:
+        return config
+    secrets = {name: secret for name, secret in config.secrets.items() if name == _WORKER_SECRET}
+    return NodeConfig(content=config.content, secrets=secrets)
+
+
+def decode_node_config(boot: BootConfig, config: NodeConfig, *, where: str = "nodeup config") -> NodeSpec:
+    """Decode a configuration without reading the state store and without checking the hash in user data.
+
+    The keysets of the result have no private keys.
+    """
+    spec = _decode_and_validate(config.content, boot, where=where)
+    keysets = {name: Keyset.parse(text, where=f"saved keyset {name}") for name, text in config.public_keysets.items()}
+    return spec.with_referenced_data(
+        keysets=keysets, secrets=config.secrets, manifests=_rebase_manifests(spec, config.manifests)
+    )
+
+
+def add_private_keys(spec: NodeSpec, keypairs: BlobReader) -> NodeSpec:
+    """Add the private keys from the state store to the result of `decode_node_config`.
+
+    A saved or approved configuration has no private keys, because some of them are otherwise never written to the
+    node's disk.
+
+    Raises:
+        VerificationError: If a key does not match its certificate in `spec`.
+    """
+    stored = _read_keysets(keypairs, spec.keysets)
+    keysets = {
+        name: _add_private_key(spec.keysets[name], keyset, spec.keypair_id(name)) for name, keyset in stored.items()
+    }
+    return replace(spec, keysets=keysets)
 
 
 def get_keyset_and_secret_urls(spec: NodeSpec) -> tuple[str, str]:
@@ -177,22 +233,23 @@ def _load_from_store(boot: BootConfig, content: bytes, open_reader: OpenBlobs) -
     )
 
 
-def _load_from_saved_copy(boot: BootConfig, saved: NodeConfig, open_reader: OpenBlobs) -> NodeSpec:
-    """Return the saved configuration with the secrets, manifests and certificates that were saved with it.
+def _build_copy(content: bytes, spec: NodeSpec) -> NodeConfig:
+    public = {name: _strip_private_keys(keyset).dump() for name, keyset in spec.keysets.items()}
+    return NodeConfig(content=content, secrets=spec.secrets, manifests=spec.manifests, public_keysets=public)
 
-    Only the private keys come from the store. The copy has none, because some of them are otherwise never written to
-    the node's disk.
+
+def _rebase_manifests(spec: NodeSpec, manifests: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the manifests under the URLs at which this node looks for them.
+
+    Some URLs are relative to ConfigBase, which is a local directory on an enrolled machine but not for the operator who
+    read the manifests.
     """
-    verify_config_hash(saved.content, boot)
-    spec = _decode_and_validate(saved.content, boot, where="saved nodeup config")
-    stored = _read_keysets(open_reader(get_keyset_and_secret_urls(spec)[0]), saved.public_keysets)
-    keysets = {
-        name: _add_private_key(
-            Keyset.parse(saved.public_keysets[name], where=f"saved keyset {name}"), keyset, spec.keypair_id(name)
-        )
-        for name, keyset in stored.items()
+    base = spec.boot.config_base.rstrip("/")
+    missing = [url for url in spec.manifest_urls if url not in manifests and url.startswith(f"{base}/")]
+    rebased = {
+        url: text for url in missing for other, text in manifests.items() if other.endswith(url.removeprefix(base))
     }
-    return spec.with_referenced_data(keysets=keysets, secrets=saved.secrets, manifests=saved.manifests)
+    return {**manifests, **rebased}
 
 
 def _strip_private_keys(keyset: Keyset) -> Keyset:
@@ -292,11 +349,7 @@ def verify_config_hash(content: bytes, boot: BootConfig) -> None:
 
     Bare metal has no hash to check.
     """
-    if (
-        not boot.config_hash
-        and boot.cloud is not CloudProvider.METAL
-        and not boot.config_base.startswith(("/", "file:"))
-    ):
+    if not boot.config_hash and boot.cloud is not CloudProvider.METAL and not boot.has_local_config:
         # Warn about a missing configuration hash, unless ConfigBase is a local path. An enrolled machine stores the
         # configuration next to the boot configuration and is not expected to have a hash.
         log.warning(
@@ -393,7 +446,7 @@ def _read_keysets(store: BlobReader, names: Iterable[str]) -> dict[str, Keyset]:
     return _read_existing(names, read)
 
 
-def _read_secrets(store: BlobReader, spec: NodeSpec) -> dict[str, Secret]:
+def _read_secrets(store: BlobReader, spec: NodeSpec, *, names: Iterable[str] = SECRETS) -> dict[str, Secret]:
     """Return the secrets that exist. The encryption configuration is read only if the node uses it."""
 
     def read(name: str) -> Secret | None:
@@ -406,10 +459,8 @@ def _read_secrets(store: BlobReader, spec: NodeSpec) -> dict[str, Secret]:
             log.warning("continuing without registry credentials: %s", error)
             return None
 
-    names = [
-        name for name in SECRETS if name != "encryptionconfig" or spec.api_server.text("EncryptionConfigSecretHash")
-    ]
-    return _read_existing(names, read)
+    is_encrypted = spec.api_server.text("EncryptionConfigSecretHash")
+    return _read_existing([name for name in names if name != "encryptionconfig" or is_encrypted], read)
 
 
 def decode_secret(content: bytes, *, where: str) -> Secret:

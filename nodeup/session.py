@@ -22,6 +22,7 @@ from agents.host.local import LocalHost
 from agents.host.protocol import Host
 from agents.host.rooted import RootedHost
 from agents.service.status import WaitingEntry
+from nodeup.approval import ConfigSource, find_approval, load_approved_spec
 from nodeup.assets.architecture_check import make_architecture_check
 from nodeup.assets.cache import CACHE_DIRECTORY, AssetCache
 from nodeup.assets.proxies import with_default_proxy
@@ -54,7 +55,7 @@ from nodeup.facts.sources import (
     read_cached_facts,
     read_facts_file,
 )
-from nodeup.load import FIX_SPEC_HINT, OpenBlobs, add_default_hint, load_boot_config, load_node_config
+from nodeup.load import FIX_SPEC_HINT, add_default_hint, load_boot_config, load_node_config
 from nodeup.planners import build_plan_context, plan
 from nodeup.planners.capacity import find_swap_problems
 from nodeup.planners.context import PlanContext, Profile
@@ -114,6 +115,8 @@ class SessionOptions:
     bundle: bool = False
     #: Fail instead of continuing if there are warnings about the plan.
     strict: bool = False
+    #: Plan this configuration instead of the machine's own. It is not saved, and not requested from kops-controller.
+    candidate: NodeConfig | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +142,10 @@ class NodeSession:
     config_to_save: NodeConfig | None = None
     #: The kernel modules that an apply loads. Empty when operating on a `root` directory.
     kernel_modules: tuple[str, ...] = ()
+    #: The configuration that `spec` was built from, without private keys.
+    config: NodeConfig | None = None
+    #: Whether a rollout is trying this configuration and has not approved it yet.
+    is_on_trial: bool = False
 
 
 def open_host(options: SessionOptions) -> Host:
@@ -163,21 +170,15 @@ def open_session(
     host = open_host(options)
     clock = SystemClock() if clock is None else clock
     is_for_machine = options.ask_network and options.root is None
-    seeded = open_installed_bundle(host, options.cache) if options.bundle else None
-    boot = load_boot_config(options.conf if seeded is None else seeded.boot_config_path, options.environment)
+    seeded, source = _open_config_source(host, options)
     if seeded is not None:
         # With a bundle, the network is used only if the node gets its configuration from kops-controller.
         options = replace(
-            options, cache=seeded.cache, ask_network=options.ask_network and boot.config_server is not None
+            options, cache=seeded.cache, ask_network=options.ask_network and source.boot.config_server is not None
         )
-    worker = create_bootstrap_client(host, boot, options, clock, on_wait)
-    spec, config_to_save = load_node_config(
-        boot,
-        options.environment,
-        from_controller=worker.get_node_config,
-        open_blobs=_get_bundle_store_opener(seeded, options),
-        saved=try_read_config_copy(host, boot) if seeded is None else None,
-    )
+    worker = create_bootstrap_client(host, source.boot, options, clock, on_wait)
+    loaded = _load_config(host, source, worker, options.candidate)
+    spec = loaded.spec
     if spec.unknown_fields:
         log.warning(
             "ignoring fields that this version does not recognize: %s (misspelled, or from a newer kops version?)",
@@ -242,9 +243,54 @@ def open_session(
         planned=planned,
         foreign=foreign,
         warnings=warnings,
-        config_to_save=config_to_save if seeded is None else None,
+        config_to_save=loaded.config if loaded.needs_saving else None,
         kernel_modules=tuple(list_required_modules(plan_context)) if options.root is None else (),
+        config=loaded.config,
+        is_on_trial=loaded.is_on_trial,
     )
+
+
+def open_config_source(host: Host, options: SessionOptions) -> ConfigSource:
+    """Read the boot configuration, from `options.conf` or from the installed bundle."""
+    return _open_config_source(host, options)[1]
+
+
+def _open_config_source(host: Host, options: SessionOptions) -> tuple[InstalledBundle | None, ConfigSource]:
+    seeded = open_installed_bundle(host, options.cache) if options.bundle else None
+    return seeded, ConfigSource(
+        boot=load_boot_config(options.conf if seeded is None else seeded.boot_config_path, options.environment),
+        environment=options.environment,
+        open_bundle=None if seeded is None else seeded.open_state(options.environment).open,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _LoadedConfig:
+    spec: NodeSpec
+    config: NodeConfig
+    needs_saving: bool = False
+    is_on_trial: bool = False
+
+
+def _load_config(
+    host: Host, source: ConfigSource, worker: WorkerBootstrap, candidate: NodeConfig | None
+) -> _LoadedConfig:
+    """Load the candidate, or else the configuration from a rollout, or else the one that user data selects."""
+    if candidate is not None:
+        return _LoadedConfig(spec=load_approved_spec(source, candidate), config=candidate)
+    if (approval := find_approval(host, source)) is not None:
+        worker.renew_aging_certificates()
+        spec = load_approved_spec(source, approval.config)
+        return _LoadedConfig(spec=spec, config=approval.config, is_on_trial=bool(approval.boot_id))
+    boot, has_bundle = source.boot, source.open_bundle is not None
+    saved = None if has_bundle else try_read_config_copy(host, boot)
+    spec, config = load_node_config(
+        boot, source.environment, from_controller=worker.get_node_config, open_blobs=source.open_bundle, saved=saved
+    )
+    # A worker has already saved kops-controller's response. A node without a hash in user data (on bare metal) always
+    # uses the state store's current configuration.
+    needs_copy = bool(boot.config_hash) and boot.config_server is None and not has_bundle
+    return _LoadedConfig(spec=spec, config=config, needs_saving=needs_copy and config != saved)
 
 
 def _report_plan_warnings(
@@ -350,11 +396,6 @@ def _build_transport(
         access=build_registry_access(spec, with_default_proxy(options.environment, context.proxy_environment())),
         offline=offline,
     )
-
-
-def _get_bundle_store_opener(seeded: InstalledBundle | None, options: SessionOptions) -> OpenBlobs | None:
-    """Return a function that opens the bundle's copy of the state stores, or None to use the real stores."""
-    return None if seeded is None else seeded.open_state(options.environment).open
 
 
 def create_bootstrap_client(

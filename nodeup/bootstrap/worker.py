@@ -93,6 +93,26 @@ class WorkerBootstrap:
         log.warning("continuing with this machine's saved copy of the configuration")
         return copy
 
+    def renew_aging_certificates(self) -> None:
+        """Try once to renew aging certificates, as `get_node_config` does, but without requesting a configuration."""
+        if self.means is None or self.boot.config_server is None or (wanted := state.read_request(self.host)) is None:
+            return
+        found = state.read_certificates(self.host, wanted.names)
+        validation = state.validate_certificates(wanted, found, now=self.now())
+        if not validation.is_aging or validation.is_foreign:
+            return
+        try:
+            request = self._build_request(wanted, include_config=False)
+            outcome = self._send_with_retries(
+                request, wanted, patience=timedelta(), final=tuple(BootstrapFailureReason)
+            )
+            if isinstance(outcome, BootstrapFailure):
+                log.info("kops-controller did not renew the certificates: %s", outcome.message)
+            else:
+                self._validate_and_save_certificates(outcome, wanted)
+        except AgentError as error:
+            log.warning("failed to renew the certificates through kops-controller: %s", error)
+
     def request_certificates(self, wanted: RequiredCertificates) -> None:
         """Request certificates, retrying until they are issued, and save them.
 

@@ -100,6 +100,11 @@ class BootConfig:
     unknown_fields: tuple[str, ...] = ()
 
     @property
+    def has_local_config(self) -> bool:
+        """True if ConfigBase is a directory on this machine, as it is after `kops toolbox enroll`."""
+        return self.config_base.startswith(("/", "file:"))
+
+    @property
     def config_url(self) -> str:
         """The URL of nodeupconfig.yaml in the state store, or "" on nodes that use kops-controller instead."""
         if not self.config_base:

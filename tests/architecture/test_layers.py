@@ -20,8 +20,8 @@ ORDER = {
         replication leadership member leader status doctor run commands upstream_cli manual ctl cli
         """,
     "nodeup": """
-        paths data cri spec render bootstrap resources engine assets facts run_context planners load bundle certificates
-        status session run explain reset support doctor
+        paths data cri spec render bootstrap resources engine assets facts run_context planners load approval bundle
+        certificates status session run explain reset support doctor
         install rollout commands manual cli
         """,
     "protokube": """

@@ -46,7 +46,7 @@ class Cluster:
         store.write("manifests/etcd/main.yaml", b"members: 1\n")
         return cls(store, server.environment, boot(url, NodeupConfigHash=compute_config_hash(content)))
 
-    def load(self, saved: NodeConfig | None = None) -> tuple[NodeSpec, NodeConfig | None]:
+    def load(self, saved: NodeConfig | None = None) -> tuple[NodeSpec, NodeConfig]:
         return load_node_config(self.boot, self.environment, saved=saved)
 
     def upgrade(self, old: bytes = b"1.34.0", new: bytes = b"1.35.0") -> None:
@@ -72,17 +72,17 @@ def test_locally_saved_config_yields_same_node_spec_after_state_store_changes(cl
     old = keyset("1")
     cluster.store.write(CA_KEY, replace(old, primary_id="2", items=(*old.items, replace(old.items[0], id="2"))).dump())
 
-    assert cluster.load(saved) == (first, None)
+    assert cluster.load(saved) == (first, saved)
 
 
 def test_changed_manifest_is_used_and_saved_while_node_config_hash_still_matches(cluster: Cluster) -> None:
     _, saved = cluster.load()
-    assert cluster.load(saved)[1] is None
+    assert cluster.load(saved)[1] == saved
     cluster.store.write("manifests/etcd/main.yaml", b"members: 3\n")
 
     spec, to_save = cluster.load(saved)
 
-    assert to_save is not None
+    assert to_save != saved
     assert list(spec.manifests.values()) == list(to_save.manifests.values()) == [b"members: 3\n"]
 
 
