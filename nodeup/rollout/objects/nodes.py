@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from agents.kube.node_annotations import (
@@ -34,6 +35,8 @@ class ClusterNode:
     group: str
     is_control_plane: bool = False
     is_ready: bool = True
+    #: When the node stopped being Ready, or None if it is Ready or the time is unknown.
+    not_ready_since: datetime | None = None
     is_cordoned: bool = False
     kubelet_version: str = ""
     architecture: str = "amd64"
@@ -60,12 +63,18 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
     labels, info = metadata.get("labels") or {}, status.get("nodeInfo") or {}
     applied, is_control_plane = parse_applied_configuration(node), CONTROL_PLANE_LABEL in labels
     claimed = applied.instance_group if applied is not None and is_control_plane else ""
+    ready = next((item for item in status.get("conditions") or () if item["type"] == "Ready"), {})
+    is_ready, changed = (
+        ready.get("status") == "True",
+        ready.get("lastTransitionTime") or metadata.get("creationTimestamp"),
+    )
     return ClusterNode(
         name=metadata["name"],
         uid=metadata["uid"],
         group=labels.get(GROUP_LABEL) or host_groups.get(metadata["name"]) or claimed,
         is_control_plane=is_control_plane,
-        is_ready=any(item["type"] == "Ready" and item["status"] == "True" for item in status.get("conditions") or ()),
+        is_ready=is_ready,
+        not_ready_since=datetime.fromisoformat(changed) if changed and not is_ready else None,
         is_cordoned=bool((node.get("spec") or {}).get("unschedulable")),
         kubelet_version=str(info.get("kubeletVersion") or "").removeprefix("v"),
         architecture=info.get("architecture") or "amd64",

@@ -103,7 +103,13 @@ class Rollout:
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()
-    #: What the rollout as a whole is waiting for, or "".
+    #: The number of tasks that the rollout has created. Their IDs are derived from it.
+    task_count: int = 0
+    #: The groups in which this rollout has updated a node, so that they may continue in batches.
+    passed_canaries: tuple[str, ...] = ()
+    #: True once no node is left to update, so that the configurations may be deleted.
+    is_cleaning_up: bool = False
+    #: What the rollout as a whole is waiting for, or "". For a complete rollout, the nodes that it skipped.
     message: str = ""
     #: What the rehearsal checked.
     rehearsal_report: tuple[str, ...] = ()

@@ -1,0 +1,56 @@
+"""Remove what a rollout put into the cluster, with or without a coordinator."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from agents.clock import Clock
+from agents.errors import ConflictError, NotFoundError
+from agents.kube.api import KubeApi
+from agents.kube.drain import set_unschedulable
+from nodeup.rollout.coordinator.transitions import abort
+from nodeup.rollout.objects.delivery import withdraw_task
+from nodeup.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.rollout.objects.store import delete_configurations, read_rollout, write_rollout
+
+_ATTEMPTS = 20
+
+
+def release_node(api: KubeApi, name: str, *, uid: str, uncordon: bool) -> None:
+    """Withdraw a node's task, and uncordon the node if requested. The Node may have been deleted or replaced."""
+    withdraw_task(api, name, node_uid=uid)
+    with suppress(NotFoundError):
+        if uncordon and api.get(f"/api/v1/nodes/{name}")["metadata"]["uid"] == uid:
+            set_unschedulable(api, name, value=False, uid=uid)
+
+
+def force_abort(api: KubeApi, clock: Clock) -> Rollout:
+    """Abort the rollout without waiting for a coordinator or for any node, and return its final record.
+
+    A node that is applying a configuration still finishes, or rolls itself back.
+
+    Raises:
+        NotFoundError: If the cluster never had a rollout.
+        RefusedError: If the rollout is complete.
+        ConflictError: If a coordinator keeps changing the record.
+    """
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(ConflictError):
+            return _try_abort(api, clock)
+    return _try_abort(api, clock)
+
+
+def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
+    if (stored := read_rollout(api)) is None:
+        raise NotFoundError("cannot abort: this cluster has no rollout", hint="run nodeup rollout to plan one")
+    rollout = abort(stored.rollout, clock.now())
+    if rollout.phase.is_final:
+        return rollout
+    # The record changes first, so that a coordinator starts no other node in the meantime.
+    stored = write_rollout(api, rollout, replaces=stored)
+    for node in rollout.active:
+        release_node(api, node.name, uid=node.uid, uncordon=node.cordoned)
+    delete_configurations(api, rollout_id=rollout.id)
+    aborted = replace(rollout, phase=RolloutPhase.ABORTED, active=(), message="", finished=clock.now())
+    return write_rollout(api, aborted, replaces=stored).rollout
