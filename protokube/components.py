@@ -37,4 +37,10 @@ def build_components(
         from protokube.fast_recovery.component import FastRecoveryComponent
 
         components.append(FastRecoveryComponent(host, clock, environment))
+    if config.node_name and config.rollout.enabled:
+        from protokube.rollout.component import RolloutComponent
+        from protokube.watch.component import NodeWatchComponent
+
+        node_watch = NodeWatchComponent(config.node_name, host, clock)
+        components += [node_watch, RolloutComponent(config, node_watch, host, clock, environment)]
     return tuple(components)

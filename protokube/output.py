@@ -19,6 +19,7 @@ from protokube.balancer.output import format_server_lines
 from protokube.loop import STATUS_INTERVAL
 from protokube.marker import VolumeMarker
 from protokube.renewal.output import format_renewal_lines
+from protokube.rollout.output import format_rollout_lines
 from protokube.spec import DesiredVolume, ProtokubeConfig
 from protokube.status import AGENT
 from protokube.volumes.cloud import create_cloud_client
@@ -152,7 +153,10 @@ def _format_status(status: AgentStatus, now: datetime, *, stale: bool) -> str:
         code = f" ({entry.code})" if entry.code and entry.code not in entry.reason else ""
         lines.append(f"! waiting for {entry.reason}{code}, since {format_age(now - entry.since)} ago{left}")
         lines.extend(f"    {text}" for text in (entry.last_error, entry.hint) if text)
-    return "\n".join((*lines, *format_server_lines(status.details, now), *format_renewal_lines(status.details, now)))
+    lines += format_server_lines(status.details, now)
+    lines += format_renewal_lines(status.details, now)
+    lines += format_rollout_lines(status.details)
+    return "\n".join(lines)
 
 
 def _format_remaining(remaining: timedelta) -> str:

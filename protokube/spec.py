@@ -4,7 +4,8 @@
     protokube.d/*.yaml        overrides for this machine, in the same schema, applied in file name order
 
 A volume in a drop-in overrides, field by field, the volume of the same etcd cluster. A drop-in cannot add a volume that
-the main file does not have.
+the main file does not have. The `rollout` and `health` sections are also overridden field by field. nodeup does not
+write them, because their defaults apply to every node.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from enum import Enum
 
 from agents.clouds.volume import VolumeQuery
@@ -29,7 +31,9 @@ DEFAULT_CONFIG_PATH = "/etc/node-agents/protokube.yaml"
 #: reload its configuration.
 DROP_IN_HINT = "in /etc/node-agents/protokube.d/, then `systemctl restart protokube`"
 #: The fields allowed in a drop-in. Any other field is an error, because it would otherwise be ignored silently.
-_DROP_IN_FIELDS = frozenset({"apiVersion", "kind", "volumes"})
+_DROP_IN_FIELDS = frozenset({"apiVersion", "kind", "volumes", "rollout", "health"})
+#: Each health check starts nodeup, so a shorter interval would keep a processor busy.
+_MIN_HEALTH_INTERVAL = timedelta(seconds=1)
 
 
 class VolumeLookupMethod(Enum):
@@ -113,6 +117,23 @@ class RenewalSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RolloutSettings:
+    """Settings for this node's part in `nodeup rollout`."""
+
+    #: Whether protokube reports the node's configuration and starts the units of a rollout.
+    enabled: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HealthSettings:
+    """Settings for the Node conditions that report this node's problems."""
+
+    enabled: bool = True
+    #: The average time between two checks.
+    interval: timedelta = timedelta(minutes=10)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ProtokubeConfig:
     """The configuration of protokube on this node."""
 
@@ -128,6 +149,8 @@ class ProtokubeConfig:
     addons: AddonsSettings | None = None
     balancer: BalancerSettings | None = None
     certificates: RenewalSettings | None = None
+    rollout: RolloutSettings = RolloutSettings()
+    health: HealthSettings = HealthSettings()
 
 
 def load_config(host: Host, path: str = DEFAULT_CONFIG_PATH) -> ProtokubeConfig:
@@ -163,7 +186,9 @@ def parse_config(text: str | bytes, *, where: str, drop_ins: Sequence[tuple[str,
         for item in as_list(document.get("volumes"), where=f"{where}: volumes")
     ]
     for name, content in drop_ins:
-        volumes = _apply_drop_in(volumes, _load_document(content, name), name)
+        drop_in = _load_document(content, name)
+        volumes = _apply_drop_in(volumes, drop_in, name)
+        document |= _merge_settings(document, drop_in, name)
     decoded = decode(_ConfigDocument, document | {"volumes": volumes}, where=where)
     if decoded.unknown:
         log.warning("%s: ignoring unknown fields: %s", where, ", ".join(decoded.unknown))
@@ -171,6 +196,11 @@ def parse_config(text: str | bytes, *, where: str, drop_ins: Sequence[tuple[str,
     names = [volume.etcd_cluster for volume in parsed.volumes]
     if duplicates := {name for name in names if names.count(name) > 1}:
         raise SpecError(f"{where}: more than one volume for etcd cluster {', '.join(sorted(duplicates))}")
+    if parsed.health.interval < _MIN_HEALTH_INTERVAL:
+        raise SpecError(
+            f"health.interval must be a duration of at least 1s, found {parsed.health.interval.total_seconds():g}s",
+            hint=f"set a duration such as 10m {DROP_IN_HINT}",
+        )
     return ProtokubeConfig(
         cluster_name=parsed.cluster_name,
         node_name=parsed.node_name,
@@ -182,6 +212,8 @@ def parse_config(text: str | bytes, *, where: str, drop_ins: Sequence[tuple[str,
         addons=parsed.addons,
         balancer=parsed.balancer,
         certificates=parsed.certificates,
+        rollout=parsed.rollout,
+        health=parsed.health,
     )
 
 
@@ -209,6 +241,8 @@ class _ConfigDocument:
     addons: AddonsSettings | None = None
     balancer: BalancerSettings | None = None
     certificates: RenewalSettings | None = None
+    rollout: RolloutSettings = RolloutSettings()
+    health: HealthSettings = HealthSettings()
 
 
 def _load_document(text: str | bytes, where: str) -> dict[str, object]:
@@ -245,6 +279,18 @@ def _apply_drop_in(
         reset: dict[str, object] = {"mountPoint": ""} if "find" in fields else {}
         result[name] = result[name] | reset | fields
     return list(result.values())
+
+
+def _merge_settings(document: Mapping[str, object], drop_in: Mapping[str, object], where: str) -> dict[str, object]:
+    """Return the `rollout` and `health` sections with the drop-in's fields overriding those of `document`."""
+    merged: dict[str, object] = {}
+    for name, shape in (("rollout", RolloutSettings), ("health", HealthSettings)):
+        section = f"{where}: {name}"
+        fields = as_mapping(drop_in.get(name, {}), where=section)
+        if unknown := decode(shape, fields, where=section).unknown:
+            raise SpecError(f"{section}: unknown field {', '.join(unknown)}")
+        merged[name] = as_mapping(document.get(name, {}), where=name) | fields
+    return merged
 
 
 def _parse_volume(volume: _VolumeEntry, cluster_name: str, where: str) -> DesiredVolume:

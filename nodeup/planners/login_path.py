@@ -8,7 +8,7 @@ from nodeup.data import read_data_file
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.native_agents import BIN_DIRECTORY
 from nodeup.planners.parts import literal_content
-from nodeup.planners.protokube import build_component_sections
+from nodeup.planners.protokube import runs_protokube
 from nodeup.resources.command_link import CommandLink
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
@@ -37,4 +37,4 @@ def _list_installed_commands(context: PlanContext) -> tuple[str, ...]:
     """Return the names of the commands that are installed in /opt/kops/bin on this node."""
     if context.is_control_plane:
         return ("nodeup", "protokube", "etcd-manager", "etcd-manager-ctl")
-    return ("nodeup", "protokube") if build_component_sections(context) else ("nodeup",)
+    return ("nodeup", "protokube") if runs_protokube(context) else ("nodeup",)

@@ -25,7 +25,7 @@ from nodeup.planners.etcd_requests import plan_etcd_requests
 from nodeup.planners.etcd_static import expand_static_nodes
 from nodeup.planners.etcd_volumes import uses_cloud_volumes
 from nodeup.planners.own_addresses import list_machine_addresses
-from nodeup.planners.protokube import API_VERSION, CONFIG_DIRECTORY, build_component_sections, plan_protokube
+from nodeup.planners.protokube import API_VERSION, CONFIG_DIRECTORY, plan_protokube, runs_protokube
 from nodeup.planners.protokube_balancer import plan_fallback_proxy
 from nodeup.resources.content import LiteralContent, SecretLiteral
 from nodeup.resources.file import DAEMON_RELOAD, Directory, File, Symlink
@@ -48,15 +48,14 @@ def plan_native_agents(context: PlanContext) -> Iterator[AnyResource]:
     """Plan etcd-manager and protokube as systemd services.
 
     Nothing is planned in upstream-compatible mode (the kops profile), which uses upstream's pods, if there are any.
-    etcd-manager runs only on the control plane. Other nodes run protokube only if at least one of its components is
-    enabled.
+    etcd-manager runs only on the control plane. protokube runs on every Kubernetes node.
     """
     if context.profile is not Profile.NATIVE:
         return
     if _is_installed_in_toolbox(context):
         yield Symlink(path=NODEUP_EXECUTABLE, target=TOOLBOX_EXECUTABLE, replaces_file=True)
     if not context.is_control_plane:
-        if build_component_sections(context):
+        if runs_protokube(context):
             yield Directory(path=CONFIG_DIRECTORY, mode=0o755)
             yield Symlink(path=f"{BIN_DIRECTORY}/protokube", target="nodeup", replaces_file=True)
             yield from plan_fallback_proxy(context)

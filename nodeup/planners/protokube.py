@@ -21,6 +21,7 @@ from nodeup.resources.content import SecretLiteral
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.unit import Unit
+from nodeup.spec.boot import Role
 from nodeup.spec.etcd_manifest import EtcdManifest
 
 API_VERSION = "node-agents/v1"
@@ -85,6 +86,14 @@ def plan_protokube(
         manage_state=True,
         smart_restart=True,
     )
+
+
+def runs_protokube(context: PlanContext) -> bool:
+    """Return True if the machine runs protokube in the native profile. Every Kubernetes node does.
+
+    The rollout and health components are on by default, so they have no section in protokube.yaml.
+    """
+    return context.spec.boot.role not in {Role.BASTION, Role.NONE} or bool(build_component_sections(context))
 
 
 def build_component_sections(context: PlanContext) -> dict[str, object]:

@@ -26,8 +26,8 @@ ORDER = {
         """,
     "protokube": """
         spec certificates instance_lock component peers permit
-        addons balancer hosts marker renewal fast_recovery volumes components peer_controller status loop output doctor
-        manual cli
+        addons balancer hosts marker renewal fast_recovery watch rollout volumes components peer_controller
+        status loop output doctor manual cli
         """,
 }
 #: The compatibility code is outside the layering.

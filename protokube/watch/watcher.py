@@ -1,0 +1,117 @@
+"""Keep the latest state of one Kubernetes object in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from threading import Event, Thread
+from typing import Generic, TypeVar
+
+from agents.clock import Clock
+from agents.errors import AgentError
+from agents.host.protocol import Host
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import Document, KubeApi, ThrottledError
+from agents.service.daemon import Daemon
+from protokube.watch.reconnect import choose_reconnect_delay, choose_watch_timeout
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+#: A shorter outage is not logged, because every restart of an API server causes one.
+_QUIET_OUTAGE = timedelta(minutes=1)
+#: A watch that lasted this long was working, so its end starts a new outage.
+_STABLE_WATCH = timedelta(seconds=30)
+#: Interval for checking whether nodeup has written the kubeconfig.
+_KUBECONFIG_POLL_INTERVAL = timedelta(seconds=2)
+
+
+class ObjectWatcher(Generic[_T]):
+    """A watch on the object `name` in the collection at `path`. Only the result of `parse` is kept in memory."""
+
+    def __init__(
+        self, host: Host, clock: Clock, *, kubeconfig: str, path: str, name: str, parse: Callable[[Document], _T]
+    ) -> None:
+        self._host, self._clock, self._kubeconfig = host, clock, kubeconfig
+        self._path, self._name, self._parse = path, name, parse
+        #: The object's last known state, or None if the object does not exist or has not been received yet.
+        self.latest: _T | None = None
+        #: The reason why the watch is not connected, or "".
+        self.error = ""
+        self._resource_version = ""
+        self._outage_start: float | None = None
+        self._is_outage_logged = False
+
+    async def run(self, daemon: Daemon, on_change: Callable[[], object] = lambda: None) -> None:
+        """Watch until `daemon.stopping` is set. The event loop calls `on_change` after `latest` has changed."""
+        loop, stopping = asyncio.get_running_loop(), Event()
+
+        def notify() -> None:
+            # The event loop may have been closed while the thread was blocked.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(on_change)
+
+        # A watch blocks for minutes. Unlike the threads of an executor, a daemon thread does not delay the exit.
+        Thread(target=self.watch_until, args=(stopping, notify), name=f"watch-{self._name}", daemon=True).start()
+        try:
+            await daemon.stopping.wait()
+        finally:
+            stopping.set()
+
+    def watch_until(self, stopping: Event, on_change: Callable[[], object]) -> None:
+        """Run one watch after another in the calling thread, until a watch ends after `stopping` was set."""
+        while not stopping.is_set():
+            stopping.wait(self._watch_once(on_change).total_seconds())
+
+    def _watch_once(self, on_change: Callable[[], object]) -> timedelta:
+        """Run one watch and return the delay before the next one."""
+        started, timeout = self._clock.monotonic(), choose_watch_timeout(random.random())  # noqa: S311 - jitter
+        try:
+            if self._host.stat(self._kubeconfig) is None:
+                self.error = f"{self._kubeconfig} does not exist yet"
+                return _KUBECONFIG_POLL_INTERVAL
+            self._receive_events(timeout, on_change)
+        except AgentError as error:
+            return self._handle_interruption(started, error)
+        if self._clock.monotonic() - started < timeout.total_seconds() - 1:
+            return self._handle_interruption(started, None)
+        self._outage_start = None
+        return timedelta()
+
+    def _receive_events(self, timeout: timedelta, on_change: Callable[[], object]) -> None:
+        # The kubeconfig is read for every watch, because its certificate may have been renewed.
+        with KubeApi(read_kubeconfig_access(self._host, self._kubeconfig)) as api:
+            events = api.watch(
+                self._path,
+                timeout=timeout,
+                fields=f"metadata.name={self._name}",
+                resource_version=self._resource_version,
+            )
+            for kind, document in events:
+                is_first = not self._resource_version
+                self._resource_version, self.error = document["metadata"]["resourceVersion"], ""
+                # A new watch that starts with a bookmark found no object.
+                if kind != "BOOKMARK" or is_first:
+                    self.latest = self._parse(document) if kind in {"ADDED", "MODIFIED"} else None
+                    on_change()
+
+    def _handle_interruption(self, started: float, error: AgentError | None) -> timedelta:
+        """Record that a watch ended before its timeout, and return the delay before the next one."""
+        # A restarted API server rejects the resource version, and after a restore of etcd it would send no events until
+        # it reached that version again. A watch without a resource version starts with the current object.
+        self._resource_version = ""
+        now = self._clock.monotonic()
+        if self._outage_start is None or now - started > _STABLE_WATCH.total_seconds():
+            self._outage_start, self._is_outage_logged = now, False
+        outage = timedelta(seconds=now - self._outage_start)
+        self.error = str(error or "the API server ended the watch")
+        if outage > _QUIET_OUTAGE and not self._is_outage_logged:
+            log.warning("cannot watch %s/%s, retrying: %s", self._path, self._name, self.error)
+            self._is_outage_logged = True
+        retry_after = error.retry_after if isinstance(error, ThrottledError) else timedelta()
+        return choose_reconnect_delay(outage, random.random(), retry_after=retry_after)  # noqa: S311 - jitter
