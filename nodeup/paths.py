@@ -13,3 +13,5 @@ NODEUP_EXECUTABLE = "/opt/kops/bin/nodeup"
 TOOLBOX_DIRECTORY = "/var/lib/toolbox"
 TOOLBOX_EXECUTABLE = f"{TOOLBOX_DIRECTORY}/kops/bin/nodeup"
 TOOLBOX_BOOT_CONFIG = f"{TOOLBOX_DIRECTORY}/kops/conf/kube_env.yaml"
+#: The name under which a rollout keeps the previous executable, next to the new one, while the new one is on trial.
+PREVIOUS_EXECUTABLE_NAME = ".nodeup.previous"

@@ -22,6 +22,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from agents.host.distribution import parse_os_release
     from nodeup.commands.machine_conf import read_unit_environment
     from nodeup.install import build_exec_command, build_unit_argv, install, merge_unit_environment, retry_install
+    from nodeup.rollout.node.agents_upgrade import reinstall_approved_agents
     from nodeup.session import open_host
 
     if arguments.root is not None:
@@ -39,6 +40,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if is_manual:
         install(host, distribution, command, environment)
     else:
+        reinstall_approved_agents(host)
         retry_install(lambda: install(host, distribution, command, environment), SystemClock())
     print("service installed")
     return ExitCode.OK

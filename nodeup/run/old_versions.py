@@ -12,6 +12,8 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
+from nodeup.paths import PREVIOUS_EXECUTABLE_NAME
+
 log = logging.getLogger(__name__)
 
 _UNPACKED_DIRECTORY_NAME = re.compile(r"[0-9a-f]{16}(\.\d+)?")
@@ -43,8 +45,11 @@ def remove_old_copies(home: Path, proc: Path = Path("/proc")) -> tuple[str, ...]
     """Remove the unused unpacked copies of nodeup and return their names.
 
     `home` is the directory of the running copy, and its siblings are the candidates. Failures are logged and skipped.
+    Nothing is removed while a new executable is on trial, so that restoring the previous one needs no free disk space.
     """
     directory = home.parent
+    if (directory.parent / "bin" / PREVIOUS_EXECUTABLE_NAME).exists():
+        return ()
     removed = []
     for name in select_removable_copies(
         (entry.name for entry in directory.iterdir() if entry.is_dir()),

@@ -74,6 +74,8 @@ class Preview:
     drain_reasons: tuple[str, ...] = ()
     #: Why the configuration cannot be applied in place. Empty if it can.
     replace_reasons: tuple[str, ...] = ()
+    #: Changes that can be applied in place but do not take full effect, each with what the operator can do.
+    notes: tuple[str, ...] = ()
     #: The Kubernetes version that the node is configured for now, without a leading "v".
     kubernetes_version: str = ""
     #: The version that the node's manifests specify now for each etcd cluster.
