@@ -41,6 +41,10 @@ class ClusterNode:
     kubelet_version: str = ""
     architecture: str = "amd64"
     instance_type: str = ""
+    #: The size of the kubelet's file system as a Kubernetes quantity, or "" if the node does not report it.
+    storage_capacity: str = ""
+    #: When the Node was created, in RFC 3339 format.
+    created: str = ""
     #: None if the node's agents do not support rollouts.
     applied: AppliedConfiguration | None = None
     #: The ID of the task that was announced to the node, or "".
@@ -79,6 +83,8 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         kubelet_version=str(info.get("kubeletVersion") or "").removeprefix("v"),
         architecture=info.get("architecture") or "amd64",
         instance_type=labels.get("node.kubernetes.io/instance-type", ""),
+        storage_capacity=str((status.get("capacity") or {}).get("ephemeral-storage") or ""),
+        created=metadata.get("creationTimestamp") or "",
         applied=applied,
         task=get_annotation(node, TASK_ANNOTATION),
         task_status=parse_task_status(node),

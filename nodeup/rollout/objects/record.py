@@ -6,6 +6,7 @@ reports, so the size of the record does not depend on the size of the cluster.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum
@@ -58,6 +59,19 @@ class GroupTarget:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MachineSettings:
+    """The settings of an instance group that only a new machine gets, as they were at one time.
+
+    A Node does not report its image or its disks, so a later plan detects a change by comparing with these values.
+    """
+
+    group: str
+    seen: datetime
+    #: The values as short text, by their field name in the InstanceGroup.
+    fields: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveNode:
     """A node that the rollout is working on."""
 
@@ -100,6 +114,7 @@ class Rollout:
     drain_timeout: timedelta = DEFAULT_DRAIN_TIMEOUT
     #: True until the rehearsal has passed. No node is changed before that.
     needs_rehearsal: bool = False
+    machines: tuple[MachineSettings, ...] = ()
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()
