@@ -1461,10 +1461,11 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "etcdmanager.etcd.errors": {"error_of": "classify_grpc_error"},
     "etcdmanager.etcd.features": {
-        "BEFORE": "UPGRADE_PREREQUISITES",
+        "BEFORE": "agents.values.etcd_upgrades:UPGRADE_PREREQUISITES",
         "LAST_BEFORE_3_6": "agents.compat.adapters.removed:LAST_BEFORE_3_6",
-        "Threshold": "UpgradePrerequisite",
+        "Threshold": "agents.values.etcd_upgrades:UpgradePrerequisite",
         "Unfit": "KnownBadReleases",
+        "has_native_downgrade": "agents.values.etcd_upgrades:has_native_downgrade",
         "hash_checks": "build_hash_check_env",
         "line": "get_major_minor",
         "satisfies": "satisfies_version",

@@ -25,12 +25,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from agents.errors import SpecError, none_on_error
+from agents.values.etcd_upgrades import UPGRADE_PREREQUISITES, has_native_downgrade
 from agents.values.versions import Version
 from etcdmanager.etcd.features import (
-    UPGRADE_PREREQUISITES,
     find_known_defect,
     get_major_minor,
-    has_native_downgrade,
     next_minor,
 )
 from etcdmanager.leader.actions import Notice

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agents.values.etcd_upgrades import has_native_downgrade
 from agents.values.versions import Version
 from etcdmanager.etcd.features import (
     build_hash_check_env,
     find_known_defect,
     has_learners,
-    has_native_downgrade,
     translate_env_for_version,
 )
 from tests.support.etcd_binaries import etcd_binaries, versions_present
