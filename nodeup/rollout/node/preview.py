@@ -1,0 +1,151 @@
+"""Report what a task's configuration would change on this node, for the PREVIEW and PREPARE tasks."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator
+from dataclasses import replace
+
+from agents.errors import NotFoundError
+from agents.host.protocol import FileKind, Host
+from nodeup.approval import find_approval
+from nodeup.bootstrap.messages import NodeConfig
+from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY, read_config_copy, try_read_config_copy
+from nodeup.engine.converge import detect_drift
+from nodeup.engine.report import PlanReport, build_plan_report
+from nodeup.load import decode_node_config, load_node_config
+from nodeup.paths import MANIFESTS
+from nodeup.planners import build_plan_context
+from nodeup.planners.native_agents import load_etcd_manifests
+from nodeup.planners.protokube import PROTOKUBE
+from nodeup.resources.file import File
+from nodeup.resources.mount import FormattedVolume
+from nodeup.resources.unit import Unit
+from nodeup.rollout.node.agents_upgrade import download_agents, find_executable, needs_agents_upgrade
+from nodeup.rollout.node.preview_downloads import download_assets, download_images
+from nodeup.rollout.node.preview_rules import (
+    NodeChange,
+    find_drain_reasons,
+    find_notes,
+    find_replace_reasons,
+    read_kubelet_root,
+)
+from nodeup.rollout.node.preview_settings import compare_settings
+from nodeup.rollout.objects.task import Preview, Task
+from nodeup.session import NodeSession, SessionOptions, open_config_source, open_session
+from nodeup.spec.node import NodeSpec
+
+_MAX_RESOURCES = 200
+
+
+def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, download: bool) -> Preview:
+    """Compare the node with `config`. Nothing but caches is changed.
+
+    With `download`, the assets, images and agents are fetched too, unless the change needs a new machine. Without it,
+    the files of an archive that is not cached yet count as changed.
+
+    Raises:
+        AgentError: If the configuration is invalid, a download fails, or the task's agents cannot be installed here.
+    """
+    session = open_session(replace(options, candidate=config))
+    current = _load_current_spec(session.host, options)
+    change = _observe_change(session, current, options, task)
+    upgrades_agents = needs_agents_upgrade(session.host, task)
+    replace_reasons = find_replace_reasons(change)
+    downloads = download and not replace_reasons
+    if downloads:
+        download_assets(session)
+    outcomes = detect_drift(session.graph, session.host, session.context)
+    report = build_plan_report(session.graph.steps, outcomes, unit_directory=session.facts.distribution.unit_directory)
+    resources = [difference.id for difference in report.changes]
+    if downloads:
+        download_images(session, current, resources)
+        download_agents(session.host, task, session.context.assets.transport)
+    restarts = list(_iter_restarts(report))
+    if upgrades_agents:
+        resources.insert(0, f"file:{find_executable(session.host)}")
+        restarts += _iter_agent_units(session)
+    if (omitted := len(resources) - _MAX_RESOURCES) > 0:
+        resources[_MAX_RESOURCES:] = [f"{omitted} more"]
+    return Preview(
+        settings=compare_settings(current, session.spec, architecture=session.facts.architecture),
+        resources=tuple(resources),
+        restarts=tuple(sorted(set(restarts))),
+        drain_reasons=find_drain_reasons(change),
+        replace_reasons=replace_reasons,
+        notes=(
+            *find_notes(change),
+            *(f"{outcome.id} cannot be read: {outcome.error}" for outcome in report.unreadable),
+        ),
+        kubernetes_version=str(current.kubernetes_version),
+        # Without --static-config, the version is in the backup store and not in the manifest.
+        etcd_versions={
+            manifest.cluster: manifest.static.etcd_version
+            for manifest in (load_etcd_manifests(change.current) if change.current.is_control_plane else ())
+            if manifest.static is not None
+        },
+    )
+
+
+def _load_current_spec(host: Host, options: SessionOptions) -> NodeSpec:
+    """Return the specification that the node runs.
+
+    The saved copy is preferred to the state store, which already has the manifests and secrets of the candidate.
+    """
+    source = open_config_source(host, options)
+    boot = source.boot
+    if (approval := find_approval(host, source)) is not None:
+        return decode_node_config(boot, approval.config)
+    if source.open_bundle is None and (saved := try_read_config_copy(host, boot)) is not None:
+        return decode_node_config(boot, saved)
+    return load_node_config(
+        boot, source.environment, from_controller=lambda: read_config_copy(host, boot), open_blobs=source.open_bundle
+    )[0]
+
+
+def _observe_change(session: NodeSession, current: NodeSpec, options: SessionOptions, task: Task) -> NodeChange:
+    host = session.host
+    volumes = [resource for resource in session.planned if isinstance(resource, FormattedVolume)]
+    return NodeChange(
+        current=build_plan_context(current, session.facts, options.profile),
+        candidate=build_plan_context(session.spec, session.facts, options.profile),
+        reboot=task.reboot,
+        pods=len(_list_directory(host, f"{read_kubelet_root(current)}/pods")),
+        saved_certificates=frozenset(
+            name.removesuffix(".crt") for name in _list_directory(host, BOOTSTRAP_DIRECTORY) if name.endswith(".crt")
+        ),
+        missing_devices=frozenset(volume.device for volume in volumes if host.stat(volume.device) is None),
+        occupied_paths=frozenset(volume.path for volume in volumes if _would_hide_files(volume, session)),
+    )
+
+
+def _would_hide_files(volume: FormattedVolume, session: NodeSession) -> bool:
+    if not _list_directory(session.host, volume.path):
+        return False
+    mounted = volume.read(session.host, session.context)
+    return mounted is None or mounted.device != volume.device
+
+
+def _list_directory(host: Host, path: str) -> tuple[str, ...]:
+    stat = host.stat(path)
+    try:
+        return () if stat is None or stat.kind is FileKind.FILE else host.list(path)
+    except NotFoundError:  # A dangling symlink.
+        return ()
+
+
+def _iter_restarts(report: PlanReport) -> Iterator[str]:
+    """Yield the units that restart, and the static pods whose manifest or whose files change."""
+    # A container's restart is described as "container NAME of pod NAME".
+    yield from (restart.unit.rpartition(" ")[2] for restart in report.restarts)
+    for difference in report.changes:
+        step, has_new_content = difference.desired, any(field.field == "content" for field in difference.changes)
+        if isinstance(step, File) and posixpath.dirname(step.path) == MANIFESTS and has_new_content:
+            yield posixpath.splitext(posixpath.basename(step.path))[0]
+
+
+def _iter_agent_units(session: NodeSession) -> Iterator[str]:
+    """Yield the units that run the agents' executable. etcd keeps running while its manager restarts."""
+    for step in session.planned:
+        if isinstance(step, Unit) and (step.name == PROTOKUBE or step.name.startswith("etcd-manager@")):
+            yield step.name
