@@ -67,7 +67,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
     labels, info = metadata.get("labels") or {}, status.get("nodeInfo") or {}
     applied, is_control_plane = parse_applied_configuration(node), CONTROL_PLANE_LABEL in labels
     claimed = applied.instance_group if applied is not None and is_control_plane else ""
-    ready = next((item for item in status.get("conditions") or () if item["type"] == "Ready"), {})
+    ready: Mapping[str, Any] = next((item for item in status.get("conditions") or () if item["type"] == "Ready"), {})
     is_ready, changed = (
         ready.get("status") == "True",
         ready.get("lastTransitionTime") or metadata.get("creationTimestamp"),

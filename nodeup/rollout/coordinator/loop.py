@@ -1,0 +1,169 @@
+"""The coordinator's control loop, which runs on every control-plane node while a rollout needs it.
+
+Only the leader lists and watches the Nodes. The standbys watch the record and wait for the Lease.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from datetime import timedelta
+
+from agents.clock import Clock
+from agents.errors import AgentError, ConflictError
+from agents.kube.api import KubeApi
+from agents.kube.node_annotations import ROLLOUT_SECRET
+from nodeup.rollout.coordinator.leadership import Leadership
+from nodeup.rollout.coordinator.node_cache import RETRY_INTERVAL, WATCH_TIMEOUT, NodeCache
+from nodeup.rollout.coordinator.node_index import NodeIndex
+from nodeup.rollout.coordinator.reconciler import Reconciler
+from nodeup.rollout.objects.record import NodeStep, Rollout
+from nodeup.rollout.objects.secrets import SECRETS_PATH
+from nodeup.rollout.objects.store import StoredRollout, read_rollout
+
+log = logging.getLogger(__name__)
+
+#: How often timeouts and `stopping` are checked. Events wake the loop at once, and an idle pass sends no request.
+_TICK = timedelta(milliseconds=250)
+
+
+def run_coordinator(api: KubeApi, clock: Clock, *, node_name: str, stopping: threading.Event) -> None:
+    """Coordinate the cluster's rollout until it needs no coordinator, or until `stopping` is set.
+
+    Failed requests are retried without limit, because the local API server restarts during a rollout.
+    """
+    wake = threading.Event()
+    watch = _RecordWatch(api.clone(), wake)
+    coordinator = _Coordinator(api, clock, node_name, watch, wake)
+    last_error = ""
+    watch.start()
+    try:
+        while not stopping.is_set():
+            wake.clear()
+            try:
+                if not coordinator.run_pass():
+                    return
+            except AgentError as error:
+                if str(error) != last_error:
+                    log.warning("retrying after an error: %s", error)
+                last_error = str(error)
+                stopping.wait(_TICK.total_seconds())
+            else:
+                last_error = ""
+                wake.wait(_TICK.total_seconds())
+    finally:
+        watch.close()
+        coordinator.step_down()
+
+
+class _RecordWatch:
+    """Reports changes of the record. The events are only a signal, because they may be older than the last write."""
+
+    def __init__(self, api: KubeApi, wake: threading.Event) -> None:
+        self._api, self._wake, self._closed = api, wake, threading.Event()
+        #: The resource version in the most recent event, or "" if the record was deleted.
+        self.version = ""
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name="record-watch", daemon=True).start()
+
+    def close(self) -> None:
+        self._closed.set()
+
+    def _run(self) -> None:
+        fields = f"metadata.name={ROLLOUT_SECRET}"
+        while not self._closed.is_set():
+            try:
+                self.version = ""
+                for kind, secret in self._api.watch(SECRETS_PATH, timeout=WATCH_TIMEOUT, fields=fields):
+                    if self._closed.is_set():
+                        return
+                    if kind != "BOOKMARK":
+                        self.version = "" if kind == "DELETED" else secret["metadata"]["resourceVersion"]
+                        self._wake.set()
+            except AgentError as error:
+                log.debug("lost the watch of the rollout: %s", error)
+            self._closed.wait(RETRY_INTERVAL.total_seconds())
+
+
+class _Coordinator:
+    """Connects the Lease, the record and the Node cache to a Reconciler."""
+
+    def __init__(self, api: KubeApi, clock: Clock, node_name: str, watch: _RecordWatch, wake: threading.Event) -> None:
+        self._api, self._clock, self._node_name, self._watch, self._wake = api, clock, node_name, watch, wake
+        self._leadership = Leadership(api, clock, node_name)
+        #: None if the record must be read again.
+        self._stored: StoredRollout | None = None
+        self._seen_version = ""
+        #: None unless this coordinator leads.
+        self._term: tuple[Reconciler, NodeCache] | None = None
+        self._handed_over_for = ""
+
+    def run_pass(self) -> bool:
+        """Do the work that is due. Return False if the rollout needs no coordinator."""
+        if self._term is not None and not self._term[1].is_current:
+            self._term[0].restart_timeouts()
+        stored = self._refresh_record()
+        if stored is None or not stored.rollout.needs_coordinator:
+            return False
+        if not self._leadership.is_leader():
+            self._end_term()
+            return True
+        if self._term is not None and not _has_same_progress(self._term[0].stored.rollout, stored.rollout):
+            self._end_term()
+        reconciler, cache = self._term or self._start_term(stored)
+        reconciler.stored = stored
+        if not cache.is_current:
+            return True
+        for name, node in cache.take_changes().items():
+            reconciler.nodes.update(name, node)
+        # After an error, it is unknown whether the record was written.
+        self._stored = None
+        try:
+            if reconciler.reconcile(may_act=self._leadership.is_leader):
+                self._wake.set()
+        except ConflictError:
+            self._wake.set()
+            return True
+        self._stored = reconciler.stored
+        self._hand_over_before_restart(reconciler)
+        return True
+
+    def step_down(self) -> None:
+        self._end_term()
+        self._leadership.hand_over()
+
+    def _refresh_record(self) -> StoredRollout | None:
+        version = self._watch.version
+        if self._stored is None or version not in {self._seen_version, self._stored.version}:
+            self._stored = read_rollout(self._api)
+        self._seen_version = version
+        return self._stored
+
+    def _start_term(self, stored: StoredRollout) -> tuple[Reconciler, NodeCache]:
+        """List the Nodes after the record was read, so that they are at least as recent as the record."""
+        cache = NodeCache(self._api, on_change=self._wake.set)
+        cache.start()
+        self._term = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout)), cache
+        return self._term
+
+    def _end_term(self) -> None:
+        if self._term is not None:
+            self._term[1].close()
+            self._term = None
+
+    def _hand_over_before_restart(self, reconciler: Reconciler) -> None:
+        """Let another control-plane node lead once this node has its task, because its API server may restart."""
+        for active in reconciler.stored.rollout.active:
+            if (active.name, active.step) != (self._node_name, NodeStep.APPLYING):
+                continue
+            others = (node for node in reconciler.nodes.control_planes.values() if node.name != active.name)
+            if active.task != self._handed_over_for and any(node.is_ready and node.applied for node in others):
+                log.info("releasing the Lease, because this node is being updated")
+                self._handed_over_for = active.task
+                self.step_down()
+
+
+def _has_same_progress(known: Rollout, current: Rollout) -> bool:
+    """Return True if no other coordinator has started or finished a node since `known`, as after a pause."""
+    return (known.id, known.task_count, known.active) == (current.id, current.task_count, current.active)
