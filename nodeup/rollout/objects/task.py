@@ -38,7 +38,8 @@ class Task:
     """An instruction from a cluster administrator to one node."""
 
     id: str
-    kind: TaskKind
+    #: Stored as "taskKind", because every stored document already has a "kind".
+    kind: TaskKind = field(metadata={"key": "taskKind"})
     cluster: str
     instance_group: str
     node: str
