@@ -57,6 +57,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "verify": """
         # Detect manual changes to this machine
         nodeup verify
+
+        # List only the files that were changed, without reading the state store
+        nodeup verify --quick
         """,
         "render": """
         # Write a node's files to a directory for review, without changing any machine

@@ -37,6 +37,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--root", type=Path, default=None, metavar="DIR", help="inspect this directory instead of the machine"
     )
+    parser.add_argument("--no-store", action="store_true", help="do not read the configuration in the state store")
     for area, text in _AREAS.items():
         parser.add_argument(
             f"--{area}",
@@ -73,7 +74,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             conf,
             environment,
             selected_areas,
-            reads_store=bool(arguments.conf) or not unit_options.bundle,
+            reads_store=not arguments.no_store and (bool(arguments.conf) or not unit_options.bundle),
         )
 
     diagnosis = diagnose_and_confirm(collect, areas)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from dataclasses import replace
 
+from agents.cli.core import get_common_options, print_result
 from agents.exit_codes import ExitCode
 from nodeup.commands.differences import show_differences
 from nodeup.commands.options import add_plan_options, build_session_options
@@ -14,10 +15,29 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's options to the parser."""
     add_plan_options(parser)
     parser.add_argument("--no-diff", action="store_true", help="print one line per change, without text diffs")
+    parser.add_argument(
+        "--quick",
+        action="store_true",
+        help="only list the files that changed after nodeup wrote them, without reading the state store",
+    )
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare the machine with its plan, reading every file, and print the differences."""
+    if arguments.quick:
+        return _show_changed_files(arguments)
     return show_differences(
         arguments, replace(build_session_options(arguments), ask_network=False, trust_digests=False), kind="NodeDrift"
     )
+
+
+def _show_changed_files(arguments: argparse.Namespace) -> ExitCode:
+    from agents.clock import SystemClock
+    from agents.host.local import LocalHost
+    from agents.host.rooted import RootedHost
+    from nodeup.run.changed_files import find_changed_files
+
+    paths = find_changed_files(LocalHost() if arguments.root is None else RootedHost(arguments.root), SystemClock())
+    text = "\n".join(f"~ {path}" for path in paths) or "The files that nodeup wrote are unchanged."
+    print_result(get_common_options(arguments), "ChangedFiles", {"paths": list(paths)}, text, shows_changes=True)
+    return ExitCode.FINDING if paths else ExitCode.OK

@@ -18,6 +18,8 @@ _OWNER_UNITS = {"nodeup": ("kops-configuration.service", "nodeup.service"), "kub
 #: Number of restarts that indicates a restart loop. systemd's own limit for "start request repeated too quickly" is 5
 #: in 10 s, and kubelet is restarted every 2 s.
 RESTART_LOOP_THRESHOLD = 5
+#: protokube sets this condition from an earlier run of these rules, so it would report a problem after its repair.
+_OWN_CONDITION = "NodeAgentsProblem"
 
 
 def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
@@ -112,7 +114,7 @@ def check_node_conditions(view: NodeView) -> Iterator[DiagnosedProblem]:
         return
     fix = f"kubectl describe node {'$(hostname)' if isinstance(name, Unknown) else name}"
     for condition in conditions:
-        if (condition.kind == "Ready") == (condition.status != "True"):
+        if condition.kind != _OWN_CONDITION and (condition.kind == "Ready") == (condition.status != "True"):
             severity = critical_problem if condition.kind == "Ready" else warning_problem
             evidence = f"{condition.kind}={condition.status} {condition.reason}: {condition.message}"
             yield severity(

@@ -201,3 +201,8 @@ def test_healthy_node_is_checked_only_once() -> None:
     views = [NodeView(now=NOW)]
 
     assert diagnose_and_confirm(lambda _: views.pop(), set(DoctorArea)).findings == ()
+
+
+def test_condition_that_protokube_derives_from_doctor_is_not_a_finding() -> None:
+    own = replace(READY, kind="NodeAgentsProblem")
+    assert triggered_rules(view_with_log_line("", services=ServicesView(conditions=(READY, own)))) == []
