@@ -86,7 +86,7 @@ def main() -> int:
 @contextmanager
 def run_protokube(scratch: Path, cluster: ApiServers, server: str, program: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run protokube with a worker configuration, and yield the process once its port accepts requests."""
-    (scratch / "kubeconfig").write_bytes(cluster.kubeconfig)
+    (scratch / "kubeconfig").write_bytes(cluster.kubeconfig.replace(b":7445", f":{PORT}".encode()))
     document = {
         "apiVersion": "node-agents/v1",
         "kind": "ProtokubeConfig",

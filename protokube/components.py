@@ -37,10 +37,16 @@ def build_components(
         from protokube.fast_recovery.component import FastRecoveryComponent
 
         components.append(FastRecoveryComponent(host, clock, environment))
-    if config.node_name and config.rollout.enabled:
-        from protokube.rollout.component import RolloutComponent
+    if config.node_name and (config.rollout.enabled or config.health.enabled):
         from protokube.watch.component import NodeWatchComponent
 
-        node_watch = NodeWatchComponent(config.node_name, host, clock)
-        components += [node_watch, RolloutComponent(config, node_watch, host, clock, environment)]
+        components.append(node_watch := NodeWatchComponent(config.node_name, host, clock))
+        if config.rollout.enabled:
+            from protokube.rollout.component import RolloutComponent
+
+            components.append(RolloutComponent(config, node_watch, host, clock, environment))
+        if config.health.enabled:
+            from protokube.health.component import HealthComponent
+
+            components.append(HealthComponent(config.health, node_watch, host, clock, environment))
     return tuple(components)

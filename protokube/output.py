@@ -16,6 +16,7 @@ from agents.values.durations import format_age
 from agents.values.sizes import format_size
 from agents.values.timestamps import format_timestamp
 from protokube.balancer.output import format_server_lines
+from protokube.health.output import format_health_lines
 from protokube.loop import STATUS_INTERVAL
 from protokube.marker import VolumeMarker
 from protokube.renewal.output import format_renewal_lines
@@ -156,6 +157,7 @@ def _format_status(status: AgentStatus, now: datetime, *, stale: bool) -> str:
     lines += format_server_lines(status.details, now)
     lines += format_renewal_lines(status.details, now)
     lines += format_rollout_lines(status.details)
+    lines += format_health_lines(status.details)
     return "\n".join(lines)
 
 

@@ -48,7 +48,7 @@ def list_node_certificates(host: Host, nodeup: str) -> NodeCertificateListing:
         TransientError: If nodeup fails. The error includes nodeup's message.
     """
     result = host.run([nodeup, "certs", "--json"], timeout=_LIST_TIMEOUT)
-    _raise_on_failure(result, "list the certificates")
+    raise_on_nodeup_failure(result, "list the certificates")
     where = "nodeup certs"
     document = as_mapping(load_json(result.stdout, where=where), where=where)
     items = [as_mapping(item, where=where) for item in as_list(document.get("items"), where=where)]
@@ -72,7 +72,7 @@ def renew_node_certificates(host: Host, nodeup: str, names: tuple[str, ...]) -> 
         BusyError: If nodeup reports that it is busy.
         TransientError: If nodeup fails for any other reason.
     """
-    _raise_on_failure(
+    raise_on_nodeup_failure(
         host.run([nodeup, "certs", "renew", *names, "--keep-keys", "--yes", "--json"], timeout=RENEW_TIMEOUT),
         "renew certificates",
     )
@@ -92,16 +92,16 @@ def _parse_certificates(items: Sequence[Mapping[str, object]], where: str) -> li
     return certificates
 
 
-def _raise_on_failure(result: CommandResult, action: str) -> None:
+def raise_on_nodeup_failure(result: CommandResult, action: str, *, hint: str = "nodeup certs") -> None:
     """Raise an error if nodeup's exit code indicates a failure.
 
     `ExitCode.FINDING`, which means that the command worked but found something that needs attention, counts as success.
     """
     if result.exit_code in {ExitCode.OK, ExitCode.FINDING}:
         return
-    message, hint = _parse_nodeup_error(result)
+    message, own_hint = _parse_nodeup_error(result)
     kind = BusyError if result.exit_code == ExitCode.BUSY else TransientError
-    raise kind(f"nodeup failed to {action}: {message}", hint=hint or "journalctl -u protokube; nodeup certs")
+    raise kind(f"nodeup failed to {action}: {message}", hint=own_hint or f"journalctl -u protokube; {hint}")
 
 
 def _parse_nodeup_error(result: CommandResult) -> tuple[str, str]:

@@ -42,14 +42,13 @@ class RolloutController:
         task = describe_unfinished_task(self._host, node)
         self._task_starter.reconcile(task)
         self._coordinator_starter.reconcile("the active rollout" if needs_coordinator else "")
-        if node is not None:
-            self._reporter.reconcile(node)
+        report_error = "" if node is None else self._reporter.reconcile(node)
         self.component_status = ComponentStatus(
             details={
                 "revision": node.applied.revision if node is not None and node.applied is not None else "",
                 "work": task,
                 "coordinating": needs_coordinator,
-                "reportError": self._reporter.error,
+                "reportError": report_error,
             },
             troubles=tuple(filter(None, (self._task_starter.problem, self._coordinator_starter.problem))),
         )

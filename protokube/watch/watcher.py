@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import random
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import timedelta
-from threading import Event, Thread
+from threading import Event
 from typing import Generic, TypeVar
 
 from agents.clock import Clock
@@ -17,6 +15,7 @@ from agents.host.protocol import Host
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import Document, KubeApi, ThrottledError
 from agents.service.daemon import Daemon
+from protokube.background import run_in_background, wrap_for_threads
 from protokube.watch.reconnect import choose_reconnect_delay, choose_watch_timeout
 
 log = logging.getLogger(__name__)
@@ -47,23 +46,12 @@ class ObjectWatcher(Generic[_T]):
         self._outage_start: float | None = None
         self._is_outage_logged = False
 
-    async def run(self, daemon: Daemon, on_change: Callable[[], object] = lambda: None) -> None:
+    async def run(self, daemon: Daemon, on_change: Callable[[], object]) -> None:
         """Watch until `daemon.stopping` is set. The event loop calls `on_change` after `latest` has changed."""
-        loop, stopping = asyncio.get_running_loop(), Event()
+        notify = wrap_for_threads(on_change)
+        await run_in_background(daemon, f"watch-{self._name}", lambda stopping: self._watch_until(stopping, notify))
 
-        def notify() -> None:
-            # The event loop may have been closed while the thread was blocked.
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(on_change)
-
-        # A watch blocks for minutes. Unlike the threads of an executor, a daemon thread does not delay the exit.
-        Thread(target=self.watch_until, args=(stopping, notify), name=f"watch-{self._name}", daemon=True).start()
-        try:
-            await daemon.stopping.wait()
-        finally:
-            stopping.set()
-
-    def watch_until(self, stopping: Event, on_change: Callable[[], object]) -> None:
+    def _watch_until(self, stopping: Event, on_change: Callable[[], object]) -> None:
         """Run one watch after another in the calling thread, until a watch ends after `stopping` was set."""
         while not stopping.is_set():
             stopping.wait(self._watch_once(on_change).total_seconds())

@@ -25,8 +25,8 @@ ORDER = {
         install rollout commands manual cli
         """,
     "protokube": """
-        spec certificates instance_lock component peers permit
-        addons balancer hosts marker renewal fast_recovery watch rollout volumes components peer_controller
+        spec certificates instance_lock background component peers permit
+        addons balancer hosts marker renewal fast_recovery watch rollout health volumes components peer_controller
         status loop output doctor manual cli
         """,
 }

@@ -198,6 +198,9 @@ def _create_http_server(api: ApiServer, context: ssl.SSLContext, host: str, port
             super().finish()
 
         def do_GET(self) -> None:
+            if self.path.startswith("/api/v1/nodes?watch=true") and self.request.getpeercert():
+                _serve_node_watch(self)
+                return
             status, body = api.answer(self.path, is_known=bool(self.request.getpeercert()))
             self.send_response(status)
             self.send_header("Content-Length", str(len(body)))
@@ -218,6 +221,17 @@ def _create_http_server(api: ApiServer, context: ssl.SSLContext, host: str, port
     made = Server((host, port), Handler)
     made.socket = context.wrap_socket(made.socket, server_side=True, do_handshake_on_connect=False)
     return made
+
+
+def _serve_node_watch(handler: BaseHTTPRequestHandler) -> None:
+    """Send the Node as the first event, and stay silent until either side closes the connection."""
+    node = {"kind": "Node", "metadata": {"name": "node-1", "uid": "1", "resourceVersion": "1"}}
+    event = json.dumps({"type": "ADDED", "object": node}).encode() + b"\n"
+    handler.send_response(200)
+    handler.send_header("Transfer-Encoding", "chunked")
+    handler.end_headers()
+    handler.wfile.write(b"%x\r\n%s\r\n" % (len(event), event))
+    handler.rfile.read()
 
 
 def _encode_base64(content: bytes) -> str:

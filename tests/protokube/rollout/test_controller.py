@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agents.errors import SpecError
-from agents.host.protocol import CommandResult
 from agents.kube.node_annotations import TASK_JOURNAL_FILE, TaskPhase, TaskStatus
 from protokube.components import build_components
 from protokube.rollout.controller import BUSY_INTERVAL, IDLE_INTERVAL, RolloutController
@@ -23,31 +22,20 @@ from protokube.watch.node import LocalNode
 from protokube.watch.reconnect import choose_reconnect_delay
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
+from tests.protokube.node_machine import NodeMachine
 
 NODE = LocalNode(name="node-0", uid="uid", resource_version="1")
 HEADER = "apiVersion: node-agents/v1\nkind: ProtokubeConfig\n"
 SECOND = timedelta(seconds=1)
 
 
-class Machine:
-    """A controller and a systemd that, as systemd-run(1) describes, refuses the name of a unit that is still loaded."""
+class Machine(NodeMachine):
+    """A machine with a rollout controller and a virtual clock."""
 
     def __init__(self) -> None:
-        self.host, self.clock = FakeHost(), FakeClock()
+        super().__init__()
+        self.clock = FakeClock()
         self.controller = RolloutController(self.host, self.clock, {}, node_name=NODE.name)
-        self.states: dict[str, str] = {}
-        self.starts: list[str] = []
-        self.host.answer(["systemctl", "show"], effect=self._show)
-        self.host.answer(["systemd-run"], effect=self._start)
-
-    def _show(self, argv: tuple[str, ...]) -> CommandResult:
-        return CommandResult(argv=argv, exit_code=0, stdout=f"{self.states.get(argv[-1], 'inactive')}\n", stderr="")
-
-    def _start(self, argv: tuple[str, ...]) -> None:
-        name = argv[1].removeprefix("--unit=")
-        assert name not in self.states, f"Unit {name} already exists"
-        self.states[name] = "active"
-        self.starts.append(name)
 
 
 def test_idle_node_runs_no_command() -> None:
@@ -144,7 +132,11 @@ def parse_with_drop_ins(*texts: str) -> ProtokubeConfig:
 
 @pytest.mark.parametrize(
     ("drop_in", "names"),
-    [("", ["node", "rollout"]), ("rollout: {enabled: false}", [])],
+    [
+        ("", ["node", "rollout", "health"]),
+        ("rollout: {enabled: false}", ["node", "health"]),
+        ("rollout: {enabled: false}\nhealth: {enabled: false}", []),
+    ],
 )
 def test_components_run_by_default_and_a_drop_in_switches_them_off(drop_in: str, names: list[str]) -> None:
     components = build_components(parse_with_drop_ins(drop_in), FakeHost(), FakeClock(), {})

@@ -1,0 +1,139 @@
+"""The controller that checks this node periodically, and updates its Node's conditions when the result changes."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+
+from agents.clock import Clock
+from agents.errors import AgentError, BusyError
+from agents.host.protocol import Host
+from agents.kube.api import PatchType
+from protokube.component import ComponentStatus
+from protokube.health.checks import list_changed_files, list_findings
+from protokube.health.conditions import (
+    CHECK_FAILED,
+    DRIFT_CONDITION,
+    PROBLEM_CONDITION,
+    build_drift_condition,
+    build_events,
+    build_problem_condition,
+    build_status_patch,
+    make_publishable,
+    select_changes,
+)
+from protokube.health.schedule import CheckTrigger, choose_check_delay
+from protokube.renewal.nodeup_client import find_nodeup_binary
+from protokube.rollout.controller import describe_unfinished_task
+from protokube.watch.node import NODES_PATH, LocalNode, NodeCondition
+from protokube.watch.writer import NodeWriter
+
+log = logging.getLogger(__name__)
+
+#: Interval for comparing the last result with the Node, which needs no request.
+_POLL_INTERVAL = timedelta(seconds=10)
+#: The API server requires this namespace for Events about objects that have no namespace.
+_EVENTS_PATH = "/api/v1/namespaces/default/events"
+
+
+class HealthController:
+    """Publishes the results of nodeup's checks. It compares them with the Node, so a restart causes no write."""
+
+    def __init__(
+        self,
+        host: Host,
+        clock: Clock,
+        environment: Mapping[str, str],
+        *,
+        interval: timedelta,
+        get_node: Callable[[], LocalNode | None],
+    ) -> None:
+        self._host, self._clock, self._interval, self._get_node = host, clock, interval, get_node
+        self._nodeup, self._environment = find_nodeup_binary(environment), environment
+        self._writer = NodeWriter(host, clock, purpose="update the Node's conditions")
+        self._conditions: dict[str, NodeCondition] = {}
+        self._check_error = ""
+        self._next_check = 0.0
+        self._schedule_check(CheckTrigger.STARTUP)
+        self.component_status = ComponentStatus()
+
+    def reconcile(self) -> timedelta:
+        """Check the node if a check is due, publish any change, and return the delay until the next pass."""
+        if self._has_task():
+            self._schedule_check(CheckTrigger.CHANGE)
+        elif self._clock.monotonic() >= self._next_check:
+            self._schedule_check(self._check_node())
+        if (node := self._get_node()) is not None:
+            self._publish_changes(node)
+        conditions = [
+            {"type": kind, "status": condition.status, "reason": condition.reason, "message": condition.message}
+            for kind, condition in self._conditions.items()
+        ]
+        self.component_status = ComponentStatus(
+            details={"conditions": conditions, "checkError": self._check_error, "reportError": self._writer.error}
+        )
+        return min(_POLL_INTERVAL, self._interval / 2)
+
+    def _check_node(self) -> CheckTrigger:
+        """Run the checks, and keep their results unless nodeup was changing the machine at the same time."""
+        errors: list[str] = []
+        try:
+            drift = _run_check(self._check_drift, errors)
+            problem = _run_check(self._check_problems, errors)
+            if problem.status == "True":
+                # Only the drift check detects an apply, and one may have started while doctor was running.
+                drift = _run_check(self._check_drift, errors)
+        except BusyError:
+            return CheckTrigger.CHANGE
+        if self._has_task():
+            return CheckTrigger.CHANGE
+        if errors and not self._check_error:
+            log.warning("failed to check the node's health: %s", errors[0])
+        self._check_error = errors[0] if errors else ""
+        self._conditions = {
+            PROBLEM_CONDITION: make_publishable(problem, self._environment),
+            DRIFT_CONDITION: make_publishable(drift, self._environment),
+        }
+        return CheckTrigger.HEALTHY if problem.status == drift.status == "False" else CheckTrigger.PROBLEM
+
+    def _check_drift(self) -> NodeCondition:
+        return build_drift_condition(list_changed_files(self._host, self._nodeup))
+
+    def _check_problems(self) -> NodeCondition:
+        return build_problem_condition(list_findings(self._host, self._nodeup))
+
+    def _publish_changes(self, node: LocalNode) -> None:
+        if not (changes := select_changes(node, self._conditions)):
+            return
+        now = self._clock.now()
+        path = f"{NODES_PATH}/{node.name}/status"
+        if not self._writer.patch(node, path, build_status_patch(node, changes, now), PatchType.STRATEGIC):
+            return
+        for kind, condition in changes.items():
+            log.info("set Node condition %s to %s: %s", kind, condition.status, condition.message)
+        try:
+            with self._writer.connect() as api:
+                for event in build_events(node, changes, now):
+                    api.create(_EVENTS_PATH, event)
+        except AgentError as error:
+            log.warning("failed to create an Event for the Node's new conditions: %s", error)
+
+    def _has_task(self) -> bool:
+        return bool(describe_unfinished_task(self._host, self._get_node()))
+
+    def _schedule_check(self, trigger: CheckTrigger) -> None:
+        delay = choose_check_delay(trigger, self._interval, random.random())  # noqa: S311 - jitter
+        self._next_check = self._clock.monotonic() + delay.total_seconds()
+
+
+def _run_check(check: Callable[[], NodeCondition], errors: list[str]) -> NodeCondition:
+    """Return the result of a check. If the check fails with anything but BusyError, add the reason to `errors`."""
+    try:
+        return check()
+    except BusyError:
+        raise
+    except AgentError as error:
+        errors.append(str(error))
+        return CHECK_FAILED

@@ -1,0 +1,275 @@
+"""Run the rollout and health components against a real API server, with a kubelet's identity.
+
+KUBE_APISERVER=… .venv/bin/pytest tests/protokube/watch/test_real_api_server.py
+
+kubectl must be in the same directory as kube-apiserver.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from agents.clock import SystemClock
+from agents.codec.versioned_json import dump_versioned_json
+from agents.host.local import LocalHost
+from agents.kube import node_annotations as annotations
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi, PatchType
+from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
+from agents.pki.keypair import generate_rsa_key
+from agents.service.daemon import Daemon
+from protokube.components import build_components
+from protokube.renewal.controller import KUBECONFIG
+from protokube.rollout.annotation import ConfigurationReporter
+from protokube.rollout.units import COORDINATOR_UNIT, TASK_UNIT
+from protokube.spec import HealthSettings, ProtokubeConfig
+from protokube.watch.node import KUBELET_KUBECONFIG, NODES_PATH, parse_local_node
+from tests.fakes.issued_certificates import get_test_ca
+from tests.machines.harness.shell import eventually
+from tests.protokube.node_machine import FULL_DISK, NodeMachine
+from tests.support.etcd_server import running_etcd
+from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
+
+pytestmark = pytest.mark.slow
+
+APPLIED = annotations.AppliedConfiguration(
+    cluster="c", instance_group="nodes", revision="first", config_hash="hash", agents_version="0.3.0"
+)
+INTERVAL = timedelta(milliseconds=50)
+
+
+class Cluster:
+    """An API server with NodeRestriction that audits the requests of nodes."""
+
+    def __init__(self, directory: Path, etcd_url: str) -> None:
+        self._directory, self._etcd_url, self._stack = directory, etcd_url, ExitStack()
+        rule = {"level": "Metadata", "userGroups": ["system:nodes"], "omitStages": ["RequestReceived"]}
+        policy = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]}
+        (directory / "policy.json").write_text(json.dumps(policy))
+
+    def start(self) -> None:
+        arguments = [
+            "--enable-admission-plugins=NodeRestriction",
+            f"--audit-policy-file={self._directory}/policy.json",
+            f"--audit-log-path={self._directory}/audit.log",
+        ]
+        self.kubeconfig = self._stack.enter_context(running_api_server_on(self._directory, self._etcd_url, arguments))
+        self.api = self._stack.enter_context(KubeApi(read_kubeconfig_access(LocalHost(), str(self.kubeconfig))))
+
+    def stop(self) -> None:
+        self._stack.close()
+
+    def issue_kubeconfig(self, node: str) -> bytes:
+        key, now = generate_rsa_key(), datetime.now(UTC)
+        request = CertificateRequest(
+            common_name=f"system:node:{node}", organization=("system:nodes",), usage=CertificateUsage.CLIENT
+        )
+        certificate = issue_certificate(
+            request, signer=get_test_ca(), key=key, not_before=now - timedelta(hours=1), not_after=now + timedelta(1)
+        )
+        document = yaml.safe_load(self.kubeconfig.read_text())
+        document["users"][0]["user"] = {
+            "client-certificate-data": base64.b64encode(certificate).decode(),
+            "client-key-data": base64.b64encode(key.reveal()).decode(),
+        }
+        return yaml.safe_dump(document).encode()
+
+    def add_node(self, name: str) -> NodeMachine:
+        self.api.create(NODES_PATH, {"metadata": {"name": name}})
+        machine = NodeMachine()
+        machine.host.write(KUBELET_KUBECONFIG, self.issue_kubeconfig(name))
+        return machine
+
+    def get_node(self, name: str) -> dict[str, Any]:
+        return self.api.get(f"{NODES_PATH}/{name}")
+
+    def get_conditions(self, name: str) -> dict[str, dict[str, str]]:
+        return {item["type"]: item for item in self.get_node(name)["status"].get("conditions", ())}
+
+    def annotate(self, name: str, key: str, value: str) -> None:
+        self.api.patch(f"{NODES_PATH}/{name}", {"metadata": {"annotations": {key: value}}})
+
+    def list_requests(self, node: str) -> list[str]:
+        """Return the verb and resource of each request by a node."""
+        events = [json.loads(line) for line in (self._directory / "audit.log").read_text().split("\n")[:-1]]
+        requests = {event["auditID"]: event for event in events if event["user"]["username"] == f"system:node:{node}"}
+        return [f"{event['verb']} {event['objectRef']['resource']}" for event in requests.values()]
+
+    def describe_node(self, name: str) -> str:
+        kubectl = Path(require_program(PROGRAM, "Kubernetes' API server")).with_name("kubectl")
+        options = [f"--kubeconfig={self.kubeconfig}", f"--cache-dir={self._directory}/cache"]
+        return subprocess.run(
+            [kubectl, *options, "describe", "node", name], capture_output=True, check=True
+        ).stdout.decode()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    require_program(PROGRAM, "Kubernetes' API server")
+    directory = tmp_path_factory.mktemp("cluster")
+    with running_etcd(directory) as etcd:
+        made = Cluster(directory, etcd.url)
+        try:
+            made.start()
+            yield made
+        finally:
+            made.stop()
+
+
+@contextmanager
+def running_components(machine: NodeMachine, name: str, *, role: str = "Node") -> Iterator[None]:
+    """Run a node's components, and check that they stop although their watches are still open."""
+    config = ProtokubeConfig(cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=INTERVAL))
+    components, stopping = build_components(config, machine.host, SystemClock(), {}), threading.Event()
+
+    async def run() -> None:
+        daemon = Daemon("protokube")
+        async with asyncio.TaskGroup() as tasks:
+            for component in components:
+                tasks.create_task(component.run(daemon))
+            await asyncio.to_thread(stopping.wait)
+            daemon.stopping.set()
+
+    thread = threading.Thread(target=lambda: asyncio.run(run()), daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        thread.join(60)
+    assert not thread.is_alive()
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    eventually(lambda: bool(condition()) or None, within=60, what="the condition", every=0.02)
+
+
+def wait_for_checks(machine: NodeMachine, count: int) -> None:
+    expected = machine.checks + count
+    wait_until(lambda: machine.checks >= expected)
+
+
+def write_applied(machine: NodeMachine, applied: annotations.AppliedConfiguration) -> None:
+    content = dump_versioned_json(annotations.APPLIED_CONFIGURATION_KIND, applied)
+    machine.host.write(annotations.APPLIED_CONFIGURATION_FILE, content)
+
+
+def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: Cluster) -> None:
+    machine = cluster.add_node("idle")
+    write_applied(machine, APPLIED)
+    with running_components(machine, "idle"):
+        wait_until(lambda: annotations.parse_applied_configuration(cluster.get_node("idle")) == APPLIED)
+        wait_until(lambda: len(cluster.get_conditions("idle")) == 2)
+        wait_for_checks(machine, 10)
+    before = cluster.list_requests("idle")
+    assert [request for request in before if request != "patch nodes"] == ["watch nodes"]
+
+    with running_components(machine, "idle"):
+        wait_until(lambda: cluster.list_requests("idle") != before)
+        wait_for_checks(machine, 20)
+    assert cluster.list_requests("idle") == [*before, "watch nodes"]
+    assert machine.starts == []
+
+
+def test_task_starts_on_a_node_that_got_its_kubeconfig_and_registered_after_protokube_started(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    machine = NodeMachine()
+    with running_components(machine, "late"):
+        wait_for_checks(machine, 1)
+        machine.host.write(KUBELET_KUBECONFIG, cluster.issue_kubeconfig("late"))
+        wait_until(lambda: cluster.list_requests("late"))
+        cluster.api.create(NODES_PATH, {"metadata": {"name": "late"}})
+        cluster.annotate("late", annotations.TASK_ANNOTATION, "task-1")
+        wait_until(lambda: machine.starts == [TASK_UNIT.name])
+    assert cluster.list_requests("late").count("watch nodes") == 1
+    assert [record.message for record in caplog.records if record.levelname != "INFO"] == []
+
+
+def test_control_plane_starts_coordinator_when_the_record_becomes_active(cluster: Cluster) -> None:
+    machine = cluster.add_node("control-plane")
+    machine.host.write(KUBECONFIG, cluster.kubeconfig.read_bytes())
+    secrets = f"/api/v1/namespaces/{annotations.ROLLOUT_NAMESPACE}/secrets"
+    active = {annotations.ROLLOUT_ACTIVE_LABEL: "true"}
+    cluster.api.create(secrets, {"metadata": {"name": "other", "labels": active}})
+    cluster.api.create(secrets, {"metadata": {"name": annotations.ROLLOUT_SECRET}})
+    with running_components(machine, "control-plane", role="ControlPlane"):
+        wait_until(lambda: cluster.get_conditions("control-plane"))
+        assert machine.starts == []
+        cluster.api.patch(f"{secrets}/{annotations.ROLLOUT_SECRET}", {"metadata": {"labels": active}})
+        wait_until(lambda: machine.starts == [COORDINATOR_UNIT.name])
+
+
+def test_older_configuration_never_replaces_the_one_that_a_task_reported(cluster: Cluster) -> None:
+    machine, newer = cluster.add_node("racing"), replace(APPLIED, revision="second")
+    write_applied(machine, APPLIED)
+    reporter = ConfigurationReporter(machine.host, SystemClock())
+    outdated = parse_local_node(cluster.get_node("racing"))
+    cluster.annotate("racing", annotations.CONFIGURATION_ANNOTATION, annotations.format_annotation(newer))
+
+    assert reporter.reconcile(outdated) == reporter.reconcile(outdated) == ""
+    machine.host.write(annotations.TASK_JOURNAL_FILE, b"{}")
+    assert reporter.reconcile(parse_local_node(cluster.get_node("racing"))) == ""
+
+    assert annotations.parse_applied_configuration(cluster.get_node("racing")) == newer
+    wait_until(lambda: cluster.list_requests("racing") == ["patch nodes"])
+
+
+def test_kubectl_describe_shows_cause_and_fix_and_only_changes_are_written(cluster: Cluster) -> None:
+    machine = cluster.add_node("sick")
+    ready = {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    cluster.api.patch(f"{NODES_PATH}/sick/status", ready, PatchType.STRATEGIC)
+    machine.findings = [{**FULL_DISK, "message": "/var has 7% left"}]
+    machine.changed_files = ["/etc/containerd/config.toml"]
+    with running_components(machine, "sick"):
+        wait_until(lambda: cluster.list_requests("sick").count("create events") == 2)
+        conditions, _, events = " ".join(cluster.describe_node("sick").split()).partition("Events:")
+        assert "Ready True" in conditions
+        assert "NodeAgentsProblem True" in conditions
+        assert "DiskProblem ND002: /var has 7% left. Fix: du -xh /var." in conditions
+        assert "ConfigurationDrift True" in conditions
+        assert "Warning DiskProblem" in events
+        assert "protokube Changed or removed outside nodeup: /etc/containerd/config.toml. Fix:" in events
+
+        before = cluster.list_requests("sick")
+        machine.findings = [{**FULL_DISK, "message": "/var has 6% left"}]
+        wait_for_checks(machine, 5)
+        assert cluster.list_requests("sick") == before
+
+        since = {"type": "NodeAgentsProblem", "lastTransitionTime": "2020-01-01T00:00:00Z"}
+        cluster.api.patch(f"{NODES_PATH}/sick/status", {"status": {"conditions": [since]}}, PatchType.STRATEGIC)
+        machine.findings, machine.changed_files = [FULL_DISK], []
+        wait_until(lambda: cluster.list_requests("sick").count("create events") == 4)
+    after = cluster.get_conditions("sick")
+    assert "is full" in after["NodeAgentsProblem"]["message"]
+    assert after["NodeAgentsProblem"]["lastTransitionTime"] == since["lastTransitionTime"]
+    assert after["ConfigurationDrift"]["status"] == "False"
+    assert "Normal NoDrift" in " ".join(cluster.describe_node("sick").split())
+
+
+def test_task_starts_after_the_api_server_was_killed_and_the_kubeconfig_replaced(cluster: Cluster) -> None:
+    machine = cluster.add_node("survivor")
+    with running_components(machine, "survivor"):
+        wait_until(lambda: cluster.get_conditions("survivor"))
+        cluster.stop()
+        cluster.start()
+        cluster.annotate("survivor", annotations.TASK_ANNOTATION, "task-1")
+        machine.host.write(KUBELET_KUBECONFIG, cluster.issue_kubeconfig("survivor"))
+        started = time.monotonic()
+        wait_until(lambda: machine.starts == [TASK_UNIT.name])
+        print(f"reconnected after {time.monotonic() - started:.1f} s")
+    assert cluster.list_requests("survivor").count("watch nodes") == 2
