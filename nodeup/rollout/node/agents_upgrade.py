@@ -98,14 +98,13 @@ def download_agents(host: Host, task: Task, transport: DownloadTransport | None 
 
 def install_agents(host: Host, task: Task) -> bool:
     """Install the task's release on trial, after downloading it if necessary. Return True if the executable changed."""
+    executable, previous = find_executable(host), _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
     if not needs_agents_upgrade(host, task):
+        if task.agents is not None and host.stat(previous) is not None:
+            _enable_restore_unit(host)  # The trial continues after a requested reboot.
         return False
     download_agents(host, task)
-    executable, previous = find_executable(host), _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
-    host.write(_SAME_BOOT_MARKER, b"")
-    # The link enables the unit for the next boot, which needs no daemon-reload.
-    host.write(_RESTORE_UNIT_FILE, _render_restore_unit(previous, executable).encode())
-    host.symlink(_RESTORE_UNIT_LINK, _RESTORE_UNIT_FILE)
+    _enable_restore_unit(host)
     if host.stat(previous) is None:  # Otherwise the installed executable is itself on trial.
         record = _read_record(host)
         replaced = sorted({*record.replaced, compute_file_digest(host, executable)})
@@ -114,6 +113,11 @@ def install_agents(host: Host, task: Task) -> bool:
     host.install(_locate_sibling(host, _DOWNLOAD_NAME), executable, mode=0o755)
     log.info("installed a new release of the agents at %s on trial", executable)
     return True
+
+
+def keep_agents_for_next_boot(host: Host) -> None:
+    """Let the trial continue after a requested reboot. Call `install_agents` again once the machine has booted."""
+    host.remove(_RESTORE_UNIT_LINK)
 
 
 def restore_agents(host: Host) -> bool:
@@ -175,6 +179,14 @@ def _locate_sibling(host: Host, name: str) -> str:
     return posixpath.join(posixpath.dirname(find_executable(host)), name)
 
 
+def _enable_restore_unit(host: Host) -> None:
+    """Enable the restore unit for the next boot, which needs no daemon-reload."""
+    unit = _render_restore_unit(_locate_sibling(host, PREVIOUS_EXECUTABLE_NAME), find_executable(host))
+    host.write(_SAME_BOOT_MARKER, b"")
+    host.write(_RESTORE_UNIT_FILE, unit.encode())
+    host.symlink(_RESTORE_UNIT_LINK, _RESTORE_UNIT_FILE)
+
+
 def _render_restore_unit(previous: str, executable: str) -> str:
     return f"""\
 # Written by nodeup while a new release of the agents is on trial.
@@ -191,7 +203,11 @@ ExecStart=/bin/mv -f "{previous}" "{executable}"
 
 
 def _remove_trial_files(host: Host) -> None:
-    for path in (_RESTORE_UNIT_LINK, _RESTORE_UNIT_FILE, _SAME_BOOT_MARKER, _locate_sibling(host, _DOWNLOAD_NAME)):
+    """Remove the restore unit and the download, including any partial downloads."""
+    directory = posixpath.dirname(find_executable(host))
+    names = host.list(directory) if host.stat(directory) else ()
+    downloads = (f"{directory}/{name}" for name in names if _DOWNLOAD_NAME in name)
+    for path in (_RESTORE_UNIT_LINK, _RESTORE_UNIT_FILE, _SAME_BOOT_MARKER, *downloads):
         host.remove(path)
 
 

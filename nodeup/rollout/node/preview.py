@@ -16,6 +16,7 @@ from nodeup.engine.report import PlanReport, build_plan_report
 from nodeup.load import decode_node_config, load_node_config
 from nodeup.paths import MANIFESTS
 from nodeup.planners import build_plan_context
+from nodeup.planners.certificates import KUBELET
 from nodeup.planners.native_agents import load_etcd_manifests
 from nodeup.planners.protokube import PROTOKUBE
 from nodeup.resources.file import File
@@ -71,7 +72,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         settings=compare_settings(current, session.spec, architecture=session.facts.architecture),
         resources=tuple(resources),
         restarts=tuple(sorted(set(restarts))),
-        drain_reasons=find_drain_reasons(change),
+        drain_reasons=find_drain_reasons(replace(change, restarts_kubelet=KUBELET in restarts)),
         replace_reasons=replace_reasons,
         notes=(
             *find_notes(change),

@@ -36,6 +36,7 @@ def download_images(session: NodeSession, current: NodeSpec, changing: Collectio
     """
     for step in session.graph.steps:
         if isinstance(step, ImageFiles) and step.id in changing:
+            # This only proves that the image has the files. The apply extracts them again before it restarts a manager.
             session.context.image_files(step.image, step.paths, step.architecture, step.mirrors)
     has_new_sandbox = session.spec.containerd.text("sandboxImage") != current.containerd.text("sandboxImage")
     users = {*changing, *(("sandbox",) if has_new_sandbox else ())}

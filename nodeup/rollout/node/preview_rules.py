@@ -51,6 +51,7 @@ _REGISTRATION_SETTINGS = {
     "registerSchedulable": "run kubectl cordon or uncordon for existing nodes",
     "cloudProvider": "replace nodes that have no provider ID",
 }
+_ETCD_CAS = ("etcd-clients-ca", "etcd-peers-ca")
 _NETWORK_PLUGINS = ("amazonVPC", "calico", "cilium", "flannel", "kindnet", "kubeRouter")
 #: containerd's defaults. Source: containerd docs/man/containerd-config.toml.5.md and docs/cri/config.md.
 _CONTAINERD_DEFAULTS = {
@@ -69,6 +70,8 @@ class NodeChange:
     current: PlanContext
     candidate: PlanContext
     reboot: bool = False
+    #: Whether applying the candidate would restart the kubelet.
+    restarts_kubelet: bool = False
     #: The number of pods that the kubelet has.
     pods: int = 0
     #: The names of the certificates that the machine has received from kops-controller.
@@ -88,6 +91,9 @@ def find_drain_reasons(change: NodeChange) -> tuple[str, ...]:
         reasons.append(f"the kubelet's minor version changes from {before} to {after}")
     for key, default in _DRAINING_KUBELET_SETTINGS.items():
         reasons += _describe_difference(f"the kubelet's {key}", *(s.kubelet.text(key) or default for s in (old, new)))
+    # A node without a hash reads the state store's newest configuration, so the two may be the same document.
+    if change.restarts_kubelet and not old.boot.config_hash and old.config == new.config:
+        reasons.append("the kubelet restarts, and its previous settings are unknown without a hash in user data")
     return (*reasons, *_find_admission_reasons(change), *_find_runtime_drain_reasons(change))
 
 
@@ -97,6 +103,7 @@ def find_replace_reasons(change: NodeChange) -> tuple[str, ...]:
         # The kubelet's identity, its Node and its pods are all tied to the name.
         *_describe_difference("the node's name", change.current.node_name, change.candidate.node_name),
         *_find_certificate_reasons(change),
+        *_find_etcd_ca_reasons(change),
         *_find_directory_reasons(change),
         *_find_network_reasons(change.current.spec, change.candidate.spec),
         *_find_volume_reasons(change),
@@ -178,7 +185,7 @@ def _read_runtime_version(context: PlanContext) -> Version | None:
 def _find_certificate_reasons(change: NodeChange) -> Iterator[str]:
     """Yield the changes for which a worker needs kops-controller, which refuses a Node that is Ready.
 
-    Source: kops pkg/bootstrap and cmd/kops-controller/pkg/server/server.go, which responds with HTTP 409.
+    See the handling of HTTP 409 in `nodeup.bootstrap.worker`.
     """
     old, new = _find_certificate_request(change.current), _find_certificate_request(change.candidate)
     if old is None or new is None:
@@ -197,6 +204,16 @@ def _find_certificate_reasons(change: NodeChange) -> Iterator[str]:
 
 def _find_certificate_request(context: PlanContext) -> BootstrapCertificates | None:
     return next((step for step in plan_bootstrap_client(context) if isinstance(step, BootstrapCertificates)), None)
+
+
+def _find_etcd_ca_reasons(change: NodeChange) -> Iterator[str]:
+    """Yield a change of the CAs that etcd trusts, unless the node reboots. An apply never restarts etcd itself."""
+    if change.reboot or not change.candidate.is_control_plane:
+        return
+    old, new = change.current.spec.certificate_authorities, change.candidate.spec.certificate_authorities
+    changed = sorted(name for name in new if name.startswith(_ETCD_CAS) and old.get(name, new[name]) != new[name])
+    if changed:
+        yield f"etcd loads {', '.join(changed)} only at startup, so this change needs --reboot or a new machine"
 
 
 def _find_directory_reasons(change: NodeChange) -> Iterator[str]:
