@@ -132,6 +132,11 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         module="backup.drill",
         help="test-restore a backup into an isolated etcd and compare it with the live cluster",
     ),
+    Subcommand(
+        name="rehearse",
+        module="backup.rehearse",
+        help="test a new kube-apiserver version or configuration on an isolated copy of a backup",
+    ),
     Subcommand(name="backup-now", module="backup.backup_now", help="request a backup and wait for it to complete"),
     Subcommand(
         name="add-backup",

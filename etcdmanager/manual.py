@@ -24,7 +24,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         ),
         "Look inside backups": ("log", "top", "browse", "get", "diff", "view", "extract", "dump"),
         "Manage members": ("move-leader", "replace-member", "remove-member"),
-        "Maintain the cluster": ("pause", "resume", "configure-cluster", "upgrade", "defrag"),
+        "Maintain the cluster": ("pause", "resume", "configure-cluster", "upgrade", "defrag", "rehearse"),
     }
 )
 
@@ -236,6 +236,13 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Run one command against that state
         etcd-manager view --at 15m -- kubectl get pods --all-namespaces
         """,
+        "rehearse": """
+        # Check that a newer kube-apiserver accepts this node's flags and can read every object in the latest backup
+        etcd-manager rehearse --kube-apiserver ./kube-apiserver
+
+        # Check an edited manifest, with new/srv/kubernetes/… in place of the node's /srv/kubernetes/…
+        etcd-manager rehearse --manifest kube-apiserver.manifest --root new
+        """,
         "extract": """
         # Write manifests for the ConfigMaps that a namespace had an hour ago
         etcd-manager extract configmaps --namespace shop --at 1h --out manifests
@@ -295,6 +302,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "certs": "a certificate is invalid or expires within 30 days",
         "list-backups": "there is no backup, or the newest backup is empty",
         "diff": "the two states differ",
+        "rehearse": "a component does not start, or objects would become unreadable",
         "check": "there is no sufficiently recent verified backup",
     }
 )

@@ -92,13 +92,18 @@ def build_command(setup: ApiServerSetup, *, port: int) -> list[str]:
     return [str(setup.kube_apiserver), *_DEFAULT_FLAGS, *given, *encryption, *_ISOLATION_FLAGS, f"--secure-port={port}"]
 
 
-def build_files(*, port: int, now: datetime) -> tuple[dict[Path, bytes], KubeAccess]:
-    """Generate new credentials. Return the server's files by relative path, and the access for its only user."""
+def build_files(*, port: int, now: datetime, server_name: str = "") -> tuple[dict[Path, bytes], KubeAccess]:
+    """Generate new credentials. Return the server's files by relative path, and the access for its only user.
+
+    The certificate is valid for `server_name`, or else for the loopback address.
+    """
     not_before, not_after = now - timedelta(hours=1), now + timedelta(days=365)
     ca_key, server_key, token = generate_ec_key(), generate_ec_key(), secrets.token_hex(32)
     ca = create_self_signed_ca("etcd-manager-view", key=ca_key, not_before=not_before, not_after=not_after)
     certificate = issue_certificate(
-        CertificateRequest(common_name="view", alternate_names=(LOOPBACK,), usage=CertificateUsage.SERVER),
+        CertificateRequest(
+            common_name="view", alternate_names=(server_name or LOOPBACK,), usage=CertificateUsage.SERVER
+        ),
         signer=Keypair(certificate_pem=ca, key=ca_key),
         key=server_key,
         not_before=not_before,
@@ -112,7 +117,9 @@ def build_files(*, port: int, now: datetime) -> tuple[dict[Path, bytes], KubeAcc
         Path("policy.jsonl"): _render_policy().encode(),
         Path("egress.json"): _render_egress_selector().encode(),
     }
-    return files, KubeAccess(server=f"https://{LOOPBACK}:{port}", authority=ca, token=Secret(token))
+    return files, KubeAccess(
+        server=f"https://{LOOPBACK}:{port}", authority=ca, token=Secret(token), server_name=server_name
+    )
 
 
 def render_kubeconfig(access: KubeAccess, *, context: str) -> bytes:

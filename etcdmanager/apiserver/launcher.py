@@ -10,7 +10,7 @@ import asyncio
 import re
 import socket
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -40,8 +40,11 @@ _ETCD_ARGUMENTS = (
     "--heartbeat-interval=20",
     "--election-timeout=100",
 )
-#: The line that kube-apiserver prints last if it rejects its flags, fails to start, or panics.
-_FAILURE_LINE = re.compile(r'^(?:Error: |panic: |F\d{4} .*?\] |E\d{4} .*?"command failed" )(.*)', re.MULTILINE)
+#: The line that kube-apiserver prints last if it rejects its flags, fails to start, or panics. klog prints a
+#: value with several lines between "<" and " >".
+_FAILURE_LINE = re.compile(
+    r'^(?:Error: |panic: |F\d{4} .*?\] |E\d{4} .*?"command failed" )(err=<\n(?:\t.*\n)* >|.*)', re.MULTILINE
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,10 +90,8 @@ class ScratchApiServer:
                 code="scratch-apiserver-failed",
                 hint="check dmesg for an out-of-memory kill, and if there was one, retry on a machine with more memory",
             )
-        output = self.log_path.read_text(errors="replace").strip()
-        reason = (_FAILURE_LINE.findall(output) or output.splitlines() or ["(no output)"])[-1]
         raise SpecError(
-            f"the scratch kube-apiserver exited with status {status}: {reason[:500]}",
+            f"the scratch kube-apiserver exited with status {status}: {read_failure_reason(self.log_path)}",
             code="scratch-apiserver-failed",
             hint="check that --kube-apiserver has the cluster's version, and that --encryption-config is valid",
         )
@@ -108,20 +109,47 @@ async def run_api_server(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator
     for name, content in files.items():
         with create_private_file(work_dir / name) as file:
             file.write(content)
-    async with run_scratch_etcd(work_dir / "data", etcd=setup.etcd, arguments=_ETCD_ARGUMENTS) as etcd:
+    async with (
+        run_etcd(setup.etcd, work_dir) as etcd,
+        run_server(build_command(setup, port=port), work_dir / _LOG) as process,
+    ):
+        server = ScratchApiServer(access=access, etcd=etcd, process=process, log_path=work_dir / _LOG)
+        await server.wait_for("/livez/ping")
+        yield server
+
+
+@asynccontextmanager
+async def run_etcd(binary: Path, work_dir: Path, arguments: Sequence[str] = ()) -> AsyncIterator[EtcdClient]:
+    """Run the etcd of a scratch API server, and yield a client. Raises the errors of `run_scratch_etcd`."""
+    async with run_scratch_etcd(work_dir / "data", etcd=binary, arguments=(*_ETCD_ARGUMENTS, *arguments)) as etcd:
         _unlink_data_files(work_dir)
-        with (work_dir / _LOG).open("wb") as output:
-            process = await start_child(build_command(setup, port=port), output=output, directory=work_dir)
-        try:
-            raise_oom_score(process.pid)
-            server = ScratchApiServer(access=access, etcd=etcd, process=process, log_path=work_dir / _LOG)
-            await server.wait_for("/livez/ping")
-            yield server
-        finally:
-            # A graceful shutdown would wait for open watches, and there is nothing to save.
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+        yield etcd
+
+
+@asynccontextmanager
+async def run_server(
+    command: Sequence[str], log_path: Path, environment: Mapping[str, str] | None = None
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a Kubernetes server in the directory of its log file, and kill it when the block ends."""
+    with log_path.open("wb") as output:
+        process = await start_child(command, output=output, environment=environment, directory=log_path.parent)
+    try:
+        raise_oom_score(process.pid)
+        yield process
+    finally:
+        # A graceful shutdown would wait for open watches, and there is nothing to save.
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+def read_failure_reason(log_path: Path) -> str:
+    """Return the line in which a Kubernetes server that has exited gave the reason."""
+    output = log_path.read_text(errors="replace").strip()
+    reason = (_FAILURE_LINE.findall(output) or output.splitlines() or ["(no output)"])[-1]
+    if quoted := re.fullmatch(r'err=["<](.*)[">]', reason, re.DOTALL):
+        reason = quoted[1].replace('\\"', '"')
+    return " ".join(reason.split())[:500]
 
 
 def _find_free_port() -> int:

@@ -14,7 +14,13 @@ from agents.errors import NotFoundError, SpecError
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.apiserver.image_binary import copy_binary_from_image
-from etcdmanager.apiserver.static_pod import PROGRAM, ApiServerPod, parse_static_pod
+from etcdmanager.apiserver.static_pod import (
+    PROGRAM,
+    ApiServerPod,
+    ComponentContainer,
+    parse_component,
+    parse_static_pod,
+)
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
 
 #: The static pod manifest that nodeup writes.
@@ -71,23 +77,45 @@ def find_api_server(
     pod = parse_static_pod(manifest.read_bytes(), where=str(manifest)) if os.access(manifest, os.R_OK) else None
     given = arguments.kube_apiserver
     return ApiServerSetup(
-        kube_apiserver=_check_given_binary(given) if given else _find_kube_apiserver(pod),
-        etcd=_find_etcd([*arguments.binaries, *directories]),
+        kube_apiserver=_check_given_binary(given, PROGRAM) if given else _find_kube_apiserver(pod),
+        etcd=find_etcd([*arguments.binaries, *directories]),
         flags=pod.decoding_flags if pod else (),
         encryption_config=_find_encryption_config(arguments.encryption_config, pod),
     )
 
 
-def _check_given_binary(given: str) -> Path:
+def find_component_binary(container: ComponentContainer, given: str, *, manifests: Path = MANIFEST.parent) -> Path:
+    """Return the binary that the command line names for a component, or else the binary of the container's image.
+
+    Raises:
+        NotFoundError: If neither this node's static pod nor containerd has the image.
+    """
+    if given:
+        return _check_given_binary(given, container.program)
+    manifest = manifests / f"{container.program}.manifest"
+    if os.access(manifest, os.R_OK):
+        current = parse_component(manifest.read_bytes(), (container.program,), where=str(manifest))
+        if current.image == container.image and (running := _find_running_binary(current)):
+            return running
+    if copied := copy_binary_from_image(container.image, container.binary):
+        return copied
+    raise NotFoundError(
+        f"cannot find {container.program}: containerd does not have the image {container.image}",
+        code="kube-apiserver-missing",
+        hint=f"pull the image, or pass --{container.program} PATH",
+    )
+
+
+def _check_given_binary(given: str, program: str) -> Path:
     path = Path(given).expanduser()
     if path.is_dir():
-        path /= PROGRAM
+        path /= program
     elif not path.exists():
         path = Path(shutil.which(given) or path)
     if not path.exists():
-        raise NotFoundError(f"--kube-apiserver: {path} does not exist", code="kube-apiserver-missing")
+        raise NotFoundError(f"--{program}: {path} does not exist", code="kube-apiserver-missing")
     if not os.access(path, os.X_OK):
-        raise SpecError(f"--kube-apiserver: {path} is not executable", hint=f"chmod +x {path}")
+        raise SpecError(f"--{program}: {path} is not executable", hint=f"chmod +x {path}")
     return path.absolute()
 
 
@@ -106,7 +134,7 @@ def _find_kube_apiserver(pod: ApiServerPod | None) -> Path:
     )
 
 
-def _find_running_binary(pod: ApiServerPod) -> Path | None:
+def _find_running_binary(pod: ApiServerPod | ComponentContainer) -> Path | None:
     """Return the binary of the static pod's process.
 
     Any user or pod can imitate the command line. The process must therefore also belong to this user and use this
@@ -118,7 +146,7 @@ def _find_running_binary(pod: ApiServerPod) -> Path | None:
         with suppress(OSError):
             program, *arguments = (process / "cmdline").read_bytes().removesuffix(b"\0").split(b"\0")
             if (
-                program.endswith(PROGRAM.encode())
+                program.endswith(os.fsencode(Path(pod.binary).name))
                 and arguments == expected
                 and (process / "ns/net").readlink() == network
                 and f"\nUid:\t{os.geteuid()}\t" in (process / "status").read_text(errors="replace")
@@ -127,7 +155,7 @@ def _find_running_binary(pod: ApiServerPod) -> Path | None:
     return None
 
 
-def _find_etcd(directories: Sequence[str]) -> Path:
+def find_etcd(directories: Sequence[str]) -> Path:
     """Return the newest installed etcd. Any version works, because the scratch etcd gets a new database."""
     absolute = [str(Path(directory).expanduser().absolute()) for directory in directories]
     if installed := EtcdBinaryFinder(LocalHost(), absolute).find_all():

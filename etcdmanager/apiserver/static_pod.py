@@ -1,4 +1,4 @@
-"""Read the image and the flags of kube-apiserver from its static pod manifest. No I/O."""
+"""Read the image, flags and mounts of a control plane component from its static pod manifest. No I/O."""
 
 from __future__ import annotations
 
@@ -36,29 +36,76 @@ class ApiServerPod:
     encryption_config: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComponentContainer:
+    """The container of a static pod that runs a control plane component."""
+
+    #: The name of the binary, such as kube-scheduler.
+    program: str
+    image: str
+    #: The path of the binary in the image.
+    binary: str
+    #: All arguments that follow the binary.
+    arguments: tuple[str, ...]
+    #: The host path of each hostPath mount, by its path in the container.
+    mounts: Mapping[PurePosixPath, PurePosixPath]
+    #: The variables that have a literal value.
+    environment: Mapping[str, str]
+
+    @property
+    def flags(self) -> tuple[str, ...]:
+        """The arguments, with each `--name value` rewritten as `--name=value`."""
+        return tuple(_join_flag_values(self.arguments))
+
+    def get_flag(self, name: str) -> str:
+        """Return the last value of a flag, or "" if the flag is not given."""
+        return next((flag.partition("=")[2] for flag in reversed(self.flags) if get_flag_name(flag) == name), "")
+
+    def to_host_path(self, path: str) -> str:
+        """Translate a path in the container through the most specific hostPath mount that contains it."""
+        inside = PurePosixPath(path)
+        mount_path = next((parent for parent in (inside, *inside.parents) if parent in self.mounts), None)
+        return path if mount_path is None else str(self.mounts[mount_path] / inside.relative_to(mount_path))
+
+
 def parse_static_pod(manifest: bytes, *, where: str) -> ApiServerPod:
     """Parse the manifest of kube-apiserver's static pod.
 
     Raises:
         SpecError: If the manifest is invalid, or if none of its containers runs kube-apiserver.
     """
+    container = parse_component(manifest, (PROGRAM,), where=where)
+    return ApiServerPod(
+        image=container.image,
+        binary=container.binary,
+        arguments=container.arguments,
+        decoding_flags=tuple(flag for flag in container.flags if get_flag_name(flag) in _DECODING_FLAGS),
+        encryption_config=container.to_host_path(container.get_flag(ENCRYPTION_FLAG)),
+    )
+
+
+def parse_component(manifest: bytes, programs: Sequence[str], *, where: str) -> ComponentContainer:
+    """Return the first container of a static pod that runs one of `programs`.
+
+    Raises:
+        SpecError: If the manifest is invalid, or if it has no such container.
+    """
     spec = as_mapping(as_mapping(load_yaml(manifest, where=where), where=where).get("spec"), where=f"{where}: spec")
     for container in _list_mappings(spec, "containers", where):
         words = [str(word) for field in ("command", "args") for word in as_list(container.get(field), where=where)]
         # kops starts the binary through go-runner, whose own arguments come first.
-        start = next((at for at, word in enumerate(words) if word[:1] != "-" and word.endswith(PROGRAM)), None)
-        if start is None:
-            continue
-        flags = _join_flag_values(words[start + 1 :])
-        encryption = [flag.partition("=")[2] for flag in flags if get_flag_name(flag) == ENCRYPTION_FLAG]
-        return ApiServerPod(
-            image=str(container.get("image", "")),
-            binary=str(PurePosixPath("/usr/local/bin", words[start])),
-            arguments=tuple(words[start + 1 :]),
-            decoding_flags=tuple(flag for flag in flags if get_flag_name(flag) in _DECODING_FLAGS),
-            encryption_config=_to_host_path(encryption[-1], container, spec, where) if encryption else "",
-        )
-    raise SpecError(f"{where}: no container runs {PROGRAM}")
+        for at, word in enumerate(words):
+            if word[:1] != "-" and (program := next(filter(word.endswith, programs), None)):
+                variables = _list_mappings(container, "env", where)
+                return ComponentContainer(
+                    program=program,
+                    image=str(container.get("image", "")),
+                    binary=str(PurePosixPath("/usr/local/bin", word)),
+                    arguments=tuple(words[at + 1 :]),
+                    mounts=_find_host_mounts(container, spec, where),
+                    environment={str(each.get("name")): str(each["value"]) for each in variables if "value" in each},
+                )
+    raise SpecError(f"{where}: no container runs {' or '.join(programs)}")
 
 
 def get_flag_name(flag: str) -> str:
@@ -77,21 +124,19 @@ def _join_flag_values(words: Sequence[str]) -> list[str]:
     return flags
 
 
-def _to_host_path(path: str, container: Mapping[str, object], spec: Mapping[str, object], where: str) -> str:
-    """Translate a path in the container through the most specific hostPath mount that contains it."""
+def _find_host_mounts(
+    container: Mapping[str, object], spec: Mapping[str, object], where: str
+) -> dict[PurePosixPath, PurePosixPath]:
     host_paths = {
         volume.get("name"): str(as_mapping(volume["hostPath"], where=where).get("path", ""))
         for volume in _list_mappings(spec, "volumes", where)
         if "hostPath" in volume
     }
-    mounts = {
+    return {
         PurePosixPath(str(mount.get("mountPath"))): PurePosixPath(host_path, str(mount.get("subPath", "")))
         for mount in _list_mappings(container, "volumeMounts", where)
         if (host_path := host_paths.get(mount.get("name")))
     }
-    inside = PurePosixPath(path)
-    mount_path = next((parent for parent in (inside, *inside.parents) if parent in mounts), None)
-    return path if mount_path is None else str(mounts[mount_path] / inside.relative_to(mount_path))
 
 
 def _list_mappings(parent: Mapping[str, object], field: str, where: str) -> list[dict[str, object]]:

@@ -6,7 +6,7 @@ import logging
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 #: Space for etcd's two preallocated WAL files, and a reserve for the other programs that use the file system.
 _RESERVE_BYTES = 512 << 20
 #: Requests are served from etcd, so they do not depend on the informers, which load all pods and Secrets.
-_READY_PATH = "/readyz?exclude=informer-sync"
+READY_PATH = "/readyz?exclude=informer-sync"
 #: With this feature, kube-apiserver creates a Lease for itself and deletes the expired Leases of the cluster's servers.
 _IDENTITY_GATE = "APIServerIdentity"
 
@@ -46,7 +46,27 @@ def prepare_view(state: KeyState, setup: ApiServerSetup, work_dir: Path) -> Iter
     Raises:
         RefusedError: If `work_dir` has too little free space.
     """
-    keys = select_keys(state)
+    with write_scratch_database(state, select_keys(state), work_dir) as encrypted:
+        if encrypted and setup.encryption_config is None:
+            log.warning(
+                "%s are encrypted at rest, and reading them needs the cluster's encryption configuration: %s",
+                ", ".join(sorted(encrypted)),
+                ENCRYPTION_HINT,
+            )
+        if converted := list_webhook_converted_resources(state):
+            log.warning("a view calls no conversion webhooks, so request these versions: %s", ", ".join(converted))
+        yield replace(setup, flags=_build_view_flags(setup, find_service_cidrs(state)))
+
+
+@contextmanager
+def write_scratch_database(state: KeyState, keys: Sequence[bytes], work_dir: Path) -> Iterator[set[str]]:
+    """Write the database that a scratch etcd starts from, and yield the resources that are encrypted at rest.
+
+    `keys` must be ordered by revision.
+
+    Raises:
+        RefusedError: If `work_dir` has too little free space.
+    """
     _require_free_space(work_dir, sum(state.stored_bytes(key) for key in keys))
     encrypted: set[str] = set()
 
@@ -60,15 +80,7 @@ def prepare_view(state: KeyState, setup: ApiServerSetup, work_dir: Path) -> Iter
         write_database(file, map(read, keys), revision=state.revision)
         (work_dir / DATABASE).parent.mkdir(parents=True)
         (work_dir / DATABASE).symlink_to(f"/proc/{os.getpid()}/fd/{file.fileno()}")
-        if encrypted and setup.encryption_config is None:
-            log.warning(
-                "%s are encrypted at rest, and reading them needs the cluster's encryption configuration: %s",
-                ", ".join(sorted(encrypted)),
-                ENCRYPTION_HINT,
-            )
-        if converted := list_webhook_converted_resources(state):
-            log.warning("a view calls no conversion webhooks, so request these versions: %s", ", ".join(converted))
-        yield replace(setup, flags=_build_view_flags(setup, find_service_cidrs(state)))
+        yield encrypted
 
 
 @asynccontextmanager
@@ -78,7 +90,7 @@ async def serve_view(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator[Scr
     Raises the errors of `run_api_server`.
     """
     async with run_api_server(setup, work_dir) as server:
-        await server.wait_for(_READY_PATH)
+        await server.wait_for(READY_PATH)
         yield server
 
 
@@ -97,7 +109,7 @@ def _require_free_space(work_dir: Path, data_bytes: int) -> None:
     needed, free = data_bytes + data_bytes // 8 + _RESERVE_BYTES, shutil.disk_usage(work_dir).free
     if free < needed:
         raise RefusedError(
-            f"not enough disk space for a view: {work_dir.parent} has {format_size(free)} free, "
+            f"not enough disk space for a copy of the data: {work_dir.parent} has {format_size(free)} free, "
             f"but {format_size(needed)} are needed",
             code="S10-disk-room",
             hint="pass --scratch DIR with a directory on a larger file system",

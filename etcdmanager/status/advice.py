@@ -54,6 +54,7 @@ OPTION_CLUSTER_SUBCOMMANDS = (
     "extract",
     "get",
     "log",
+    "rehearse",
     "top",
     "undelete",
     "view",

@@ -1,0 +1,104 @@
+"""`etcd-manager rehearse`: test a new kube-apiserver version or configuration on an isolated copy of a backup."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from agents.cli.core import get_common_options, print_result
+from agents.codec.encode import encode
+from agents.errors import NotFoundError, SpecError
+from agents.exit_codes import ExitCode
+from agents.host.os_errors import translate_os_errors
+from agents.kube.options import add_kubeconfig_option, open_cluster_api
+from etcdmanager.apiserver.locate import MANIFEST, find_component_binary, find_etcd
+from etcdmanager.apiserver.static_pod import PROGRAM, ComponentContainer, parse_component
+from etcdmanager.backups.scratch_etcd import raise_oom_score
+from etcdmanager.commands.common.node_config import etcd_binary_directories
+from etcdmanager.commands.contents.open_backup import add_backup_reading_options, open_backup_keyspace
+
+if TYPE_CHECKING:
+    from etcdmanager.apiserver.rehearsal.run import RehearsalSetup
+
+_PROGRAMS = (PROGRAM, "kube-controller-manager", "kube-scheduler")
+#: The live etcd and API server on the same machine must get the processors and the disk first.
+_NICENESS = 10
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the subcommand's arguments to the parser."""
+    parser.add_argument(
+        "backup",
+        nargs="?",
+        default="latest",
+        metavar="BACKUP",
+        help="backup to rehearse on: a name, latest (the default), oldest, or a snapshot file",
+    )
+    parser.add_argument(
+        "--manifest",
+        action="append",
+        default=[],
+        metavar="FILE",
+        help=f"static pod manifest of {', '.join(_PROGRAMS)}; repeatable (default: this node's {PROGRAM})",
+    )
+    parser.add_argument(
+        "--root", metavar="DIR", help="use the file DIR/PATH, if it exists, in place of the node's /PATH"
+    )
+    for program in _PROGRAMS:
+        parser.add_argument(
+            f"--{program}",
+            default="",
+            metavar="PATH",
+            help="run this binary (default: the one in the manifest's image)",
+        )
+    parser.add_argument(
+        "--binaries", action="append", default=[], metavar="DIR", help="search DIR for etcd; repeatable"
+    )
+    add_kubeconfig_option(parser)
+    add_backup_reading_options(parser)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    """Run the rehearsal and print its findings. Nothing is written to the cluster or the backup store."""
+    from etcdmanager.apiserver.rehearsal.run import rehearse
+
+    setup = _find_setup(arguments)
+    os.nice(_NICENESS)
+    raise_oom_score(os.getpid())
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    with open_backup_keyspace(arguments, arguments.backup) as state:
+        scratch = Path(arguments.scratch).absolute()
+        report = rehearse(setup, state, scratch=scratch, open_live_api=lambda: open_cluster_api(arguments))
+    print_result(get_common_options(arguments), "Rehearsal", encode(report), "\n".join(report.format_lines()))
+    return ExitCode.FINDING if report.problems else ExitCode.OK
+
+
+def _find_setup(arguments: argparse.Namespace) -> RehearsalSetup:
+    from etcdmanager.apiserver.rehearsal.run import Component, RehearsalSetup
+
+    containers = {container.program: container for container in map(_read_manifest, arguments.manifest)}
+    if PROGRAM not in containers:
+        containers[PROGRAM] = _read_manifest(str(MANIFEST))
+    given = {program: getattr(arguments, program.replace("-", "_")) for program in _PROGRAMS}
+    if unused := [program for program in _PROGRAMS if given[program] and program not in containers]:
+        raise SpecError(f"--{unused[0]} needs a --manifest that runs {unused[0]}", code="usage")
+    if arguments.root is not None and not Path(arguments.root).is_dir():
+        raise NotFoundError(f"--root: {arguments.root} is not a directory")
+    components = {
+        program: Component(container=container, binary=find_component_binary(container, given[program]))
+        for program, container in containers.items()
+    }
+    return RehearsalSetup(
+        api_server=components.pop(PROGRAM),
+        others=tuple(components.values()),
+        etcd=find_etcd(etcd_binary_directories(arguments, arguments.etcd)),
+        replacements=None if arguments.root is None else Path(arguments.root).absolute(),
+    )
+
+
+def _read_manifest(path: str) -> ComponentContainer:
+    with translate_os_errors("read", path):
+        return parse_component(Path(path).read_bytes(), _PROGRAMS, where=path)
