@@ -183,7 +183,7 @@ class KubeCluster:
         expected_version = (patch.get("metadata") or {}).get("resourceVersion")
         if expected_version not in {None, existing["metadata"]["resourceVersion"]}:
             raise _ApiStatusError(409, "the object has been modified; please apply your changes to the latest version")
-        return self.put(path, _merge_patch(existing, patch))
+        return self.put(path, merge_patch(existing, patch))
 
     def _apply(self, path: str, document: Document, manager: str) -> Document:
         existing = copy.deepcopy(self.objects.get(path, {}))
@@ -203,7 +203,7 @@ class KubeCluster:
             )
             for names in gone:
                 _remove(existing, names)
-        result = _merge_patch(existing, document)
+        result = merge_patch(existing, document)
         entry = {
             "manager": manager,
             "operation": "Apply",
@@ -233,7 +233,7 @@ def _matches_selector(document: Document, selector: str) -> bool:
     return all(name in labels and (not equals or labels[name] == value) for name, equals, value in terms)
 
 
-def _merge_patch(document: Document, patch: Mapping[str, Any]) -> Document:
+def merge_patch(document: Document, patch: Mapping[str, Any]) -> Document:
     """Apply a JSON merge patch (RFC 7386)."""
     result = dict(document)
     for key, value in patch.items():
@@ -242,7 +242,7 @@ def _merge_patch(document: Document, patch: Mapping[str, Any]) -> Document:
         else:
             below = result.get(key)
             result[key] = (
-                _merge_patch(below if isinstance(below, dict) else {}, value) if isinstance(value, dict) else value
+                merge_patch(below if isinstance(below, dict) else {}, value) if isinstance(value, dict) else value
             )
     return result
 

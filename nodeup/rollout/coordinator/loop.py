@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.clock import Clock
@@ -17,7 +18,7 @@ from nodeup.rollout.coordinator.leadership import Leadership
 from nodeup.rollout.coordinator.node_cache import RETRY_INTERVAL, WATCH_TIMEOUT, NodeCache
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.reconciler import Reconciler
-from nodeup.rollout.objects.record import NodeStep, Rollout
+from nodeup.rollout.objects.record import NodeStep
 from nodeup.rollout.objects.secrets import SECRETS_PATH
 from nodeup.rollout.objects.store import StoredRollout, read_rollout
 
@@ -86,6 +87,14 @@ class _RecordWatch:
             self._closed.wait(RETRY_INTERVAL.total_seconds())
 
 
+@dataclass(frozen=True, slots=True)
+class _Term:
+    """The state of a coordinator while it leads without interruption."""
+
+    reconciler: Reconciler
+    cache: NodeCache
+
+
 class _Coordinator:
     """Connects the Lease, the record and the Node cache to a Reconciler."""
 
@@ -96,37 +105,22 @@ class _Coordinator:
         self._stored: StoredRollout | None = None
         self._seen_version = ""
         #: None unless this coordinator leads.
-        self._term: tuple[Reconciler, NodeCache] | None = None
+        self._term: _Term | None = None
         self._handed_over_for = ""
 
     def run_pass(self) -> bool:
         """Do the work that is due. Return False if the rollout needs no coordinator."""
-        if self._term is not None and not self._term[1].is_current:
-            self._term[0].restart_timeouts()
+        if self._term is not None and not self._term.cache.is_current:
+            self._term.reconciler.restart_timeouts()
         stored = self._refresh_record()
         if stored is None or not stored.rollout.needs_coordinator:
             return False
         if not self._leadership.is_leader():
             self._end_term()
-            return True
-        if self._term is not None and not _has_same_progress(self._term[0].stored.rollout, stored.rollout):
-            self._end_term()
-        reconciler, cache = self._term or self._start_term(stored)
-        reconciler.stored = stored
-        if not cache.is_current:
-            return True
-        for name, node in cache.take_changes().items():
-            reconciler.nodes.update(name, node)
-        # After an error, it is unknown whether the record was written.
-        self._stored = None
-        try:
-            if reconciler.reconcile(may_act=self._leadership.is_leader):
-                self._wake.set()
-        except ConflictError:
-            self._wake.set()
-            return True
-        self._stored = reconciler.stored
-        self._hand_over_before_restart(reconciler)
+        elif self._term is None or not self._term.reconciler.try_adopt(stored):
+            self._start_term(stored)
+        elif self._term.cache.is_current:
+            self._reconcile(self._term)
         return True
 
     def step_down(self) -> None:
@@ -140,17 +134,31 @@ class _Coordinator:
         self._seen_version = version
         return self._stored
 
-    def _start_term(self, stored: StoredRollout) -> tuple[Reconciler, NodeCache]:
+    def _start_term(self, stored: StoredRollout) -> None:
         """List the Nodes after the record was read, so that they are at least as recent as the record."""
-        cache = NodeCache(self._api, on_change=self._wake.set)
-        cache.start()
-        self._term = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout)), cache
-        return self._term
+        self._end_term()
+        reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout))
+        self._term = _Term(reconciler, NodeCache(self._api, on_change=self._wake.set))
+        self._term.cache.start()
 
     def _end_term(self) -> None:
         if self._term is not None:
-            self._term[1].close()
+            self._term.cache.close()
             self._term = None
+
+    def _reconcile(self, term: _Term) -> None:
+        for name, node in term.cache.take_changes().items():
+            term.reconciler.nodes.update(name, node)
+        # After an error, it is unknown whether the record was written.
+        self._stored = None
+        try:
+            if term.reconciler.reconcile(may_act=self._leadership.is_leader):
+                self._wake.set()
+        except ConflictError:
+            self._wake.set()
+        else:
+            self._stored = term.reconciler.stored
+            self._hand_over_before_restart(term.reconciler)
 
     def _hand_over_before_restart(self, reconciler: Reconciler) -> None:
         """Let another control-plane node lead once this node has its task, because its API server may restart."""
@@ -162,8 +170,3 @@ class _Coordinator:
                 log.info("releasing the Lease, because this node is being updated")
                 self._handed_over_for = active.task
                 self.step_down()
-
-
-def _has_same_progress(known: Rollout, current: Rollout) -> bool:
-    """Return True if no other coordinator has started or finished a node since `known`, as after a pause."""
-    return (known.id, known.task_count, known.active) == (current.id, current.task_count, current.active)

@@ -49,7 +49,7 @@ class Reconciler:
     """Moves one rollout forward. Everything that it remembers can be rebuilt from the cluster.
 
     `nodes` must be at least as recent as the Nodes from which `stored` was decided. Otherwise, a finished node could
-    look outdated and be updated again. Create a new Reconciler from a new list if another coordinator wrote the record.
+    look outdated and be updated again.
     """
 
     def __init__(self, api: KubeApi, clock: Clock, stored: StoredRollout, nodes: NodeIndex) -> None:
@@ -85,6 +85,18 @@ class Reconciler:
             self._clean_up()
             has_acted = True
         return has_acted or self.stored is not previous
+
+    def try_adopt(self, stored: StoredRollout) -> bool:
+        """Continue from a newer record, such as a paused one, and return True.
+
+        Return False if another coordinator has started or finished a node in the meantime. That coordinator may have
+        seen newer Nodes, so the caller must list them again and create a new Reconciler.
+        """
+        known, new = self.stored.rollout, stored.rollout
+        if (known.id, known.task_count, known.active) != (new.id, new.task_count, new.active):
+            return False
+        self.stored = stored
+        return True
 
     def restart_timeouts(self) -> None:
         """Start all timeouts again. The time in which the coordinator cannot see a node must not count against it."""
