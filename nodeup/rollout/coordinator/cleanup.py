@@ -11,7 +11,7 @@ from agents.kube.api import KubeApi
 from agents.kube.drain import set_unschedulable
 from nodeup.rollout.coordinator.transitions import abort
 from nodeup.rollout.objects.delivery import withdraw_task
-from nodeup.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.store import delete_configurations, read_rollout, write_rollout
 
 _ATTEMPTS = 20
@@ -47,8 +47,9 @@ def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
     rollout = abort(stored.rollout, clock.now())
     if rollout.phase.is_final:
         return rollout
-    # The record changes first, so that a coordinator starts no other node in the meantime.
-    stored = write_rollout(api, rollout, replaces=stored)
+    # The record changes first, so that a running coordinator does not deliver a withdrawn task again.
+    finishing = tuple(replace(node, step=NodeStep.FINISHING, task="") for node in rollout.active)
+    stored = write_rollout(api, replace(rollout, active=finishing), replaces=stored)
     for node in rollout.active:
         release_node(api, node.name, uid=node.uid, uncordon=node.cordoned)
     delete_configurations(api, rollout_id=rollout.id)

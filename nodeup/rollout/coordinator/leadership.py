@@ -35,17 +35,24 @@ class Leadership:
     def __init__(self, api: KubeApi, clock: Clock, node_name: str) -> None:
         self._api, self._clock, self._node_name = api, clock, node_name
         self._lease = KubeLease(LEASE_NAME, node_name, duration=LEASE_DURATION, clock=clock)
-        self._holder, self._next_attempt = "", -math.inf
+        self._holder, self._term = "", 0
+        self._next_attempt = self._valid_until = -math.inf
 
-    def is_leader(self) -> bool:
-        """Acquire or renew the Lease if that is due, and return True if this coordinator holds it."""
+    def get_term(self) -> int | None:
+        """Acquire or renew the Lease if that is due. Return the number of this leader's term, or None on a standby.
+
+        The number changes whenever another coordinator may have led in between, such as after a long stall.
+        """
         if (now := self._clock.monotonic()) >= self._next_attempt:
             holder = self._lease.acquire_or_renew(self._api)
             if holder and holder != self._holder:
                 log.info("the coordinator on %s is the leader", holder)
+            if holder != self._holder or self._clock.monotonic() >= self._valid_until:
+                self._term += 1
             interval = _RENEW_INTERVAL if holder == self._node_name else _ACQUIRE_INTERVAL
             self._holder, self._next_attempt = holder, now + interval.total_seconds()
-        return self._holder == self._node_name
+            self._valid_until = now + LEASE_DURATION.total_seconds()
+        return self._term if self._holder == self._node_name else None
 
     def hand_over(self) -> None:
         """Release the Lease if this coordinator holds it, and give the standbys time to acquire it."""

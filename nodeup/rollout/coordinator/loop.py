@@ -91,6 +91,7 @@ class _RecordWatch:
 class _Term:
     """The state of a coordinator while it leads without interruption."""
 
+    number: int
     reconciler: Reconciler
     cache: NodeCache
 
@@ -112,13 +113,18 @@ class _Coordinator:
         """Do the work that is due. Return False if the rollout needs no coordinator."""
         if self._term is not None and not self._term.cache.is_current:
             self._term.reconciler.restart_timeouts()
+        number = self._leadership.get_term()
+        if number != (None if self._term is None else self._term.number):
+            # A new leader must not act on a record that it read before its term.
+            self._end_term()
+            self._stored = None
         stored = self._refresh_record()
         if stored is None or not stored.rollout.needs_coordinator:
             return False
-        if not self._leadership.is_leader():
-            self._end_term()
-        elif self._term is None or not self._term.reconciler.try_adopt(stored):
-            self._start_term(stored)
+        if number is None:
+            return True
+        if self._term is None or not self._term.reconciler.try_adopt(stored):
+            self._start_term(number, stored)
         elif self._term.cache.is_current:
             self._reconcile(self._term)
         return True
@@ -134,11 +140,11 @@ class _Coordinator:
         self._seen_version = version
         return self._stored
 
-    def _start_term(self, stored: StoredRollout) -> None:
+    def _start_term(self, number: int, stored: StoredRollout) -> None:
         """List the Nodes after the record was read, so that they are at least as recent as the record."""
         self._end_term()
         reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout))
-        self._term = _Term(reconciler, NodeCache(self._api, on_change=self._wake.set))
+        self._term = _Term(number, reconciler, NodeCache(self._api, on_change=self._wake.set))
         self._term.cache.start()
 
     def _end_term(self) -> None:
@@ -152,7 +158,7 @@ class _Coordinator:
         # After an error, it is unknown whether the record was written.
         self._stored = None
         try:
-            if term.reconciler.reconcile(may_act=self._leadership.is_leader):
+            if term.reconciler.reconcile(may_act=lambda: self._leadership.get_term() == term.number):
                 self._wake.set()
         except ConflictError:
             self._wake.set()

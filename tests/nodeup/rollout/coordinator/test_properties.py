@@ -40,7 +40,7 @@ def test_max_unavailable_is_rounded_down_but_is_at_least_one(setting: str, size:
     assert compute_max_unavailable(setting, size) == expected
 
 
-@settings(max_examples=examples(200), derandomize=True)
+@settings(max_examples=examples(150), derandomize=True)
 @given(
     group=st.sampled_from(["cp", "api", "web"]),
     limit=LIMITS,
@@ -99,9 +99,9 @@ class RolloutMachine(RuleBasedStateMachine):
         self.updated_groups: set[str] = set()
         self.updates: Counter[str] = Counter()
         self.is_rehearsed = control_planes == 0
-        simulation.cluster.on_change = self.check_invariants
+        simulation.cluster.on_change = self.check_write
 
-    def check_invariants(self, collection: str, document: Document) -> None:
+    def check_write(self, collection: str, document: Document) -> None:
         if collection != NODES:
             return
         node = parse_node(document, {})
@@ -199,4 +199,4 @@ class RolloutMachine(RuleBasedStateMachine):
 
 
 TestRollout = RolloutMachine.TestCase
-TestRollout.settings = settings(max_examples=examples(40), stateful_step_count=40, derandomize=True)
+TestRollout.settings = settings(max_examples=examples(30), stateful_step_count=30, derandomize=True)

@@ -48,7 +48,7 @@ def test_order_is_rehearsal_control_planes_api_servers_then_one_worker_group_at_
 def test_batch_starts_after_the_canary() -> None:
     simulation = Simulation({"web": (10, "35%")})
 
-    rollout = simulation.run(lambda rollout: len(rollout.active) > 1)
+    rollout = simulation.run(is_in(NodeStep.PREPARING, "web-3"))
 
     assert applied(simulation) == ["web-0"]
     assert [node.name for node in rollout.active] == ["web-1", "web-2", "web-3"]
@@ -259,6 +259,17 @@ def test_force_abort_cleans_up_without_a_coordinator() -> None:
     rollout = force_abort(simulation.api, simulation.clock)
 
     assert (rollout.phase, rollout.needs_coordinator, simulation.list_leftovers()) == (RolloutPhase.ABORTED, False, [])
+
+
+def test_force_abort_is_not_undone_by_a_running_coordinator() -> None:
+    simulation = Simulation({"web": (2, "1")})
+    simulation.run(is_in(NodeStep.APPLYING, "web-0"))
+    passes = iter([simulation.coordinator.run_pass])
+    simulation.clock.advance(timedelta(minutes=1))
+    simulation.cluster.on_change = lambda collection, _: collection == NODES and next(passes, lambda: None)()
+
+    assert force_abort(simulation.api, simulation.clock).phase is RolloutPhase.ABORTED
+    assert simulation.list_leftovers() == []
 
 
 @pytest.mark.parametrize("transition", [pause, resume, abort])
