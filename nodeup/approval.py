@@ -17,7 +17,7 @@ from agents.stores.url import open_store, split_blob_url
 from nodeup.bootstrap.approved import APPROVED_FILE, NEXT_BOOT, TRIAL_FILE, Approval, ConfigOrigin, read_approval
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import compute_config_hash
-from nodeup.facts.machine_identity import read_boot_id
+from nodeup.facts.machine_identity import read_boot_instance
 from nodeup.load import BlobReader, OpenBlobs, add_private_keys, decode_node_config, get_keyset_and_secret_urls
 from nodeup.spec.boot import BootConfig
 from nodeup.spec.node import NodeSpec
@@ -57,7 +57,7 @@ def find_approval(host: Host, source: ConfigSource) -> Approval | None:
     except AccessError:
         # Only root can read nodeup's state, and only root can change the machine.
         return None
-    if trial is not None and trial.boot_id not in {NEXT_BOOT, read_boot_id(host)}:
+    if trial is not None and trial.boot_id not in {NEXT_BOOT, read_boot_instance(host)}:
         trial = None
     for approval in filter(None, (trial, approved)):
         if approval.origin == read_origin(source):

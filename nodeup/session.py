@@ -28,6 +28,7 @@ from nodeup.assets.cache import CACHE_DIRECTORY, AssetCache
 from nodeup.assets.proxies import with_default_proxy
 from nodeup.assets.registry_access import build_registry_access
 from nodeup.assets.transport import DownloadTransport
+from nodeup.bootstrap.approved import Approval
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.retry_loop import BootstrapDependencies
@@ -82,6 +83,8 @@ log = logging.getLogger(__name__)
 #: Time after boot during which a control-plane node waits to get its previous address back. DHCP and network switches
 #: can take minutes.
 PREVIOUS_ADDRESS_TIMEOUT = timedelta(minutes=10)
+
+_NO_CONFIG = NodeConfig(content=b"")
 
 if TYPE_CHECKING:
     from nodeup.bootstrap.challenge import ChallengeServer
@@ -143,9 +146,9 @@ class NodeSession:
     #: The kernel modules that an apply loads. Empty when operating on a `root` directory.
     kernel_modules: tuple[str, ...] = ()
     #: The configuration that `spec` was built from, without private keys.
-    config: NodeConfig | None = None
-    #: Whether a rollout is trying this configuration and has not approved it yet.
-    is_on_trial: bool = False
+    config: NodeConfig = _NO_CONFIG
+    #: The rollout's approval of `config`, or None if user data selected it or it is a candidate.
+    approval: Approval | None = None
 
 
 def open_host(options: SessionOptions) -> Host:
@@ -246,7 +249,7 @@ def open_session(
         config_to_save=loaded.config if loaded.needs_saving else None,
         kernel_modules=tuple(list_required_modules(plan_context)) if options.root is None else (),
         config=loaded.config,
-        is_on_trial=loaded.is_on_trial,
+        approval=loaded.approval,
     )
 
 
@@ -269,7 +272,7 @@ class _LoadedConfig:
     spec: NodeSpec
     config: NodeConfig
     needs_saving: bool = False
-    is_on_trial: bool = False
+    approval: Approval | None = None
 
 
 def _load_config(
@@ -281,7 +284,7 @@ def _load_config(
     if (approval := find_approval(host, source)) is not None:
         worker.renew_aging_certificates()
         spec = load_approved_spec(source, approval.config)
-        return _LoadedConfig(spec=spec, config=approval.config, is_on_trial=bool(approval.boot_id))
+        return _LoadedConfig(spec=spec, config=approval.config, approval=approval)
     boot, has_bundle = source.boot, source.open_bundle is not None
     saved = None if has_bundle else try_read_config_copy(host, boot)
     spec, config = load_node_config(

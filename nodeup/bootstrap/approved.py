@@ -45,6 +45,8 @@ class Approval:
 
     origin: ConfigOrigin
     config: NodeConfig
+    #: The ID of the task that delivered the configuration.
+    task: str = ""
     #: The boot during which a trial is valid, or `NEXT_BOOT`. It is "" if the configuration is not on trial.
     boot_id: str = ""
 
@@ -56,6 +58,7 @@ class _Document:
     secrets: Mapping[str, bytes]
     manifests: Mapping[str, bytes]
     public_keysets: Mapping[str, bytes]
+    task: str = ""
     boot_id: str = ""
 
 
@@ -68,6 +71,7 @@ def write_approval(host: Host, path: str, approval: Approval) -> None:
         secrets={name: secret.reveal() for name, secret in config.secrets.items()},
         manifests=config.manifests,
         public_keysets=config.public_keysets,
+        task=approval.task,
         boot_id=approval.boot_id,
     )
     host.make_directory(ROLLOUT_DIRECTORY, mode=0o700)
@@ -97,4 +101,4 @@ def read_approval(host: Host, path: str) -> Approval | None:
         manifests=document.manifests,
         public_keysets=document.public_keysets,
     )
-    return Approval(origin=document.origin, config=config, boot_id=document.boot_id)
+    return Approval(origin=document.origin, config=config, task=document.task, boot_id=document.boot_id)

@@ -8,7 +8,7 @@ import random
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, DeadlineError
@@ -67,6 +67,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="retry up to N times after the first attempt, or until success if N is -1 (default 0)",
     )
+    # `nodeup rollout execute` passes this option. That process holds the apply lock for the whole trial.
+    parser.add_argument("--trial", action="store_true", help=argparse.SUPPRESS)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
@@ -91,7 +93,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     stopping = stop_on_signals()
     is_unit = _is_started_by_systemd(options)
     progress = ProgressReporter(host, clock, console=CONSOLE if is_unit else None)
-    with hold_apply_lock(host, clock) as lock:
+    with nullcontext() if vars(arguments).get("trial") else hold_apply_lock(host, clock) as lock:
         if arguments.lift_hold:
             lift_hold(host)
         refuse_if_hold_file_exists(host)
@@ -135,7 +137,7 @@ def _apply_with_retries(
     progress: ProgressReporter,
     stopping: threading.Event,
     recorder: ChangeRecorder,
-    lock: ApplyLock,
+    lock: ApplyLock | None,
     is_expired: Callable[[], bool],
 ) -> ConvergeResult:
     """Apply the plan, retrying as often as --retries allows.
@@ -154,15 +156,17 @@ def _apply_with_retries(
     options = build_session_options(arguments)
     choose = _make_step_selector(arguments.only)
     missing: list[str] = []
+    record = _make_completion_recorder(options)
 
     def attempt_once() -> ConvergeResult:
         nonlocal recorder
-        lock.acquire_exclusive()
+        if lock is not None:
+            lock.acquire_exclusive()
         recorder = renew_recorder_if_superseded(open_host(options), SystemClock(), recorder)
-        return run_attempt(options, progress, stopping, recorder, choose=choose, missing=missing)
+        return run_attempt(options, progress, stopping, recorder, choose=choose, missing=missing, on_complete=record)
 
     def pause(duration: timedelta) -> bool:
-        if not arguments.rollback_on_failure:
+        if lock is not None and not arguments.rollback_on_failure:
             # With --rollback-on-failure, the apply lock is not released between attempts, so that a rollback undoes
             # only this run's changes.
             lock.share_with_renewal()
@@ -191,6 +195,16 @@ def _apply_with_retries(
         )
         progress.report_failure(error)
         raise error from stop
+
+
+def _make_completion_recorder(options: SessionOptions) -> Callable[[NodeSession], None]:
+    """Return the function that publishes the applied configuration. Only a real machine takes part in rollouts."""
+    from nodeup.planners.context import Profile
+    from nodeup.rollout.node.applied import record_complete_apply
+
+    return (
+        record_complete_apply if options.root is None and options.profile is Profile.NATIVE else lambda _session: None
+    )
 
 
 def _make_step_selector(only: str) -> Callable[[NodeSession], StepGraph] | None:

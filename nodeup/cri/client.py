@@ -17,8 +17,9 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 import grpc
 
-from agents.errors import TransientError
-from nodeup.cri.container import RunningContainer, StaticPod
+from agents.errors import SpecError, TransientError, none_on_error
+from agents.values.timestamps import parse_timestamp
+from nodeup.cri.container import PodContainer, RunningContainer, StaticPod
 from nodeup.cri.proto import runtime_pb2 as messages
 
 _SERVICE = "/runtime.v1.RuntimeService/"
@@ -87,6 +88,18 @@ class ContainerRuntimeClient:
                 name=item.labels[f"{_LABEL_PREFIX}pod.name"],
                 running=states[item.id, messages.CONTAINER_RUNNING] + states[item.id, messages.CONTAINER_CREATED],
                 ended=states[item.id, messages.CONTAINER_EXITED],
+                uid=item.labels[f"{_LABEL_PREFIX}pod.uid"],
+                seen=_parse_time(item.annotations["kubernetes.io/config.seen"]),
+                containers=tuple(
+                    PodContainer(
+                        id=container.id,
+                        name=container.labels[f"{_LABEL_PREFIX}container.name"],
+                        is_running=container.state == messages.CONTAINER_RUNNING,
+                        has_exited=container.state == messages.CONTAINER_EXITED,
+                    )
+                    for container in containers
+                    if container.pod_sandbox_id == item.id
+                ),
             )
             for item in pods
             if item.state == messages.SANDBOX_READY
@@ -116,3 +129,7 @@ class ContainerRuntimeClient:
                 f"request {name} to the container runtime at {self._socket} failed: {error.details()}"
             ) from error
         return response
+
+
+def _parse_time(text: str) -> datetime | None:
+    return none_on_error(SpecError, lambda: parse_timestamp(text, where="pod annotation"))

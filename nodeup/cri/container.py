@@ -21,6 +21,16 @@ class RunningContainer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PodContainer:
+    """A container of a pod. One that is neither running nor exited is about to start."""
+
+    id: str
+    name: str
+    is_running: bool
+    has_exited: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StaticPod:
     """A pod that kubelet runs from a manifest file on this machine."""
 
@@ -30,6 +40,11 @@ class StaticPod:
     #: The number of containers in this sandbox that are running or about to start, and the number that have exited.
     running: int
     ended: int
+    #: kubelet derives the UID from the content of the manifest.
+    uid: str = ""
+    #: When kubelet read the manifest, or None if it did not record the time.
+    seen: datetime | None = None
+    containers: tuple[PodContainer, ...] = ()
 
     @property
     def is_in_backoff(self) -> bool:

@@ -24,6 +24,7 @@ from agents.codec.documents import load_json
 from agents.errors import AccessError, NotFoundError, SpecError
 from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
+from agents.kube.node_annotations import TASK_JOURNAL_FILE
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.resources.revert import SAVED_VERSIONS_DIRECTORY, SavedVersion
 
@@ -145,7 +146,10 @@ def prune_history(
     """Delete old runs and the saved file contents that are no longer referenced.
 
     Contents whose digest is in `keep` are retained. The newest run is always retained, regardless of its size.
+    Nothing is deleted while a rollout's task is unfinished, because its rollback may need every run since it started.
     """
+    if host.stat(TASK_JOURNAL_FILE) is not None:
+        return
     runs = read_runs(host)[-most_runs:]
     referenced = set(keep)
     sizes = {

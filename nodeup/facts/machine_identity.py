@@ -22,3 +22,13 @@ def read_hostname(host: Host) -> str:
 def read_boot_id(host: Host) -> str:
     """Return the kernel's id for the current boot, or "" if the host is a directory without /proc."""
     return read_text_if_exists(host, BOOT_ID).strip()
+
+
+def read_boot_instance(host: Host) -> str:
+    """Return a value that changes with every boot.
+
+    It includes the start time of the init process, because a system container keeps its host's boot id when it reboots.
+    """
+    # The start time is field 22, and the fields after the command name start at 3. Source: proc_pid_stat(5).
+    started = read_text_if_exists(host, "/proc/1/stat").rpartition(")")[2].split()[19:20]
+    return "/".join((read_boot_id(host), *started))

@@ -37,6 +37,7 @@ NODE_DIRECTORIES = (
     "/run/containerd",
     "/var/log/pods",
     "/var/log/containers",
+    "/var/lib/node-agents/applied-configuration.json",
     "/var/lib/node-agents/nodeup",
     "/var/lib/node-agents/protokube",
 )

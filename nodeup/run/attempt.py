@@ -53,19 +53,21 @@ def renew_recorder_if_superseded(host: Host, clock: Clock, recorder: ChangeRecor
     return recorder if read_last_run_id(host) <= recorder.run.id else create_recorder(host, clock, recorder.run.verb)
 
 
-def run_attempt(
+def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     options: SessionOptions,
     progress: ProgressReporter,
     stopping: threading.Event,
     recorder: ChangeRecorder,
     choose: Callable[[NodeSession], StepGraph] | None = None,
     missing: list[str] | None = None,
+    *,
+    on_complete: Callable[[NodeSession], None] = lambda _session: None,
 ) -> ConvergeResult:
     """Build the plan and apply it once, without retries.
 
     The `choose` callback selects a subgraph (for `apply --only`). Everything outside of the subgraph is left unchanged,
     including obsolete resources. If the `missing` argument is given, it receives the ids of the failed and skipped
-    steps.
+    steps. `on_complete` is called if the whole plan was applied.
 
     Raises:
         StopRequested: If a shutdown was requested and the attempt is incomplete. `missing` is still filled in.
@@ -105,6 +107,7 @@ def run_attempt(
     if result.is_complete and choose is None:
         session.context.journal.discard_unplanned(step.id for step in session.graph.steps)
         _clean_asset_cache(session, prune_cache)
+        on_complete(session)
     elif any(outcome.error is not None and outcome.error.code == DISK_FULL for outcome in result.outcomes):
         # Free disk space for the next attempt. During an upgrade, deleting the previous version's cached assets may be
         # enough.

@@ -95,20 +95,7 @@ def read_unit_state(host: Host, changed: Collection[str] = ()) -> CurrentUnitSta
     The result has each unit's recorded input files, the running units, and the containers that read any of the
     `changed` files only at startup. On a host without systemd, no unit is reported as running.
     """
-    inputs: dict[str, tuple[str, ...]] = {}
-    try:
-        names = host.list(STAMP_DIRECTORY)
-    except NotFoundError:
-        names = ()
-    hooks = set[str]()
-    for name in names:
-        try:
-            document = parse_json(host.read(f"{STAMP_DIRECTORY}/{name}"))
-            inputs[str(document["unit"])] = tuple(sorted(path for path in document["inputs"] if path != "definition"))
-            if document.get("hook"):
-                hooks.add(str(document["unit"]))
-        except (NotFoundError, ValueError, KeyError, TypeError):
-            continue
+    inputs, hooks = read_started_units(host)
     running = {
         name
         for name in inputs
@@ -123,5 +110,20 @@ def read_unit_state(host: Host, changed: Collection[str] = ()) -> CurrentUnitSta
         inputs=inputs,
         running=frozenset(running),
         readers=tuple(find_read_once_containers_in_manifests(manifests, changed)),
-        hooks=frozenset(hooks),
+        hooks=hooks,
     )
+
+
+def read_started_units(host: Host) -> tuple[dict[str, tuple[str, ...]], frozenset[str]]:
+    """Return the input files of each unit that nodeup has started, and the names of the hooks among these units."""
+    inputs: dict[str, tuple[str, ...]] = {}
+    hooks = set[str]()
+    for name in list_names_if_exists(host, STAMP_DIRECTORY):
+        try:
+            document = parse_json(host.read(f"{STAMP_DIRECTORY}/{name}"))
+            inputs[str(document["unit"])] = tuple(sorted(path for path in document["inputs"] if path != "definition"))
+            if document.get("hook"):
+                hooks.add(str(document["unit"]))
+        except (NotFoundError, ValueError, KeyError, TypeError):
+            continue
+    return inputs, frozenset(hooks)

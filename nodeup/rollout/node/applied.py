@@ -1,0 +1,82 @@
+"""Publish the configuration that this node runs, in the file from which protokube annotates the Node."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from dataclasses import replace
+
+from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
+from agents.errors import AgentError, NotFoundError, SpecError
+from agents.host.protocol import Host
+from agents.host.reading import read_bytes_if_exists
+from agents.kube.node_annotations import (
+    APPLIED_CONFIGURATION_FILE,
+    APPLIED_CONFIGURATION_KIND,
+    TASK_JOURNAL_FILE,
+    AppliedConfiguration,
+)
+from agents.project_version import get_project_version
+from nodeup.bootstrap.approved import APPROVED_FILE, ROLLOUT_DIRECTORY
+from nodeup.bootstrap.state import compute_config_hash
+from nodeup.load import restrict_to_role
+from nodeup.rollout.objects.configuration import compute_revision
+from nodeup.session import NodeSession
+
+log = logging.getLogger(__name__)
+
+#: What a trial has applied. The apply writes it, because after an upgrade only that process has the new version.
+TRIAL_APPLIED_FILE = f"{ROLLOUT_DIRECTORY}/trial-applied.json"
+
+
+def record_complete_apply(session: NodeSession) -> None:
+    """Record the configuration that a run has applied completely. Errors are only logged."""
+    host, approval = session.host, session.approval
+    try:
+        if approval is not None and approval.boot_id:
+            _write_if_changed(host, TRIAL_APPLIED_FILE, _describe(session))
+        elif host.stat(TASK_JOURNAL_FILE) is None:
+            if approval is None:
+                # User data has changed. The old approval must not apply again if the change is reverted.
+                host.remove(APPROVED_FILE)
+            _write_if_changed(host, APPLIED_CONFIGURATION_FILE, _describe(session))
+    except AgentError as error:
+        log.warning("cannot record the applied configuration: %s", error)
+
+
+def publish_trial(host: Host, *, rollout: str) -> None:
+    """Publish what the trial has applied as the node's configuration. Calling this again does nothing."""
+    if (applied := read_applied_configuration(host, TRIAL_APPLIED_FILE)) is not None:
+        _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, rollout=rollout))
+    host.remove(TRIAL_APPLIED_FILE)
+
+
+def read_applied_configuration(host: Host, path: str = APPLIED_CONFIGURATION_FILE) -> AppliedConfiguration | None:
+    """Return the published configuration, or None if the file is missing or invalid."""
+    with suppress(NotFoundError, SpecError):
+        return load_versioned_json(APPLIED_CONFIGURATION_KIND, AppliedConfiguration, host.read(path), where=path)
+    return None
+
+
+def _describe(session: NodeSession) -> AppliedConfiguration:
+    boot, previous = session.spec.boot, read_applied_configuration(session.host)
+    # Only the single-file executable sets this variable. The digest cache avoids hashing the file on every run.
+    executable = os.environ.get("NODE_AGENTS_EXECUTABLE")
+    digest = session.context.digest(executable) if executable else ""
+    session.context.digests.save()
+    return AppliedConfiguration(
+        cluster=session.spec.cluster_name,
+        instance_group=boot.instance_group,
+        revision=compute_revision(restrict_to_role(session.config, boot.role)),
+        config_hash=compute_config_hash(session.config.content),
+        agents_version=get_project_version() or "",
+        agents_digest=digest,
+        rollout="" if previous is None else previous.rollout,
+    )
+
+
+def _write_if_changed(host: Host, path: str, applied: AppliedConfiguration) -> None:
+    content = dump_versioned_json(APPLIED_CONFIGURATION_KIND, applied)
+    if read_bytes_if_exists(host, path) != content:
+        host.write(path, content, mode=0o600)

@@ -1,0 +1,68 @@
+"""Ask etcd-manager whether each etcd cluster can spare this node's member."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+from agents.codec.documents import parse_json
+from agents.errors import AgentError, NotFoundError
+from agents.host.protocol import CommandResult, Host
+from agents.service.status import get_status_path, read_status
+from nodeup.planners.native_agents import BIN_DIRECTORY
+from nodeup.rollout.node.health_checks import ETCD_MANAGER_PREFIX
+from nodeup.run.rollback import read_started_units
+
+_TIMEOUT = timedelta(minutes=1)
+#: The code with which `etcd-manager members --safe-to-stop` reports that stopping the member would cost the quorum.
+_COSTS_QUORUM = "S4-stop-costs-quorum"
+#: A smaller cluster can never spare a member.
+_SMALLEST_REDUNDANT_CLUSTER = 3
+
+
+def find_etcd_obstacle(host: Host) -> str:
+    """Return why this node's etcd members must keep running, or "" if they may stop or the node has none."""
+    clusters = [
+        unit.removeprefix(ETCD_MANAGER_PREFIX).removesuffix(".service")
+        for unit in read_started_units(host)[0]
+        if unit.startswith(ETCD_MANAGER_PREFIX)
+    ]
+    with ThreadPoolExecutor() as pool:
+        return next(filter(None, pool.map(partial(_check_cluster, host), clusters)), "")
+
+
+def _check_cluster(host: Host, cluster: str) -> str:
+    try:
+        member = read_status(host, get_status_path(f"{ETCD_MANAGER_PREFIX}{cluster}")).details.get("member")
+    except NotFoundError:
+        # The manager has not run since the machine booted, so there is no member to stop.
+        return ""
+    try:
+        reason = _check_member(host, cluster, member) if isinstance(member, dict) else "its manager is starting"
+    except AgentError as error:
+        reason = str(error)
+    return reason and f"etcd {cluster} cannot spare this node: {reason}"
+
+
+def _check_member(host: Host, cluster: str, member: dict[str, Any]) -> str:
+    result, advice = _run_members(host, cluster, f"--safe-to-stop={member.get('id')}")
+    if result.ok or (advice.get("kind") == "Error" and advice.get("code") == NotFoundError.code):
+        return ""
+    if advice.get("code") == _COSTS_QUORUM:
+        # Upstream's rolling update also goes ahead in a cluster that is complete but too small to spare a member.
+        listed, members = _run_members(host, cluster)
+        if listed.ok and 0 < len(members.get("items") or ()) < _SMALLEST_REDUNDANT_CLUSTER:
+            return ""
+    return str(advice.get("reason") or advice.get("message") or result.output_tail)
+
+
+def _run_members(host: Host, cluster: str, *arguments: str) -> tuple[CommandResult, dict[str, Any]]:
+    """Run `etcd-manager members`, and return its result or its error as a document, which is empty if invalid."""
+    result = host.run([f"{BIN_DIRECTORY}/etcd-manager", "members", "--json", *arguments, cluster], timeout=_TIMEOUT)
+    try:
+        document = parse_json(result.stdout or result.stderr[result.stderr.find("{") :])
+    except ValueError:
+        return result, {}
+    return result, document if isinstance(document, dict) else {}
