@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -74,6 +75,8 @@ class BackupReader:
         #: Cache for `_read_metadata_time`, keyed by backup name and modification time, because managers list the store
         #: repeatedly.
         self._metadata_times: dict[tuple[str, datetime], datetime | None] = {}
+        #: Cache for `_read_revision`, with the same kind of key.
+        self._revisions: dict[tuple[str, datetime], int] = {}
         #: Keys of the unreadable objects that were already logged.
         self._logged: set[str] = set()
         #: Encryption key IDs that were still missing after the keys were reloaded, each paired with the IDs that were
@@ -108,7 +111,11 @@ class BackupReader:
     def list(self) -> tuple[ListedBackup, ...]:
         """Return all backups, oldest first by `ListedBackup.taken_at`.
 
-        This makes one list request. Metadata is read only for backups whose names do not parse, and is then cached.
+        Backups from the same second are ordered by revision, and then by upload time. A restore raises the revision, so
+        the replaced data comes before the restored data.
+
+        This makes one list request. Metadata is read only for backups whose names do not parse, and manifests only for
+        backups from the same second. Both results are cached.
         """
         return self._parse_listing(self.store.list())
 
@@ -120,13 +127,36 @@ class BackupReader:
         dated = (
             backup if backup.name else replace(backup, told_at=self._read_metadata_time(backup)) for backup in backups
         )
-        ordered = sorted(dated, key=lambda backup: (backup.taken_at, backup.text))
+        ordered = self._sort_oldest_first(tuple(dated))
         complete = [backup for backup in ordered if backup.size_bytes and backup.has_manifest]
         chain_bases = {
             next((backup for backup in complete if backup.taken_at >= chain_start), None)
             for chain_start in iter_chain_start_times(entries)
         }
         return tuple(replace(backup, begins_life=True) if backup in chain_bases else backup for backup in ordered)
+
+    def _sort_oldest_first(self, backups: Sequence[ListedBackup]) -> Sequence[ListedBackup]:
+        counts = Counter(backup.taken_at for backup in backups)
+
+        def position(backup: ListedBackup) -> tuple[datetime, int, datetime, str]:
+            revision = self._read_revision(backup) if counts[backup.taken_at] > 1 else 0
+            # Copying changes upload times, so they may only order backups that are known to have the same revision.
+            return backup.taken_at, revision, backup.modified if revision else backup.taken_at, backup.text
+
+        return sorted(backups, key=position)
+
+    def _read_revision(self, backup: ListedBackup) -> int:
+        """Return the revision in a backup's manifest, or 0 if it is unknown."""
+        key = (backup.text, backup.modified)
+        if backup.has_manifest and key not in self._revisions:
+            try:
+                manifest = self.read_manifest(backup.text)
+            except TransientError:
+                return 0
+            except AgentError:  # A store that denies reads can still be listed.
+                manifest = None
+            self._revisions[key] = manifest.revision if manifest else 0
+        return self._revisions.get(key, 0)
 
     def _read_metadata_time(self, backup: ListedBackup) -> datetime | None:
         """Return the timestamp from a backup's metadata, for a backup whose name contains no timestamp.

@@ -183,6 +183,8 @@ class BackupStore(BackupReader):
         pinned = [b.text for b in listed if b.kept and self._is_pinned(b.text, now)]
         needed = [b.text for b in listed if b.begins_life or self._is_deletion_postponed(b.text, now)]
         needed += [b.text for b in unreadable]
+        # Names do not show which of several backups from the same second is the newest, but the listing does.
+        needed += [names[-1].text]
         return tuple(
             name.text
             for name in find_expired_backups(names, now, keep, verified=good, protected=[*pinned, *needed, *protected])

@@ -1,7 +1,8 @@
 """Backup names, which consist of a UTC time, a dash and a suffix, as in `2018-02-20T04:47:55Z-000002`. No I/O.
 
-The suffix only distinguishes backups taken in the same second. Sorting names as text sorts them by time. Other software
-may use its own suffixes. Backups whose names do not parse can be listed and restored, but retention never deletes them.
+The suffix only distinguishes backups taken in the same second, and does not order them, because each manager has its
+own counter. Use the order of `BackupReader.list` instead of sorting names. Other software may use its own suffixes.
+Backups whose names do not parse can be listed and restored, but retention never deletes them.
 
 Source: the documented layout of upstream etcd-manager's backup store.
 """
@@ -26,7 +27,7 @@ IMPORTED_SUFFIX = "-added"
 
 @dataclass(frozen=True, slots=True, order=True)
 class BackupName:
-    """A parsed backup name. Names are ordered by their text, which is also chronological order."""
+    """A parsed backup name. Names are ordered by their text, which is chronological only to the second."""
 
     text: str
     #: The time at which the backup was taken, in whole seconds.

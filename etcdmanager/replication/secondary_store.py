@@ -59,7 +59,7 @@ class ReplicationRoundResult:
 def select_backups_to_copy(
     ours: Sequence[ListedBackup], theirs: Sequence[ListedBackup], *, now: datetime, keep: RetentionPolicy
 ) -> tuple[ListedBackup, ...]:
-    """Return the backups that the secondary store lacks, newest first.
+    """Return the backups that the secondary store lacks, newest first. Ties follow the order of the listing `ours`.
 
     Backups that the secondary store's retention policy would delete immediately are omitted. The first backup of a
     delta chain is copied anyway, because it is kept for as long as the chain's deltas.
@@ -72,7 +72,7 @@ def select_backups_to_copy(
         for backup in missing
         if backup.name not in expired or (backup.begins_life and now - backup.taken_at < keep.hourly)
     ]
-    return tuple(sorted(selected, key=lambda backup: (backup.taken_at, backup.text), reverse=True))
+    return tuple(sorted(selected, key=lambda backup: backup.taken_at))[::-1]
 
 
 class SecondaryStore:

@@ -51,7 +51,7 @@ class Spool:
 
     def list_spooled(self) -> tuple[SpooledBackup, ...]:
         """Return the backups in the spool, oldest first."""
-        listed = sorted(self.backups.list(), key=lambda backup: (backup.taken_at, backup.text))
+        listed = self.backups.list()
         return tuple(
             SpooledBackup(name=backup.text, taken_at=backup.taken_at, size_bytes=backup.size_bytes) for backup in listed
         )

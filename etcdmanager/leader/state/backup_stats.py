@@ -69,7 +69,8 @@ def find_latest_backups(
     """
     dated = [(taken.get(backup.text) or min(backup.taken_at, backup.modified) - behind, backup) for backup in listed]
     newest: BackupStats | None = None
-    for at, backup in sorted(dated, key=lambda pair: (pair[0], pair[1].text), reverse=True):
+    # The sort is stable, so the listing decides the order of backups from the same second.
+    for at, backup in sorted(dated, key=lambda pair: pair[0])[::-1]:
         if at > until:
             continue
         manifest = backups.read_manifest(backup.text) if backup.has_manifest else None
