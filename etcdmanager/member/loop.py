@@ -427,6 +427,9 @@ class MemberController:
         self._housekeeping_at = now
         try:
             await asyncio.to_thread(self._with_volume_check, self._run_housekeeping)
+            # A state that upstream wrote has no `state.previous`, and may never be written again.
+            async with self.desire:
+                await asyncio.to_thread(self._with_volume_check, self.state_file.ensure_previous)
         except AgentError as error:
             log.warning("periodic housekeeping of the member's disk failed: %s", error)
 

@@ -4,6 +4,9 @@ Two extra files protect it. `state.previous` holds the previous state, and `stat
 newest and the previous state. Except for the first state, the digests are written before the state, so the state
 matches one of them even after a power failure between the two writes.
 
+Operators repair a corrupt state by copying `state.previous` over it, so that file must describe the member's current
+cluster. If there is no previous state of that cluster, it is a copy of the current state.
+
 Upstream etcd-manager writes only the state, so a digest mismatch does not imply corruption. An empty or truncated file
 does. `read` then returns `CorruptState`, and the control loop blocks the member with an explanation instead of
 guessing.
@@ -78,14 +81,7 @@ class StateFile:
         vouched = _compute_state_digest(content) in digests
         if not content and digests and not vouched:
             return CorruptState("the file is empty and does not match its checksum")
-        try:
-            message = manager_pb2.EtcdState.FromString(content)
-        except DecodeError as error:
-            return CorruptState(f"the file's {len(content)} bytes cannot be decoded ({error})")
-        state = from_wire(EtcdState, message)
-        if state.cluster is not None and not state.etcd_version:
-            return CorruptState("the file has a cluster but no etcd version, so it is truncated")
-        return ParsedMemberState(state, vouched=vouched)
+        return _parse_state(content, vouched=vouched)
 
     def write(self, state: EtcdState) -> None:
         """Write `state` so that it survives a power failure at any point, preserving fields from newer versions."""
@@ -104,6 +100,14 @@ class StateFile:
         if current is not None:
             self._host.write(self._path, content, mode=0o600)
         log.info("the member's desired state is now %s", summarize_state(state))
+        self.ensure_previous()
+
+    def ensure_previous(self) -> None:
+        """Copy the state to `state.previous` if the member is in a cluster that `state.previous` does not describe."""
+        content = read_bytes_if_exists(self._host, self._path) or b""
+        previous = read_bytes_if_exists(self._host, self._path + ".previous") or b""
+        if _parse_cluster_token(content) not in {None, _parse_cluster_token(previous)}:
+            self._host.write(self._path + ".previous", content, mode=0o600)
 
     @staticmethod
     def _encode_state_file(state: EtcdState, current: bytes | None) -> bytes:
@@ -130,6 +134,23 @@ def summarize_state(state: EtcdState) -> str:
         if on
     ]
     return f"cluster {state.cluster.token} on etcd {state.etcd_version}" + (f" ({', '.join(marks)})" if marks else "")
+
+
+def _parse_state(content: bytes, *, vouched: bool) -> ParsedMemberState | CorruptState:
+    try:
+        message = manager_pb2.EtcdState.FromString(content)
+    except DecodeError as error:
+        return CorruptState(f"the file's {len(content)} bytes cannot be decoded ({error})")
+    state = from_wire(EtcdState, message)
+    if state.cluster is not None and not state.etcd_version:
+        return CorruptState("the file has a cluster but no etcd version, so it is truncated")
+    return ParsedMemberState(state, vouched=vouched)
+
+
+def _parse_cluster_token(content: bytes) -> str | None:
+    """Return the cluster token in a state file, or None if the file does not describe a cluster."""
+    state = _parse_state(content, vouched=False).state
+    return state.cluster.token if state is not None and state.cluster is not None else None
 
 
 def _compute_state_digest(content: bytes) -> str:

@@ -54,6 +54,29 @@ def test_state_write_keeps_previous_version(layout: MemberLayout) -> None:
     assert Path(layout.state + ".previous").read_bytes() == first
 
 
+@pytest.mark.parametrize(
+    "earlier",
+    [(), (EtcdState(),), (replace(STATE, cluster=EtcdCluster(token="replaced", nodes=(NODE,))),)],
+    ids=["new disk", "idle member", "restored member"],
+)
+def test_previous_state_describes_the_cluster_from_its_first_write(
+    layout: MemberLayout, earlier: tuple[EtcdState, ...]
+) -> None:
+    file = StateFile(LocalHost(), layout)
+    for state in (*earlier, STATE):
+        file.write(state)
+    Path(layout.state + ".previous").replace(layout.state)
+    assert file.read() == ParsedMemberState(STATE)
+
+
+def test_state_written_by_upstream_gets_previous_state_that_corruption_does_not_replace(layout: MemberLayout) -> None:
+    file, content = StateFile(LocalHost(), layout), to_wire(manager_pb2.EtcdState, STATE).SerializeToString()
+    for written in (content, content[:5], b""):
+        Path(layout.state).write_bytes(written)
+        file.ensure_previous()
+        assert Path(layout.state + ".previous").read_bytes() == content
+
+
 def test_state_stays_valid_after_crash_between_checksum_and_state_write(layout: MemberLayout) -> None:
     file = StateFile(LocalHost(), layout)
     file.write(STATE)

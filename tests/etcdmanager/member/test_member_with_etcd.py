@@ -326,6 +326,23 @@ def test_member_with_truncated_state_and_data_does_not_start_etcd_and_refuses_to
     asyncio.run(second())
 
 
+def test_manager_creates_previous_state_if_it_starts_without_one(world: MemberEnvironment) -> None:
+    """Upstream etcd-manager does not write `state.previous`, but the hints for a corrupt state refer to it."""
+    previous = world.directory / "etcd-a/state.previous"
+
+    async def scenario() -> None:
+        async with running_member(world, "etcd-a", "127.0.0.1") as one:
+            await form_cluster(one)
+            await wait_until_started(one)
+        previous.unlink()
+        async with running_member(world, "etcd-a", "127.0.0.1") as one:
+            for _ in range(2):  # Housekeeping runs after the first pass.
+                await one.member.converge(deadline=timedelta(minutes=1))
+
+    asyncio.run(scenario())
+    assert previous.read_bytes() == previous.with_name("state").read_bytes()
+
+
 def test_member_with_missing_data_does_not_start_etcd(world: MemberEnvironment) -> None:
     async def first() -> None:
         async with running_member(world, "etcd-a", "127.0.0.1") as one, one.client() as client:
