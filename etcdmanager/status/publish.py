@@ -91,7 +91,7 @@ class StatusPublisher:
                 await asyncio.to_thread(self._write_status_file, picture)
                 self._show(f"{headline.state}: {headline.message}")
                 shown, written_at = summary, now
-            fingerprint = summary + _summarize_members(picture)
+            fingerprint = summary + _summarize_members(picture) + _summarize_data(picture)
             fingerprint += str(picture.cluster.running_backup if picture.cluster is not None else None)
             interval = _choose_publish_interval(picture, headline, has_changed=fingerprint != published_fingerprint)
             if publishing is not None and publishing.done():
@@ -201,3 +201,12 @@ def _summarize_members(picture: ObservedState) -> str:
         if view is not None
         else ""
     )
+
+
+def _summarize_data(picture: ObservedState) -> str:
+    """Summarize which etcd cluster is live and whether it has data, because `restore-backup` bases its checks on that.
+
+    A small restore can start and finish between two observations, and then changes nothing else in the status.
+    """
+    report = build_leader_report(picture)
+    return f" {report.cluster_id}/{report.revision > 1}" if report is not None else ""

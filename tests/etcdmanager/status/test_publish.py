@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+
+import pytest
 
 from agents.clock import Clock, SystemClock
 from agents.errors import TransientError
@@ -16,6 +19,7 @@ from agents.host.local import LocalHost
 from agents.stores.local import LocalStore
 from agents.stores.protocol import VersionedBlob
 from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.control.store import ControlStore
 from etcdmanager.deltas.collect import DeltaCollectorStatus
 from etcdmanager.leader.loop import LeaderLoopStatus
 from etcdmanager.leadership.controller import LockAccessStatus
@@ -23,7 +27,8 @@ from etcdmanager.leadership.lock_record import LockRecord
 from etcdmanager.replication.secondary_store import SecondaryStoreStatus
 from etcdmanager.replication.spool import SpoolStatus
 from etcdmanager.status.observe import StatusSources
-from etcdmanager.status.publish import STATUS_FILE_INTERVAL, StatusPublisher
+from etcdmanager.status.publish import MIN_PUBLISH_INTERVAL, STATUS_FILE_INTERVAL, StatusPublisher
+from tests.etcdmanager.status.views import leading
 from tests.simulator.virtual_time import START, VirtualClock, VirtualLoop
 
 LOCK = LockRecord(holder="etcd-b", epoch=1, renewed_at=START, expires_at=START, acquired_at=START)
@@ -80,6 +85,44 @@ def test_status_is_still_published_on_schedule_if_clock_is_set_back(tmp_path: Pa
     loop.run(three_minutes())
     assert len(written) > 1
     assert max(later - earlier for earlier, later in pairwise(written)) <= STATUS_FILE_INTERVAL.total_seconds() + 1
+
+
+def make_leader_news(*, cluster_id: int, revision: int) -> LeaderLoopStatus:
+    news = leading(START).news
+    peers = tuple(replace(p, etcd=replace(p.etcd, cluster_id=cluster_id, revision=revision)) for p in news.view.peers)
+    return replace(news, view=replace(news.view, peers=peers))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reported"),
+    [
+        pytest.param((1, 2), (2, 1_000_000_002), (2, 1_000_000_002), id="restore between two observations"),
+        pytest.param((1, 1), (1, 2), (1, 2), id="first write"),
+        pytest.param((1, 2), (1, 3), (1, 2), id="later writes wait for the next regular report"),
+    ],
+)
+def test_leader_report_is_rewritten_promptly_if_restore_checks_depend_on_the_change(
+    tmp_path: Path, before: tuple[int, int], after: tuple[int, int], reported: tuple[int, int]
+) -> None:
+    loop, sources = VirtualLoop(), cast("SimpleNamespace", IdleFollower().sources())
+    sources.store, sources.lock.lease = LocalStore(tmp_path), object()
+    config = ManagerConfig(
+        cluster_name="etcd", backup_store=f"file://{tmp_path}", status_file=str(tmp_path / "status.json")
+    )
+    publisher = StatusPublisher(
+        config, LocalHost(), cast("Clock", VirtualClock(loop)), cast("StatusSources", sources), show=lambda _: None
+    )
+
+    async def main() -> None:
+        running = asyncio.ensure_future(publisher.run())
+        for cluster_id, revision in (before, after):
+            sources.leader.news = make_leader_news(cluster_id=cluster_id, revision=revision)
+            await asyncio.sleep(2 * MIN_PUBLISH_INTERVAL.total_seconds())
+        running.cancel()
+
+    loop.run(main())
+    report = ControlStore(sources.store).read_leader_report()
+    assert (report.cluster_id, report.revision) == reported
 
 
 def test_leader_publishes_local_status_while_store_hangs(tmp_path: Path) -> None:
