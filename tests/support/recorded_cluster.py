@@ -79,7 +79,8 @@ class RecordedCluster:
         if self.collector.news.written_revision < revision:
             # Heartbeats alone would stay in the collector's buffer for a minute.
             self.call(self.client.put(b"/test/sync", b""))
-            wait_until(lambda: self.collector.news.written_revision >= revision)
+            # Wait for this write too, so that it does not add a delta after the caller has started to read the store.
+            wait_until(lambda: self.collector.news.written_revision > revision)
         return revision
 
     def back_up(self) -> str:

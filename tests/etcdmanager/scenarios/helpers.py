@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from agents.host.local import LocalHost
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_request import BackupRequest
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
+from etcdmanager.member.storage.layout import MemberLayout
+from etcdmanager.member.storage.state import StateFile
+from etcdmanager.peering.messages import EtcdState
 from tests.support.etcd_binaries import VERSION
 from tests.support.managers import ManagerGroup
 
@@ -74,7 +78,7 @@ class MemberFootprint:
     """The etcd PIDs, state files and directories of all members, used to check that nothing changed."""
 
     pids: tuple[int | None, ...]
-    states: tuple[bytes, ...]
+    states: tuple[EtcdState, ...]
     directories: tuple[str, ...]
     trash: tuple[str, ...]
 
@@ -84,12 +88,19 @@ def capture_footprint(group: ManagerGroup) -> MemberFootprint:
     bases = [group.managers[name].data_dir for name in group.names]
     return MemberFootprint(
         pids=tuple(group.managers[name].etcd_pid() for name in group.names),
-        states=tuple((base / "state").read_bytes() for base in bases),
+        states=tuple(_read_settled_state(base) for base in bases),
         directories=tuple(str(path.relative_to(base)) for base in bases for path in sorted((base / "data").iterdir())),
         trash=tuple(
             str(path.relative_to(base)) for base in bases for path in sorted((base / "data-trashcan").glob("*"))
         ),
     )
+
+
+def _read_settled_state(base: Path) -> EtcdState:
+    """Return a member's state without the first-start flags, which its manager clears shortly after etcd serves."""
+    state = StateFile(LocalHost(), MemberLayout(str(base))).read().state
+    assert state is not None
+    return replace(state, new_cluster=False, joining=False, restored=False)
 
 
 def store_path(group: ManagerGroup, *parts: str) -> Path:

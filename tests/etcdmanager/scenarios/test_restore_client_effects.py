@@ -108,9 +108,10 @@ def test_restored_cluster_is_not_restarted_once_it_serves(tmp_path: Path) -> Non
             watching = asyncio.create_task(sample_listening_members(group, listening_counts))
             receipt = await wait_for_restore(group, command)
             await group.wait_for_pre_restore_backup(receipt)
+            # On a fast machine, both are done within a few samples.
+            await group.until(lambda: len(listening_counts) > 50)
             watching.cancel()
             await asyncio.gather(watching, return_exceptions=True)
-            assert len(listening_counts) > 10
             assert min(listening_counts) == 3
             assert await read_value(group, "etcd-a") == b"first"
 
