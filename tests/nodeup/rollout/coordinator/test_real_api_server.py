@@ -21,7 +21,7 @@ from agents.clock import SystemClock
 from agents.errors import AccessError, AgentError, BusyError, none_on_error
 from agents.host.local import LocalHost
 from agents.kube.access import KubeAccess, read_kubeconfig_access
-from agents.kube.api import KubeApi
+from agents.kube.api import KubeApi, ThrottledError, WatchExpiredError
 from agents.kube.drain import evict_pods, set_unschedulable
 from agents.kube.node_annotations import ROLLOUT_SECRET
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
@@ -31,7 +31,7 @@ from nodeup.rollout.coordinator.loop import run_coordinator
 from nodeup.rollout.coordinator.node_cache import list_nodes
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.objects.delivery import deliver_task, read_result, read_task, withdraw_task, write_result
-from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, GROUP_LABEL
+from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, GROUP_LABEL, HOSTS_PATH
 from nodeup.rollout.objects.record import RolloutPhase
 from nodeup.rollout.objects.secrets import SECRETS_PATH, build_secret
 from nodeup.rollout.objects.store import read_configuration, read_rollout, write_rollout
@@ -92,6 +92,28 @@ def create_pod(api: KubeApi, name: str, node: str, *, phase: str = "Running", **
     api.create(PODS, {"metadata": {"name": name, **metadata}, "spec": spec})
     status = {"phase": phase, "conditions": [{"type": "Ready", "status": "True"}]}
     api.patch(f"{PODS}/{name}/status", {"status": status})
+
+
+def delete_terminating_pods(api: KubeApi) -> None:
+    """Confirm that the evicted pods have stopped, as their kubelets would."""
+    for pod in api.iter_objects(PODS):
+        if "deletionTimestamp" in pod["metadata"]:
+            api.delete(f"{PODS}/{pod['metadata']['name']}", immediately=True)
+
+
+def test_watch_from_an_old_resource_version_expires(admin: KubeApi) -> None:
+    # The server caches a custom resource from its first use, so that cache lacks the revisions before.
+    names = {"plural": "hosts", "kind": "Host"}
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    versions = [{"name": "v1alpha2", "served": True, "storage": True, "schema": schema}]
+    metadata = {"name": "hosts.kops.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}}
+    spec = {"group": "kops.k8s.io", "scope": "Namespaced", "names": names, "versions": versions}
+    admin.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {"metadata": metadata, "spec": spec})
+    wait_for(lambda: none_on_error(AgentError, lambda: admin.get(HOSTS_PATH)))
+    wait_for(lambda: none_on_error(ThrottledError, lambda: [*admin.watch(HOSTS_PATH, timeout=timedelta()), "ended"]))
+
+    with pytest.raises(WatchExpiredError):
+        list(admin.watch(HOSTS_PATH, timeout=timedelta(seconds=5), resource_version="1"))
 
 
 def test_watch_reports_existing_objects_and_changes_until_its_timeout(admin: KubeApi) -> None:
@@ -186,7 +208,7 @@ def test_drain_honors_a_disruption_budget_and_waits_until_the_pods_are_gone(admi
     admin.create(BUDGETS, {"metadata": {"name": "db"}, "spec": spec})
     status = {"observedGeneration": 1, "disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1}
     admin.patch(f"{BUDGETS}/db/status", {"status": status})
-    with pytest.raises(AgentError, match="(?i)uid"):
+    with pytest.raises(AgentError, match=r"(?i)uid"):
         set_unschedulable(admin, "a", value=True, uid="of-an-earlier-node")
     set_unschedulable(admin, "a", value=True, uid=uid)
 
@@ -201,10 +223,10 @@ def test_drain_honors_a_disruption_budget_and_waits_until_the_pods_are_gone(admi
     progress = evict_pods(admin, "a", previous=progress)
     assert progress.message == "waiting for pods default/plain, default/protected to terminate"
 
-    for pod in progress.remaining:
-        admin.delete(f"{PODS}/{pod.name}", immediately=True)
+    delete_terminating_pods(admin)
     assert evict_pods(admin, "a", previous=progress).is_complete
-    assert not any("deletionTimestamp" in pod["metadata"] for pod in admin.iter_objects(PODS))
+    kept = [pod["metadata"]["name"] for pod in admin.iter_objects(PODS)]
+    assert kept == ["daemon", "elsewhere", "finished", "static", "tolerates-the-cordon"]
 
 
 @contextmanager
@@ -256,9 +278,7 @@ def test_coordinators_complete_a_rollout_although_they_lose_their_connections(
                     leaders[name] = wait_for(lambda name=name: find_leader(other_than=name))
                     for proxy in proxies.values():
                         proxy.cut()
-            for pod in admin.iter_objects(PODS):
-                if "deletionTimestamp" in pod["metadata"]:
-                    admin.delete(f"{PODS}/{pod['metadata']['name']}", immediately=True)
+            delete_terminating_pods(admin)
             return not any(thread.is_alive() for thread in threads)
 
         wait_for(run_nodes)
