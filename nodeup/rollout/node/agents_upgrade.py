@@ -98,11 +98,9 @@ def download_agents(host: Host, task: Task, transport: DownloadTransport | None 
 
 def install_agents(host: Host, task: Task) -> bool:
     """Install the task's release on trial, after downloading it if necessary. Return True if the executable changed."""
-    executable, previous = find_executable(host), _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
     if not needs_agents_upgrade(host, task):
-        if task.agents is not None and host.stat(previous) is not None:
-            _enable_restore_unit(host)  # The trial continues after a requested reboot.
         return False
+    executable, previous = find_executable(host), _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
     download_agents(host, task)
     _enable_restore_unit(host)
     if host.stat(previous) is None:  # Otherwise the installed executable is itself on trial.
@@ -113,11 +111,6 @@ def install_agents(host: Host, task: Task) -> bool:
     host.install(_locate_sibling(host, _DOWNLOAD_NAME), executable, mode=0o755)
     log.info("installed a new release of the agents at %s on trial", executable)
     return True
-
-
-def keep_agents_for_next_boot(host: Host) -> None:
-    """Let the trial continue after a requested reboot. Call `install_agents` again once the machine has booted."""
-    host.remove(_RESTORE_UNIT_LINK)
 
 
 def restore_agents(host: Host) -> bool:

@@ -27,7 +27,6 @@ from nodeup.rollout.node.agents_upgrade import (
     commit_agents,
     download_agents,
     install_agents,
-    keep_agents_for_next_boot,
     reinstall_approved_agents,
     restore_agents,
 )
@@ -171,16 +170,6 @@ def test_restore_unit_ends_the_trial_only_after_a_reboot(machine: Machine, mirro
 
     machine.run_restore_unit()
     assert machine.executable == NEW
-    machine.reboot()
-    assert machine.executable == OLD
-
-
-def test_trial_continues_after_a_requested_reboot_but_not_after_a_second_one(machine: Machine, mirror: Mirror) -> None:
-    install_agents(machine, task := mirror.publish(NEW))
-
-    keep_agents_for_next_boot(machine)
-    machine.reboot()
-    assert (machine.executable, install_agents(machine, task)) == (NEW, False)
     machine.reboot()
     assert machine.executable == OLD
 
