@@ -18,6 +18,7 @@ import os
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
 
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
@@ -30,13 +31,13 @@ from protokube.certificates import CertificateExpiry, list_certificate_expiries,
 from protokube.components import build_components
 from protokube.hosts import sync_hosts_file
 from protokube.instance_lock import InstanceLock
-from protokube.peer_controller import PeerController
 from protokube.spec import ProtokubeConfig, VolumeLookupMethod
 from protokube.status import AGENT, build_daemon_status
 from protokube.volumes.choice import clusters_to_attach_first
-from protokube.volumes.cloud import CloudVolumeClient, create_cloud_client
-from protokube.volumes.controller import VolumeController
-from protokube.volumes.execute import VolumeStepExecutor
+
+if TYPE_CHECKING:
+    from protokube.peer_controller import PeerController
+    from protokube.volumes.controller import VolumeController
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +64,13 @@ def build_volume_controllers(
     Cloud volumes are attached in order (`main` first), so each controller is given the controllers that it must wait
     for.
     """
+    if not config.volumes:
+        return ()
+    # Workers have no volumes, so they do not pay for the memory of these modules.
+    from protokube.volumes.cloud import CloudVolumeClient, create_cloud_client
+    from protokube.volumes.controller import VolumeController
+    from protokube.volumes.execute import VolumeStepExecutor
+
     cloud_clusters = tuple(entry.etcd_cluster for entry in config.volumes if entry.find.by is VolumeLookupMethod.CLOUD)
     predecessors = {
         entry.etcd_cluster: clusters_to_attach_first(entry.etcd_cluster, cloud_clusters) for entry in config.volumes
@@ -83,7 +91,11 @@ def build_peer_controllers(keepers: Iterable[VolumeController], host: Host, cloc
 
     For other clusters, etcd-manager's flags name the peers.
     """
-    volumes = ((controller.latest_status.wanted, controller.cloud) for controller in keepers)
+    volumes = [(controller.latest_status.wanted, controller.cloud) for controller in keepers]
+    if all(cloud is None for _, cloud in volumes):
+        return ()
+    from protokube.peer_controller import PeerController
+
     return tuple(
         PeerController(host, volume.etcd_cluster, volume.find.query, cloud, clock)
         for volume, cloud in volumes

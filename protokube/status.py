@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from agents.errors import InvariantError
 from agents.service.status import AgentStatus, WaitingEntry
 from agents.values.timestamps import format_timestamp
 from protokube.certificates import CertificateExpiry
 from protokube.component import ComponentStatus, collect_component_details
-from protokube.volumes.controller import VolumeStatus
 from protokube.volumes.phase import VolumePhase
 from protokube.volumes.steps import Refuse, Rest, Wait
+
+if TYPE_CHECKING:
+    from protokube.volumes.controller import VolumeStatus
 
 AGENT = "protokube"
 

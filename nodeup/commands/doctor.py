@@ -37,7 +37,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--root", type=Path, default=None, metavar="DIR", help="inspect this directory instead of the machine"
     )
-    parser.add_argument("--no-store", action="store_true", help="do not read the configuration in the state store")
+    parser.add_argument(
+        "--skip",
+        action="append",
+        default=[],
+        choices=(*_AREAS, "store"),
+        help="do not check this area, or do not read the state store (can be repeated)",
+    )
     for area, text in _AREAS.items():
         parser.add_argument(
             f"--{area}",
@@ -63,6 +69,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     host = LocalHost() if arguments.root is None else RootedHost(arguments.root)
     areas = {DoctorArea(area) for area in arguments.areas} if arguments.areas else set(DoctorArea)
+    areas = {area for area in areas if area.value not in arguments.skip}
     unit_options = read_unit_options(host)
     conf = arguments.conf or (unit_options.conf if "://" in unit_options.conf else host.local_path(unit_options.conf))
     environment = read_unit_environment(host, os.environ)
@@ -74,7 +81,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             conf,
             environment,
             selected_areas,
-            reads_store=not arguments.no_store and (bool(arguments.conf) or not unit_options.bundle),
+            reads_store="store" not in arguments.skip and (bool(arguments.conf) or not unit_options.bundle),
         )
 
     diagnosis = diagnose_and_confirm(collect, areas)

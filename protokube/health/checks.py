@@ -17,6 +17,9 @@ _T = TypeVar("_T")
 
 _TIMEOUT = timedelta(minutes=3)
 _LOW_PRIORITY = ("nice", "-n", "10")
+#: Every node runs these checks, so they avoid requests to the state store and to registries. The network findings are
+#: about the cluster's servers: one outage of kops-controller would mark every node.
+_SKIPPED = ("--skip=store", "--skip=registry", "--skip=network")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,8 +33,8 @@ class _ChangedFiles:
 
 
 def list_findings(host: Host, nodeup: str) -> tuple[Finding, ...]:
-    """Return the findings of `nodeup doctor`, without a request to the state store."""
-    return _run_check(host, nodeup, ("doctor", "--no-store"), _Diagnosis).items
+    """Return the findings of `nodeup doctor` that concern this node itself."""
+    return _run_check(host, nodeup, ("doctor", *_SKIPPED), _Diagnosis).items
 
 
 def list_changed_files(host: Host, nodeup: str) -> tuple[str, ...]:

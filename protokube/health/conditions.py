@@ -16,14 +16,12 @@ from protokube.watch.node import LocalNode, NodeCondition
 PROBLEM_CONDITION = "NodeAgentsProblem"
 DRIFT_CONDITION = "ConfigurationDrift"
 
-#: The reason for each of doctor's areas. The network area is missing, because its findings are about the cluster's
-#: servers: one outage of kops-controller would mark every node, and a node without a network cannot report anyway.
+#: The reason for each area of `nodeup doctor` that protokube checks.
 _REASONS = {
     "disk": "DiskProblem",
     "time": "ClockProblem",
     "configuration": "ConfigurationProblem",
     "cloud": "CloudProblem",
-    "registry": "RegistryProblem",
     "machine": "OperatingSystemProblem",
     "certificates": "CertificateProblem",
     "services": "ServiceProblem",

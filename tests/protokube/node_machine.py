@@ -10,6 +10,7 @@ from protokube.renewal.nodeup_client import DEFAULT_NODEUP_PATH
 from tests.fakes.host import FakeHost
 
 NODEUP = ("nice", "-n", "10", DEFAULT_NODEUP_PATH)
+DOCTOR = (*NODEUP, "doctor", "--skip=store", "--skip=registry", "--skip=network", "--json")
 FULL_DISK = {
     "rule": "ND002",
     "area": "disk",
@@ -34,7 +35,7 @@ class NodeMachine:
         self.checks = 0
         self.host.answer(["systemctl", "show"], effect=self._show)
         self.host.answer(["systemd-run"], effect=self._start)
-        self.host.answer([*NODEUP, "doctor", "--no-store", "--json"], effect=self._diagnose)
+        self.host.answer(DOCTOR, effect=self._diagnose)
         self.host.answer([*NODEUP, "verify", "--quick", "--json"], effect=self._verify)
 
     def _show(self, argv: tuple[str, ...]) -> CommandResult:

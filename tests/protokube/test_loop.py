@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import time
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -58,3 +60,19 @@ def test_status_file_keeps_updating_after_clock_is_set_back(tmp_path: Path, monk
         await watcher
 
     asyncio.run(run())
+
+
+def test_worker_does_not_load_the_code_for_volumes_or_peers() -> None:
+    program = """
+import sys
+from agents.host.local import LocalHost
+from protokube.loop import ProtokubeDaemon
+from protokube.spec import ProtokubeConfig, RenewalSettings
+ProtokubeDaemon(ProtokubeConfig(cluster_name="c", node_name="node-0", certificates=RenewalSettings()), LocalHost())
+print(*sys.modules)
+"""
+    root = Path(__file__).parents[2]
+    result = subprocess.run([sys.executable, "-c", program], cwd=root, capture_output=True, text=True, check=True)
+    loaded = set(result.stdout.split())
+    assert "protokube.health.component" in loaded
+    assert not loaded & {"protokube.volumes.controller", "protokube.peer_controller", "agents.redaction"}

@@ -25,7 +25,7 @@ from protokube.health.controller import HealthController
 from protokube.health.output import format_health_lines
 from protokube.watch.node import LocalNode
 from tests.fakes.clock import FakeClock
-from tests.protokube.node_machine import FULL_DISK, NODEUP, NodeMachine
+from tests.protokube.node_machine import DOCTOR, FULL_DISK, NODEUP, NodeMachine
 
 NODE = LocalNode(name="node-0", uid="uid", resource_version="1")
 FINDING = Finding(rule="ND002", area="disk", severity="critical", message="/var is full", fix="du -xh /var")
@@ -80,7 +80,7 @@ def test_doctor_does_not_run_during_an_apply() -> None:
 def test_findings_are_discarded_if_an_apply_started_while_doctor_ran() -> None:
     machine = Machine()
     machine.host.answer(
-        [*NODEUP, "doctor", "--no-store", "--json"],
+        DOCTOR,
         stdout='{"items": [{"rule": "ND072", "area": "services", "severity": "critical", "message": "", "fix": ""}]}',
         effect=lambda _: machine.host.answer([*NODEUP, "verify", "--quick", "--json"], exit_code=ExitCode.BUSY),
     )
@@ -90,7 +90,7 @@ def test_findings_are_discarded_if_an_apply_started_while_doctor_ran() -> None:
 @pytest.mark.parametrize(("exit_code", "stdout"), [(1, ""), (0, "not JSON"), (0, "{}")])
 def test_failed_check_makes_only_its_own_condition_unknown(exit_code: int, stdout: str) -> None:
     machine = Machine()
-    machine.host.answer([*NODEUP, "doctor", "--no-store", "--json"], exit_code=exit_code, stdout=stdout)
+    machine.host.answer(DOCTOR, exit_code=exit_code, stdout=stdout)
     (line,) = machine.run_for(3 * MINUTE)
     assert line.startswith("health: cannot check the node")
     assert [item["status"] for item in machine.controller.component_status.details["conditions"]] == [
@@ -110,7 +110,7 @@ def test_message_has_no_evidence_and_no_credentials() -> None:
 def test_every_critical_finding_about_the_node_itself_is_a_problem() -> None:
     for rule in RULES:
         finding = replace(FINDING, rule=rule.id, area=rule.area.value)
-        is_about_node = finding.area != "network" and rule.id != "ND076"
+        is_about_node = finding.area not in {"network", "registry"} and rule.id != "ND076"
         assert build_problem_condition([finding]).status == str(is_about_node), rule.id
         assert build_problem_condition([replace(finding, severity="warning")]).status == "False"
 
