@@ -16,7 +16,7 @@ from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
 from agents.cli.core import Parser, add_common_options, add_version_option, rewrite_help_command, run_command
 from nodeup.commands.legacy import is_upstream_syntax, translate_upstream_args
 
-#: Help text for each subcommand. Each subcommand's module has the same name as the subcommand. `nodeup.manual` defines
+#: Help text for each subcommand. Each subcommand's module has its name, with underscores. `nodeup.manual` defines
 #: the groups and the order in which `--help` lists them.
 VERBS: Mapping[str, str] = MappingProxyType(
     {
@@ -35,6 +35,7 @@ VERBS: Mapping[str, str] = MappingProxyType(
         "revive": "restart exited control-plane components now instead of waiting for kubelet's backoff",
         "reset": "remove the node's configuration from this machine; shows a plan unless --yes --cluster NAME is given",
         "rollout": "apply the state store's configuration to the running nodes in place; shows a plan unless confirmed",
+        "remove-node": "drain a node and remove it from the cluster and from etcd; shows a plan unless confirmed",
         "support": (
             "write a support archive with the status, plan, doctor report, journals and versions, without secrets"
         ),
@@ -59,7 +60,7 @@ def _build_parser(selected: str) -> argparse.ArgumentParser:
         subparser = subparsers.add_parser(name, help=text, description=text)
         add_common_options(subparser)
         if name == selected:
-            module = import_module(f"nodeup.commands.{name}")
+            module = import_module(f"nodeup.commands.{name.replace('-', '_')}")
             module.configure(subparser)
             subparser.set_defaults(run=module.run)
     add_builtin_commands(subparsers, _build_parser)

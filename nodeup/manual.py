@@ -11,7 +11,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Inspect and troubleshoot": ("status", "doctor", "verify", "explain", "support"),
         "Recover": ("rollback", "revive", "certs"),
         "Configure this machine": ("plan", "apply", "install", "reset"),
-        "Change the cluster": ("rollout",),
+        "Change the cluster": ("rollout", "remove-node"),
         "Prepare files and assets": ("render", "assets", "bundle"),
     }
 )
@@ -142,6 +142,11 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "rollout execute": """
         # protokube runs this on a node that has a task, as the unit nodeup-rollout-task.service
         nodeup rollout execute
+        """,
+        "remove-node": """
+        # Preview the removal of a node, then remove it
+        nodeup remove-node worker-3
+        nodeup remove-node worker-3 --yes --cluster demo.example.com
         """,
         "support": """
         # Write a support archive that contains no secrets

@@ -362,7 +362,7 @@ def test_importing_a_subcommand_imports_no_sdk(package: str, modules: str) -> No
     program = f"""
 import importlib, sys, {package}.cli
 for name in {modules}:
-    importlib.import_module(f"{package}.commands.{{name}}")
+    importlib.import_module("{package}.commands." + name.replace("-", "_"))
     found = [library for library in {LAZY_LIBRARIES!r} if library in sys.modules]
     assert not found, f"{package}.commands.{{name}} loads {{', '.join(found)}}; `--help` must not wait for that"
 """

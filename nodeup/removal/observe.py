@@ -1,0 +1,136 @@
+"""Collect what a cluster has of a node, from the Kubernetes API, the state store and etcd-manager."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from agents.codec.documents import as_mapping, load_yaml
+from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
+from agents.kube.api import Document, KubeApi
+from agents.kube.drain import list_pods_to_evict
+from agents.kube.renewals import list_renewal_requests
+from agents.stores.url import open_store
+from agents.values.addresses import try_parse_ip
+from nodeup.removal.etcd_manager import EtcdManager
+from nodeup.removal.members import (
+    MemberEvidence,
+    find_node_member,
+    normalize_addresses,
+    parse_hosts,
+    parse_member_groups,
+)
+from nodeup.removal.plan import MemberChange, Removal
+from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, HOSTS_PATH, ClusterNode, parse_node
+from nodeup.rollout.objects.store import read_rollout
+from nodeup.spec.section import Section
+
+NODES_PATH = "/api/v1/nodes"
+
+
+def observe_removal(api: KubeApi, name: str, *, cluster: str, state: str, members: Collection[str]) -> Removal:
+    """Return what the cluster has of a node. This changes nothing.
+
+    `cluster`, `state` and `members` come from the command line and may be empty.
+    """
+    document = none_on_error(NotFoundError, lambda: api.get(f"{NODES_PATH}/{name}"))
+    control_plane = tuple(api.iter_objects(NODES_PATH, labels=CONTROL_PLANE_LABEL))
+    others = [item for item in control_plane if item["metadata"]["name"] != name]
+    stored = read_rollout(api)
+    removal = Removal(
+        cluster=_resolve_cluster_name(cluster, [parse_node(item, {}) for item in control_plane]),
+        name=name,
+        node=None if document is None else parse_node(document, {}),
+        control_plane=tuple(parse_node(item, {}) for item in others),
+        pods=() if document is None else list_pods_to_evict(api, name),
+        has_host=none_on_error(NotFoundError, lambda: api.get(f"{HOSTS_PATH}/{name}")) is not None,
+        requests=list_node_requests(api, name),
+        rollout=None if stored is None else stored.rollout,
+    )
+    # The last control-plane node is refused whatever etcd reports.
+    if document is None or not parse_node(document, {}).is_control_plane or not others:
+        return removal
+    etcd = EtcdManager(cluster=removal.cluster, state=state)
+    return replace(
+        removal,
+        members=_plan_member_changes(etcd, _collect_evidence(document, others, etcd, members)),
+        uses_own_api_server=_uses_own_api_server(api, document),
+    )
+
+
+def list_node_requests(api: KubeApi, name: str) -> tuple[str, ...]:
+    """Return the names of the certificate renewal requests that a node created."""
+    return tuple(request.name for request in list_renewal_requests(api) if request.node == name)
+
+
+def _resolve_cluster_name(given: str, control_plane: Sequence[ClusterNode]) -> str:
+    """Return the cluster's name, and check that the kubeconfig and the state store select the same cluster."""
+    reported = next((node.applied.cluster for node in control_plane if node.applied is not None), "")
+    if given and reported and given != reported:
+        raise RefusedError(
+            f"the kubeconfig selects cluster {reported}, but --name or KOPS_CLUSTER_NAME selects {given}",
+            code="another-cluster",
+            hint="select the same cluster with --context and --name",
+        )
+    if not given and not reported:
+        raise SpecError(
+            "cannot determine the cluster's name: no control-plane node reports it",
+            code="usage",
+            hint="pass --name CLUSTER, or set KOPS_CLUSTER_NAME",
+        )
+    return given or reported
+
+
+def _plan_member_changes(etcd: EtcdManager, evidence: MemberEvidence) -> tuple[MemberChange, ...]:
+    clusters = etcd.list_clusters()
+    known = {peer.name for cluster in clusters for peer in cluster.peers}
+    if unknown := sorted(evidence.named - known):
+        raise NotFoundError(f"etcd member {unknown[0]} not found; known members: {', '.join(sorted(known))}")
+    found = [(cluster, find_node_member(cluster, evidence)) for cluster in clusters]
+    return tuple(etcd.plan_change(cluster, member) for cluster, member in found if member is not None)
+
+
+def _collect_evidence(
+    document: Document, others: Sequence[Document], etcd: EtcdManager, members: Collection[str]
+) -> MemberEvidence:
+    node = parse_node(document, {})
+    ready = [item for item in others if parse_node(item, {}).is_ready]
+    return MemberEvidence(
+        named=frozenset(members),
+        addresses=_get_addresses(document).difference(*map(_get_addresses, ready)),
+        hosts=parse_hosts(_read_local_file("/etc/hosts")),
+        member_groups=_read_member_groups(etcd.state, etcd.cluster) if etcd.state else {},
+        group=node.group,
+        has_ready_sibling=any(parse_node(item, {}).group == node.group for item in ready),
+        is_ready=node.is_ready,
+    )
+
+
+def _get_addresses(node: Document) -> frozenset[str]:
+    return normalize_addresses([item["address"] for item in (node.get("status") or {}).get("addresses") or ()])
+
+
+def _read_member_groups(state: str, cluster: str) -> dict[str, str]:
+    store, key = open_store(state, environment=os.environ), f"{cluster}/cluster-completed.spec"
+    if (content := none_on_error(NotFoundError, lambda: store.read(key))) is None:
+        return {}
+    return parse_member_groups(Section("", as_mapping(load_yaml(content, where=key), where=key)), cluster)
+
+
+def _uses_own_api_server(api: KubeApi, node: Document) -> bool:
+    """Return True if this machine is the node, and the client connects to the local API server."""
+    server = try_parse_ip(urlsplit(api.server).hostname or "")
+    boot_id = ((node.get("status") or {}).get("nodeInfo") or {}).get("bootID")
+    is_this_machine = bool(boot_id) and boot_id == _read_local_file("/proc/sys/kernel/random/boot_id").strip()
+    return is_this_machine and server is not None and server.is_loopback
+
+
+def _read_local_file(path: str) -> str:
+    """Return the text of a file, or "" if this workstation does not have it."""
+    try:
+        return Path(path).read_text(errors="replace")
+    except OSError:
+        return ""
