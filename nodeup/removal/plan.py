@@ -163,7 +163,9 @@ def _describe_next_steps(removal: Removal) -> Iterator[str]:
         if change.serves:
             check = f"etcd-manager members {change.etcd} --safe-to-stop {change.member}"
             yield f"Just before you stop the machine, run: {check}"
-    yield "Terminate the machine, or run `nodeup reset` on it. Until then, its kubelet can register the Node again."
+    # `nodeup reset` refuses a machine that is still an etcd member.
+    stop = "Stop the machine" if kept else "Terminate the machine, or run `nodeup reset` on it"
+    yield f"{stop}. Until then, its kubelet can register the Node again."
     if kept:
         yield (
             "A new machine can then take over the etcd members. To shrink the control plane instead, delete the node's "
@@ -172,8 +174,8 @@ def _describe_next_steps(removal: Removal) -> Iterator[str]:
         )
     elif removal.members:
         yield (
-            "Delete the node's entries from etcdClusters[].etcdMembers and run `kops update cluster --yes`. Otherwise "
-            "kops creates their volumes again, and the members can rejoin."
+            "If etcdClusters[].etcdMembers still lists the node, delete its entries and run `kops update cluster "
+            "--yes`. Otherwise, a machine that gets its volumes can become a member again."
         )
     if removal.node is not None and removal.node.is_control_plane:
         yield "The machine has the cluster's CA keys and can renew its own certificates. Erase its disks."
