@@ -41,7 +41,12 @@ class EtcdManager:
 
     def list_clusters(self) -> tuple[EtcdCluster, ...]:
         """Return all etcd clusters. Raise TransientError if one has no current status report."""
-        (status,) = self._run_together([["status"]])
+        try:
+            (status,) = self._run_together([["status"]])
+        except errors.SpecError as error:
+            # etcd-manager's own hint names options that remove-node does not have.
+            error.hint = "set --state or KOPS_STATE_STORE, or run the command as root on a control-plane node"
+            raise
         return tuple(parse_etcd_cluster(item) for item in status.sections("items"))
 
     def plan_change(self, cluster: EtcdCluster, member: EtcdPeer) -> MemberChange:

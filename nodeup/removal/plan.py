@@ -178,7 +178,7 @@ def _describe_next_steps(removal: Removal) -> Iterator[str]:
             "--yes`. Otherwise, a machine that gets its volumes can become a member again."
         )
     if removal.node is not None and removal.node.is_control_plane:
-        yield "The machine has the cluster's CA keys and can renew its own certificates. Erase its disks."
+        yield "The machine has the cluster's CA keys and can renew its own certificates. Erase its root disk."
     else:
         yield (
             "Kubernetes cannot revoke certificates. The kubelet's certificate stays valid for up to 16 months, but is "
