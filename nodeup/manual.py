@@ -134,6 +134,37 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "rollout": """
         # After `kops update cluster --yes`, show what would change on each instance group
         nodeup rollout
+
+        # Update the nodes, and follow the progress
+        nodeup rollout --yes --cluster demo.example.com
+
+        # Reboot the nodes of one group in a safe order
+        nodeup rollout --reboot --instance-group nodes-a --yes --cluster demo.example.com
+
+        # Preview the installation of another release of the agents
+        nodeup rollout --agents https://releases.example.com/node-agents/0.4.0
+        """,
+        "rollout status": """
+        # Show the progress, or why the rollout stopped
+        nodeup rollout status
+
+        # Follow a rollout that another command started
+        nodeup rollout status --watch
+        """,
+        "rollout pause": """
+        # Start no more nodes
+        nodeup rollout pause
+        """,
+        "rollout resume": """
+        # Continue after a pause, or retry the node that failed
+        nodeup rollout resume
+        """,
+        "rollout abort": """
+        # End the rollout after the nodes that are being changed have finished
+        nodeup rollout abort
+
+        # End a rollout that has no coordinator, or that waits for a dead node
+        nodeup rollout abort --force
         """,
         "rollout coordinate": """
         # protokube runs this on control-plane nodes, as the unit nodeup-rollout-coordinator.service
@@ -165,5 +196,8 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "doctor": "problems were found",
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",
+        "rollout": "another rollout is unfinished, or this one was paused or aborted",
+        "rollout status": "the rollout is not complete",
+        "rollout resume": "the rollout was paused or aborted",
     }
 )

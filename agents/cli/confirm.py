@@ -111,6 +111,8 @@ class CommandPlan:
     refused: AgentError | None = None
     #: True if there is nothing to do, in which case no confirmation is needed.
     is_empty: bool = False
+    #: More options for the suggested command, such as one that pins the plan's input.
+    confirm_options: tuple[str, ...] = ()
 
 
 def show_plan_or_confirm(arguments: argparse.Namespace, cluster: str, plan: CommandPlan) -> ExitCode | None:
@@ -123,7 +125,7 @@ def show_plan_or_confirm(arguments: argparse.Namespace, cluster: str, plan: Comm
     mode = get_confirmation_mode(arguments, cluster)
     if mode is ConfirmationMode.PLAN or plan.is_empty:
         confirm_hint = (
-            f"\nTo confirm, add --yes --cluster {cluster}"
+            " ".join((f"\nTo confirm, add --yes --cluster {cluster}", *plan.confirm_options))
             if cluster and plan.refused is None and not plan.is_empty
             else ""
         )

@@ -16,7 +16,7 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
@@ -135,7 +135,7 @@ class KubeApi:
 
     def watch(
         self, path: str, *, timeout: timedelta, fields: str = "", resource_version: str = ""
-    ) -> Iterator[tuple[str, Document]]:
+    ) -> Generator[tuple[str, Document], None, None]:
         """Yield the type and object of each change to a collection, until the server ends the watch after `timeout`.
 
         The types are ADDED, MODIFIED, DELETED and BOOKMARK. Without `resource_version`, the watch starts with an ADDED

@@ -1,18 +1,44 @@
-"""The `nodeup rollout` subcommands, which upgrade and reconfigure a running cluster in place."""
+"""The `nodeup rollout` command line, which upgrades and reconfigures a running cluster in place.
+
+This module defines the options and runs the two internal subcommands. `rollout_start` plans and starts a rollout, and
+`rollout_control` shows and controls one.
+"""
 
 from __future__ import annotations
 
 import argparse
 import os
 
+from agents.cli.confirm import add_confirmation_options
 from agents.cli.core import add_common_options
-from agents.errors import AccessError
+from agents.errors import AccessError, SpecError
 from agents.exit_codes import ExitCode
+from agents.kube.options import add_kubeconfig_option
+
+_DETACH_HELP = "return at once instead of following the rollout"
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options of the plan, and the subcommands."""
     subparsers = parser.add_subparsers(metavar="[COMMAND]", dest="what")
+    _add_plan_options(parser)
+
+    status = _add_subcommand(subparsers, "status", "show the progress of the current or most recent rollout")
+    status.add_argument(
+        "-W", "--watch", action="store_true", default=False, help="print each step until the rollout ends or stops"
+    )
+    pause = _add_subcommand(subparsers, "pause", "let the nodes that have started finish, and start no others")
+    resume = _add_subcommand(subparsers, "resume", "continue a paused rollout, or retry a stopped one")
+    abort = _add_subcommand(subparsers, "abort", "end the rollout; updated nodes keep the new configuration")
+    abort.add_argument(
+        "--force", action="store_true", default=False, help="do not wait for a coordinator or for any node"
+    )
+    for subparser in (resume, abort):
+        subparser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
+    for subparser in (status, pause, resume, abort):
+        subparser.add_argument("--cluster", metavar="CLUSTER", help="fail unless the cluster has this name")
+        add_kubeconfig_option(subparser)
+
     coordinate = _add_subcommand(subparsers, "coordinate", "drive the current rollout; started by protokube")
     coordinate.add_argument(
         "--node-name", default="", metavar="NAME", help="the name of this machine's Node (default: the host name)"
@@ -23,11 +49,59 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Run the selected rollout subcommand."""
+    if arguments.what is not None and arguments.plan:
+        raise SpecError(f"--plan cannot be used with {arguments.what}", code="usage")
     match arguments.what:
+        case None:
+            from nodeup.commands.rollout_start import plan_and_start
+
+            return plan_and_start(arguments)
         case "coordinate":
             return _coordinate(arguments)
-        case _:
+        case "execute":
             return _execute()
+        case _:
+            from nodeup.commands.rollout_control import control_rollout
+
+            return control_rollout(arguments)
+
+
+def _add_plan_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--state",
+        default="",
+        metavar="URL",
+        help="kops' state store (default: KOPS_STATE_STORE, or the store that this control-plane node uses)",
+    )
+    add_kubeconfig_option(parser)
+    parser.add_argument(
+        "--instance-group",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="update only this instance group; may be repeated (default: all groups)",
+    )
+    parser.add_argument("--reboot", action="store_true", help="also drain and reboot every node")
+    parser.add_argument(
+        "--agents", default="", metavar="URL", help="also install the release of these agents that is published here"
+    )
+    for option, text in (
+        ("--health-timeout", "roll a node back if it is not healthy after this duration (default 5m)"),
+        ("--drain-timeout", "stop the rollout if a node is not drained after this duration (default 15m)"),
+        ("--preview-timeout", "wait this long for a node to report what would change (default 2m)"),
+    ):
+        parser.add_argument(option, default="", metavar="DURATION", help=text)
+    parser.add_argument(
+        "--skip-rehearsal", action="store_true", help="do not try the new API server on a copy of a backup first"
+    )
+    add_confirmation_options(parser, subject="to update")
+    parser.add_argument(
+        "--revision",
+        default="",
+        metavar="DIGEST",
+        help="refuse if the state store has changed since the plan that printed this digest",
+    )
+    parser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
 
 
 def _add_subcommand(

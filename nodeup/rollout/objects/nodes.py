@@ -21,6 +21,7 @@ from nodeup.rollout.objects.record import GroupTarget, Rollout
 GROUP_LABEL = "kops.k8s.io/instancegroup"
 #: The kubelet cannot set this label either.
 CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"
+_API_SERVER_LABEL = "node-role.kubernetes.io/api-server"
 #: The Host objects that `kops toolbox enroll` creates for bare-metal workers. They are named after their nodes.
 HOSTS_PATH = "/apis/kops.k8s.io/v1alpha2/namespaces/kops-system/hosts"
 
@@ -34,6 +35,8 @@ class ClusterNode:
     #: The instance group according to a source that the node cannot change, or "" if there is no such source.
     group: str
     is_control_plane: bool = False
+    #: True for a node of a group with the role APIServer.
+    is_api_server: bool = False
     is_ready: bool = True
     #: When the node stopped being Ready, or None if it is Ready or the time is unknown.
     not_ready_since: datetime | None = None
@@ -77,6 +80,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         uid=metadata["uid"],
         group=labels.get(GROUP_LABEL) or host_groups.get(metadata["name"]) or claimed,
         is_control_plane=is_control_plane,
+        is_api_server=_API_SERVER_LABEL in labels and not is_control_plane,
         is_ready=is_ready,
         not_ready_since=datetime.fromisoformat(changed) if changed and not is_ready else None,
         is_cordoned=bool((node.get("spec") or {}).get("unschedulable")),

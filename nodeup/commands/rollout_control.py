@@ -1,0 +1,126 @@
+"""The `nodeup rollout` subcommands status, pause, resume and abort, and the output of a rollout that is followed."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+
+from agents.cli.core import get_common_options, print_result
+from agents.clock import Clock, SystemClock
+from agents.errors import AgentError, RefusedError
+from agents.exit_codes import ExitCode
+from agents.kube.api import KubeApi
+from agents.kube.options import open_cluster_api
+from nodeup.rollout.coordinator import transitions
+from nodeup.rollout.coordinator.cleanup import force_abort
+from nodeup.rollout.coordinator.node_cache import list_nodes
+from nodeup.rollout.coordinator.progress import GroupProgress, summarize_groups
+from nodeup.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.rollout.objects.store import StoredRollout
+from nodeup.rollout.operator.follow import Follower, has_coordinator
+from nodeup.rollout.operator.record import require_rollout, update_rollout
+from nodeup.rollout.operator.status import build_status_document, describe_failure, format_status
+from nodeup.rollout.operator.text import join_lines
+
+
+def control_rollout(arguments: argparse.Namespace) -> ExitCode:
+    """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
+    clock = SystemClock()
+    with open_cluster_api(arguments) as api:
+        stored = require_rollout(api)
+        _verify_cluster_name(arguments, stored.rollout)
+        match arguments.what:
+            case "status":
+                rollout = stored.rollout
+                if arguments.watch:
+                    rollout = _follow(arguments, clock, stored)
+                else:
+                    print_status(arguments, api, clock, rollout)
+                return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE else ExitCode.FINDING
+            case "pause":
+                print_status(arguments, api, clock, update_rollout(api, clock, transitions.pause).rollout)
+            case "resume":
+                return follow_to_end(arguments, api, clock, update_rollout(api, clock, transitions.resume))
+            case _ if arguments.force:
+                print_status(arguments, api, clock, force_abort(api, clock))
+            case _ if arguments.detach:
+                print_status(arguments, api, clock, update_rollout(api, clock, transitions.abort).rollout)
+            case _:
+                _follow(arguments, clock, update_rollout(api, clock, transitions.abort))
+    return ExitCode.OK
+
+
+def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
+    """Follow a rollout that was just started or resumed, unless --detach is given.
+
+    Raises:
+        AgentError: If the rollout stops because of a failure.
+    """
+    if arguments.detach:
+        print_status(arguments, api, clock, stored.rollout)
+        return ExitCode.OK
+    rollout = _follow(arguments, clock, stored)
+    if rollout.phase is RolloutPhase.STOPPED and rollout.failure is not None:
+        raise AgentError(
+            join_lines([f"rollout {rollout.id} stopped: {describe_failure(rollout.failure)}"]),
+            code="rollout-stopped",
+            hint="fix the spec and run nodeup rollout again, or retry with nodeup rollout resume",
+        )
+    return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE else ExitCode.FINDING
+
+
+def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> None:
+    """Print the status of a rollout."""
+    groups = summarize_groups(rollout, list_nodes(api))
+    _print_status(arguments, clock, rollout, groups, is_coordinated=has_coordinator(api, clock, rollout))
+
+
+def _verify_cluster_name(arguments: argparse.Namespace, rollout: Rollout) -> None:
+    expected = arguments.cluster or os.environ.get("KOPS_CLUSTER_NAME")
+    if expected and expected != rollout.cluster:
+        raise RefusedError(
+            f"the kubeconfig points to cluster {rollout.cluster!r}, not to {expected!r}; nothing was changed",
+            code="cluster-name",
+            hint="check --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
+        )
+
+
+def _follow(arguments: argparse.Namespace, clock: Clock, stored: StoredRollout) -> Rollout:
+    """Print progress lines and then the last status. With --json, the lines go to stderr."""
+    stream = sys.stderr if get_common_options(arguments).json else sys.stdout
+
+    def report(line: str) -> None:
+        stream.write(f"{clock.now().astimezone():%H:%M:%S}  {join_lines([line])}\n")
+        stream.flush()
+
+    try:
+        rollout, groups = Follower(lambda: open_cluster_api(arguments), clock, stored, report).run()
+    except KeyboardInterrupt:
+        sys.stderr.write(
+            "\nThe rollout continues without this command.\n"
+            "To follow it:  nodeup rollout status --watch\n"
+            "To pause it:   nodeup rollout pause\n"
+        )
+        raise
+    stream.write("\n")
+    _print_status(arguments, clock, rollout, groups, is_coordinated=False)
+    sys.stdout.flush()
+    return rollout
+
+
+def _print_status(
+    arguments: argparse.Namespace,
+    clock: Clock,
+    rollout: Rollout,
+    groups: Sequence[GroupProgress],
+    *,
+    is_coordinated: bool,
+) -> None:
+    print_result(
+        get_common_options(arguments),
+        "RolloutStatus",
+        build_status_document(rollout, groups, has_coordinator=is_coordinated),
+        format_status(rollout, groups, clock.now(), has_coordinator=is_coordinated),
+    )

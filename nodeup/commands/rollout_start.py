@@ -1,0 +1,174 @@
+"""`nodeup rollout` without a subcommand, which shows the plan of a rollout and starts it after a confirmation."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+
+from agents.cli.confirm import CommandPlan, get_confirmation_mode, show_plan_or_confirm
+from agents.cli.core import get_common_options
+from agents.clock import Clock, SystemClock
+from agents.codec.encode import encode
+from agents.errors import AgentError, BusyError, RefusedError, SpecError, none_on_error
+from agents.exit_codes import ExitCode
+from agents.host.local import LocalHost
+from agents.kube.api import KubeApi
+from agents.kube.options import open_cluster_api
+from agents.values.durations import parse_human_duration
+from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
+from nodeup.commands.rollout_control import follow_to_end, print_status
+from nodeup.load import load_boot_config
+from nodeup.rollout.coordinator.node_cache import list_nodes
+from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, Rollout
+from nodeup.rollout.objects.store import read_rollout
+from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
+from nodeup.rollout.operator.agents_release import resolve_agents_release
+from nodeup.rollout.operator.groups import StoredGroup, compute_plan_digest
+from nodeup.rollout.operator.plan import RolloutPlan, build_plan, find_refusal, format_rollout_id
+from nodeup.rollout.operator.plan_text import format_plan
+from nodeup.rollout.operator.previews import collect_previews
+from nodeup.rollout.operator.record import can_be_replaced, start_rollout
+from nodeup.rollout.operator.selection import find_cohorts, find_skipped_nodes, resolve_cluster_name, select_group_names
+from nodeup.rollout.operator.state_store import read_groups
+
+_DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
+#: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
+_ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Proposal:
+    """A plan together with what it was made from."""
+
+    plan: RolloutPlan
+    #: The cluster's directory in the state store.
+    source: str
+    groups: Mapping[str, StoredGroup]
+    digest: str
+
+
+def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
+    """Show the plan or start the rollout. If another rollout is unfinished, show its status instead."""
+    clock = SystemClock()
+    with open_cluster_api(arguments) as api:
+        previous = read_rollout(api)
+        if previous is not None and not can_be_replaced(previous.rollout):
+            return _show_unfinished(arguments, api, clock, previous.rollout)
+        last = None if previous is None else previous.rollout
+        proposal = _make_proposal(arguments, api, clock, last)
+        if (
+            code := _confirm(arguments, proposal, stopped=last if last and not last.phase.is_final else None)
+        ) is not None:
+            return code
+        started = start_rollout(api, clock, proposal.plan.rollout, proposal.groups, replaces=previous)
+        return follow_to_end(arguments, api, clock, started)
+
+
+def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
+    print_status(arguments, api, clock, rollout)
+    if arguments.yes and not arguments.plan:
+        raise BusyError(
+            f"cannot start a rollout: rollout {rollout.id} is not finished",
+            code="rollout-in-progress",
+            hint="follow it with nodeup rollout status --watch, or end it with nodeup rollout abort",
+        )
+    return ExitCode.FINDING
+
+
+def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, previous: Rollout | None) -> _Proposal:
+    nodes = list_nodes(api)
+    cluster = resolve_cluster_name(arguments.cluster or os.environ.get("KOPS_CLUSTER_NAME", ""), nodes)
+    # Reject --yes without --cluster before any node is asked.
+    get_confirmation_mode(arguments, cluster)
+    selected = select_group_names(arguments.instance_group, nodes)
+    environment = read_unit_environment(LocalHost(), os.environ)
+    source = _locate_cluster(arguments.state, cluster, environment)
+    groups = read_groups(source, cluster, selected, environment)
+    agents = resolve_agents_release(arguments.agents, environment) if arguments.agents else None
+    digest = compute_plan_digest(groups.values(), agents)
+    if arguments.revision and arguments.revision != digest:
+        raise RefusedError(
+            f"the state store, the agents' release or the selected groups have changed since the plan with revision "
+            f"{arguments.revision}; nothing was changed",
+            code="rollout-revision",
+            hint="run the command without --yes and --revision, and review the new plan",
+        )
+    draft = Rollout(
+        id=format_rollout_id(clock.now(), "plan"),
+        cluster=cluster,
+        started=clock.now(),
+        groups=tuple(group.target for group in groups.values()),
+        agents=agents,
+        reboot=arguments.reboot,
+        health_timeout=_parse_timeout(arguments.health_timeout, "--health-timeout", DEFAULT_HEALTH_TIMEOUT),
+        drain_timeout=_parse_timeout(arguments.drain_timeout, "--drain-timeout", DEFAULT_DRAIN_TIMEOUT),
+        needs_rehearsal=not arguments.skip_rehearsal,
+        machines=() if previous is None else previous.machines,
+    )
+    timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
+    with _interrupt_on_termination():
+        previews = collect_previews(api, clock, draft, groups, find_cohorts(draft, nodes), timeout=timeout)
+    plan = build_plan(draft, groups, nodes, previews, find_skipped_nodes(draft, nodes, selected))
+    return _Proposal(plan=plan, source=source, groups=groups, digest=digest)
+
+
+def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rollout | None) -> ExitCode | None:
+    """Show the plan, and return an exit code unless the operator approves it."""
+    plan, refusal = proposal.plan, find_refusal(proposal.plan)
+    text = format_plan(plan, source=proposal.source, stopped=stopped)
+    document = {"cluster": plan.rollout.cluster, "revision": proposal.digest, **encode(plan)}
+    command = CommandPlan(
+        kind="RolloutPlan",
+        document=document | {"refused": None if refusal is None else str(refusal)},
+        text=f"{text}\n",
+        refused=refusal,
+        is_empty=not plan.rollout.groups,
+        confirm_options=("--revision", proposal.digest),
+    )
+    if refusal is not None:
+        # The error alone would not show the details that the operator needs.
+        show_plan_or_confirm(argparse.Namespace(**vars(arguments) | {"plan": True}), plan.rollout.cluster, command)
+        sys.stdout.flush()
+        raise refusal
+    code = show_plan_or_confirm(arguments, plan.rollout.cluster, command)
+    if code is None and arguments.yes and not get_common_options(arguments).json:
+        sys.stdout.write(f"{text}\n\n")
+    return code
+
+
+def _locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
+    """Return the URL of the cluster's directory in the state store."""
+    if state := (option or environment.get("KOPS_STATE_STORE", "")).strip():
+        return f"{state.rstrip('/')}/{cluster}"
+    boot = none_on_error(AgentError, lambda: load_boot_config(read_unit_options(LocalHost()).conf, environment))
+    if boot is None or boot.cluster_name != cluster or boot.config_base.rstrip("/") in {"", _ENROLLED_CONFIG_BASE}:
+        raise SpecError(
+            "cannot find the state store", code="usage", hint="use --state URL or KOPS_STATE_STORE, as with kops"
+        )
+    return boot.config_base.rstrip("/")
+
+
+def _parse_timeout(text: str, option: str, default: timedelta) -> timedelta:
+    timeout = parse_human_duration(text, where=option) if text else default
+    if timeout <= timedelta(0):
+        raise SpecError(f"{option} is {text}, expected a positive duration", code="usage")
+    return timeout
+
+
+@contextmanager
+def _interrupt_on_termination() -> Iterator[None]:
+    """Treat SIGTERM and a closed terminal like Ctrl-C, so that the previews are withdrawn."""
+    numbers = [number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) is signal.SIG_DFL]
+    for number in numbers:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)

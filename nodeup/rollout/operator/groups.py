@@ -1,0 +1,64 @@
+"""An instance group as the state store describes it. No I/O."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from agents.values.versions import Version
+from nodeup.bootstrap.messages import NodeConfig
+from nodeup.rollout.objects.record import GroupTarget
+from nodeup.rollout.objects.task import AgentsRelease
+from nodeup.spec.etcd_manifest import read_etcd_manifest
+from nodeup.spec.node import NodeSpec
+from nodeup.spec.section import Section
+
+#: 128 bits, so that a writer of the state store cannot prepare two contents with the same digest.
+_DIGEST_LENGTH = 32
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredGroup:
+    """The configuration that the state store has for an instance group."""
+
+    target: GroupTarget
+    config: NodeConfig
+    kubernetes_version: Version
+    #: The `spec` of the InstanceGroup, which is empty if the store does not have that object.
+    spec: Section
+    etcd_versions: Mapping[str, Version] = field(default_factory=dict)
+
+
+def resolve_max_unavailable(cluster: Section, group: Section) -> str:
+    """Return a group's rollingUpdate.maxUnavailable. The group's spec overrides the cluster's.
+
+    The default is the one that kops uses if it adds no machines (pkg/instancegroups/settings.go).
+    """
+    values = (spec.section("rollingUpdate").text("maxUnavailable") for spec in (group, cluster))
+    return next(filter(None, values), "1")
+
+
+def find_etcd_versions(spec: NodeSpec) -> dict[str, Version]:
+    """Return the etcd versions that a group's manifests specify, by etcd cluster.
+
+    Only bare metal has the version in the manifest. Elsewhere it is in the backup store, and etcd-manager changes it
+    without a rollout.
+    """
+    manifests = (read_etcd_manifest(spec.manifest(url), where=url) for url in spec.config.texts("etcdManifests"))
+    return {
+        manifest.cluster: Version.parse(manifest.static.etcd_version)
+        for manifest in manifests
+        if manifest.static is not None and manifest.static.etcd_version
+    }
+
+
+def compute_plan_digest(groups: Iterable[StoredGroup], agents: AgentsRelease | None) -> str:
+    """Return the digest of everything that a rollout takes from the state store and from the agents' release."""
+    targets = sorted(
+        (group.target.name, group.target.role.value, group.target.revision, group.target.max_unavailable)
+        for group in groups
+    )
+    content = json.dumps([targets, dict(agents.digests) if agents else None], sort_keys=True)
+    return hashlib.sha256(content.encode()).hexdigest()[:_DIGEST_LENGTH]

@@ -1,0 +1,135 @@
+"""Format the plan of a rollout. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from agents.cli.core import format_table
+from nodeup.rollout.objects.record import Rollout
+from nodeup.rollout.objects.task import Preview
+from nodeup.rollout.operator.plan import CohortPreview, GroupPlan, RolloutPlan, changes_control_plane
+from nodeup.rollout.operator.text import format_names, join_lines
+
+_MACHINE_NOTE = (
+    "A rollout never changes a machine's image, instance type or disks. Nodes do not report their image or disk types,",
+    "so a change to those is listed only for machines that are older than an earlier rollout.",
+)
+_ROLLING_UPDATE_NOTE = (
+    "kops rolling-update cluster will still report the instances as needing an update, because their user data stays",
+    "the same. Running it replaces them.",
+)
+
+
+def format_plan(plan: RolloutPlan, *, source: str, stopped: Rollout | None = None) -> str:
+    """Return the plan as text. `source` is the state store, and `stopped` the rollout that this one would replace."""
+    sections = (
+        (f"Cluster {plan.rollout.cluster}, compared with {source}",),
+        _format_summary(plan.groups),
+        *_format_changes(plan.groups),
+        tuple(_format_new_machines(plan.groups)),
+        tuple(_format_skipped(plan)),
+        ("Version checks failed:", *(f"  {text}" for text in plan.violations)) if plan.violations else (),
+        tuple(_format_procedure(plan)),
+        _format_stopped(stopped, is_replaced=bool(plan.rollout.groups)) if stopped else (),
+        (*_MACHINE_NOTE, *_ROLLING_UPDATE_NOTE) if plan.rollout.groups else (),
+    )
+    return "\n\n".join(join_lines(section) for section in sections if section)
+
+
+def _format_summary(groups: Sequence[GroupPlan]) -> list[str]:
+    rows = [
+        (
+            group.target.name,
+            group.target.role.value,
+            "left out"
+            if group.replace_reasons
+            else f"{sum(len(item.nodes) for item in group.cohorts)} of {group.size}",
+            group.batch_size if group.is_included else None,
+            _summarize_drain(group) if group.is_included else None,
+        )
+        for group in groups
+    ]
+    return format_table(("INSTANCE GROUP", "ROLE", "TO UPDATE", "AT ONCE", "DRAIN"), rows).split("\n") if rows else []
+
+
+def _summarize_drain(group: GroupPlan) -> str:
+    previews = [cohort.preview for cohort in group.cohorts if cohort.preview]
+    if len(previews) < len(group.cohorts):
+        return "unknown"
+    drains = {bool(preview.drain_reasons) for preview in previews}
+    return "some" if len(drains) > 1 else "yes" if True in drains else "no"
+
+
+def _format_changes(groups: Sequence[GroupPlan]) -> Iterator[tuple[str, ...]]:
+    """Yield one section for each distinct change. Groups that differ only by their zone usually share one."""
+    cohorts: dict[tuple[str, ...], list[CohortPreview]] = {}
+    for cohort in (cohort for group in groups for cohort in group.cohorts):
+        lines = _describe_preview(cohort.preview) if cohort.preview else _describe_failure(cohort)
+        cohorts.setdefault(tuple(lines), []).append(cohort)
+    for description, found in cohorts.items():
+        names = ", ".join(dict.fromkeys(cohort.group for cohort in found))
+        nodes = format_names([name for cohort in found for name in cohort.nodes])
+        yield (f"{names} ({nodes}):", *(f"  {line}" for line in description))
+
+
+def _describe_preview(preview: Preview) -> Iterator[str]:
+    for change in preview.settings:
+        yield f"{change.path}: {change.old or '(unset)'} -> {change.new or '(unset)'}"
+    if preview.replace_reasons:
+        yield "cannot be applied in place"
+        return
+    yield f"changes:  {format_names(preview.resources) or 'no file or unit'}"
+    yield f"restarts: {', '.join(preview.restarts) or 'nothing'}"
+    yield f"drain:    {'; '.join(preview.drain_reasons) or 'not needed, pods keep running'}"
+    yield from (f"note:     {note}" for note in preview.notes)
+
+
+def _describe_failure(cohort: CohortPreview) -> Iterator[str]:
+    cause, *details = cohort.failure
+    yield f"the preview on node {cohort.previewed_on} failed: {cause}"
+    yield from (f"  {line}" for line in details)
+
+
+def _format_new_machines(groups: Sequence[GroupPlan]) -> Iterator[str]:
+    if any(group.replace_reasons or group.machine_differences for group in groups):
+        yield "These changes need new machines (kops rolling-update cluster --instance-group NAME --yes):"
+    for group in groups:
+        yield from (f"  {group.target.name}: {reason} (the group is left out)" for reason in group.replace_reasons)
+        for difference in group.machine_differences:
+            yield f"  {group.target.name}: {difference.reason} ({format_names(difference.nodes)})"
+
+
+def _format_skipped(plan: RolloutPlan) -> Iterator[str]:
+    if plan.skipped:
+        yield "Skipped nodes:"
+    for skipped in plan.skipped:
+        yield f"  {format_names(skipped.nodes)}: {skipped.reason}"
+        yield f"    fix: {skipped.fix}"
+
+
+def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
+    rollout = plan.rollout
+    if not rollout.groups:
+        is_current = not plan.skipped and not any(group.cohorts for group in plan.groups)
+        yield "All nodes are up to date." if is_current else "There is no node that a rollout can update."
+        return
+    if rollout.agents is not None:
+        for architecture, url in rollout.agents.urls.items():
+            yield f"The agents are replaced with {url} (SHA-256 {rollout.agents.digests[architecture]})."
+    if rollout.reboot:
+        yield "Each node is rebooted."
+    if rollout.needs_rehearsal:
+        yield "First, the new API server is rehearsed on a copy of a new backup."
+    elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
+        yield "The rehearsal is skipped."
+    yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
+
+
+def _format_stopped(stopped: Rollout, *, is_replaced: bool) -> tuple[str, ...]:
+    cause = f" at node {stopped.failure.node}: {stopped.failure.message}" if stopped.failure else ""
+    advice = (
+        "This plan replaces that rollout. To retry it instead, run: nodeup rollout resume"
+        if is_replaced
+        else "To end that rollout, run: nodeup rollout abort"
+    )
+    return (f"Rollout {stopped.id} stopped{cause}", advice)

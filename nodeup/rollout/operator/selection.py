@@ -1,0 +1,133 @@
+"""Select the cluster, the instance groups and the nodes that a rollout covers. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from agents.errors import NotFoundError, RefusedError, SpecError
+from nodeup.rollout.objects.nodes import GROUP_LABEL, ClusterNode, is_up_to_date
+from nodeup.rollout.objects.record import Rollout
+
+#: The name becomes part of a URL in the state store, and may come from a node's annotation.
+_CLUSTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cohort:
+    """The nodes of one instance group that need the rollout and run the same revision.
+
+    The rollout changes the same things on all of them, so one preview is enough.
+    """
+
+    group: str
+    revision: str
+    #: In the order in which they are asked for a preview.
+    nodes: tuple[ClusterNode, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SkippedNodes:
+    """Nodes that a rollout cannot update, for the same reason."""
+
+    nodes: tuple[str, ...]
+    reason: str
+    fix: str
+
+
+def resolve_cluster_name(given: str, nodes: Sequence[ClusterNode]) -> str:
+    """Return the name of the cluster that `nodes` belong to. `given` is the operator's value, or "".
+
+    Control-plane nodes take precedence, because a worker can report any name.
+
+    Raises:
+        RefusedError: If the nodes report a name other than `given`.
+        SpecError: If the name is unknown or invalid.
+    """
+    reporting = [node for node in nodes if node.applied is not None]
+    trusted = [node for node in reporting if node.is_control_plane] or reporting
+    reported = sorted({node.applied.cluster for node in trusted if node.applied is not None})
+    if given and reported and given not in reported:
+        raise RefusedError(
+            f"the kubeconfig points to cluster {reported[0]!r}, not to {given!r}; nothing was changed",
+            code="cluster-name",
+            hint="check --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
+        )
+    if not given and len(reported) != 1:
+        raise SpecError(
+            f"cannot determine the cluster's name: its nodes report {' and '.join(map(repr, reported)) or 'none'}",
+            code="usage",
+            hint="use --cluster NAME or KOPS_CLUSTER_NAME",
+        )
+    name = given or reported[0]
+    if not _CLUSTER_NAME.fullmatch(name):
+        raise SpecError(f"invalid cluster name {name!r}: expected a DNS name such as demo.example.com", code="usage")
+    return name
+
+
+def select_group_names(requested: Collection[str], nodes: Sequence[ClusterNode]) -> frozenset[str]:
+    """Return the requested instance groups, or all groups that have nodes. Raise NotFoundError for an unknown one."""
+    known = frozenset(node.group for node in nodes if node.group)
+    if unknown := sorted(set(requested) - known):
+        raise NotFoundError(
+            f"no node belongs to instance group {unknown[0]}",
+            hint=f"the groups with nodes are: {', '.join(sorted(known)) or 'none'}",
+        )
+    return frozenset(requested) or known
+
+
+def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode]) -> tuple[Cohort, ...]:
+    """Return the nodes that a rollout would update."""
+    groups = {group.name: group for group in rollout.groups}
+    members: dict[tuple[str, str], list[ClusterNode]] = {}
+    for node in sorted(nodes, key=lambda node: (not node.is_ready, bool(node.task), node.is_cordoned, node.name)):
+        group = groups.get(node.group)
+        if group and node.applied and _is_available(node) and not is_up_to_date(node, group, rollout):
+            members.setdefault((node.group, node.applied.revision), []).append(node)
+    return tuple(
+        Cohort(group=group, revision=revision, nodes=tuple(found))
+        for (group, revision), found in sorted(members.items())
+    )
+
+
+def find_skipped_nodes(
+    rollout: Rollout, nodes: Sequence[ClusterNode], selected: Collection[str]
+) -> tuple[SkippedNodes, ...]:
+    """Return the nodes that cannot be updated, among those of the `selected` groups and those without a group."""
+    names: dict[tuple[str, str], list[str]] = {}
+    for node in nodes:
+        if (not node.group or node.group in selected) and (cause := _explain_skip(rollout, node)):
+            names.setdefault(cause, []).append(node.name)
+    return tuple(SkippedNodes(nodes=tuple(found), reason=reason, fix=fix) for (reason, fix), found in names.items())
+
+
+def _explain_skip(rollout: Rollout, node: ClusterNode) -> tuple[str, str] | None:
+    """Return the reason and the fix, or None if the node is not skipped."""
+    if node.applied is None:
+        return (
+            "the node's agents do not report a configuration",
+            "check protokube on the node; if it runs an older release or upstream's agents, replace the machine once",
+        )
+    if not node.group:
+        return (
+            f"the Node has no label {GROUP_LABEL}; it claims to be in {node.applied.instance_group}",
+            f"if that is correct, run: kubectl label node NODE {GROUP_LABEL}=GROUP",
+        )
+    group = next((group for group in rollout.groups if group.name == node.group), None)
+    if group is None:
+        return (
+            f"the state store has no configuration for instance group {node.group}",
+            "run kops update cluster --yes, or remove the node if its group was deleted",
+        )
+    if not _is_available(node) and not is_up_to_date(node, group, rollout):
+        return (
+            "the node is not Ready",
+            "run nodeup doctor on the node; if it recovers too late for this rollout, run nodeup rollout again",
+        )
+    return None
+
+
+def _is_available(node: ClusterNode) -> bool:
+    """Return True if the coordinator starts on this node. A NotReady control-plane node is even updated first."""
+    return node.is_ready or node.is_control_plane

@@ -1,0 +1,117 @@
+"""Read the configuration of instance groups from kops' state store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+
+from agents.codec.documents import as_mapping, load_yaml
+from agents.errors import NotFoundError, SpecError, none_on_error
+from agents.stores.url import open_blob
+from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
+from nodeup.rollout.objects.configuration import compute_revision
+from nodeup.rollout.objects.record import GroupTarget
+from nodeup.rollout.operator.groups import StoredGroup, find_etcd_versions, resolve_max_unavailable
+from nodeup.spec.boot import BootConfig, CloudProvider, Role
+from nodeup.spec.section import Section
+
+#: The roles as an InstanceGroup spells them. kops stores the control-plane role as "Master".
+_ROLES = {
+    "Master": Role.CONTROL_PLANE,
+    "ControlPlane": Role.CONTROL_PLANE,
+    "APIServer": Role.API_SERVER,
+    "Node": Role.NODE,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Cluster:
+    spec: Section
+    #: The boot configuration of the cluster's nodes, without an instance group.
+    boot: BootConfig
+
+
+def read_groups(
+    url: str, cluster_name: str, names: Iterable[str], environment: Mapping[str, str]
+) -> dict[str, StoredGroup]:
+    """Return those of the named instance groups that exist. `url` is the cluster's directory in the state store.
+
+    `kops delete instancegroup` leaves the group's nodeupconfig.yaml behind, so a group without an InstanceGroup object
+    counts as deleted. A store that has none of these objects is read with default settings.
+
+    Raises:
+        NotFoundError: If the store has none of the groups.
+    """
+    cluster, names = _read_cluster(url, cluster_name, environment), sorted(names)
+    with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="groups") as pool:
+        objects = pool.map(lambda name: _read_object(f"{url}/instancegroup/{name}", environment), names)
+        specs = {name: found.section("spec") for name, found in zip(names, objects, strict=True) if found}
+        specs = specs or dict.fromkeys(names, Section("spec", {}))
+        groups = pool.map(lambda name: _read_group(cluster, name, specs[name], environment), specs)
+        result = {group.target.name: group for group in groups if group is not None}
+    if names and not result:
+        raise NotFoundError(
+            f"{url} has no configuration for instance group {' or '.join(names[:3])}",
+            hint="check --state or KOPS_STATE_STORE, and run kops update cluster --yes",
+        )
+    return result
+
+
+def _read_cluster(url: str, name: str, environment: Mapping[str, str]) -> _Cluster:
+    """Read the completed spec, which `kops update cluster` writes together with the groups' configurations."""
+    document = _read_object(f"{url}/cluster-completed.spec", environment) or _read_object(f"{url}/config", environment)
+    spec = document.section("spec")
+    # kops marks bare metal with a label, and leaves cloudProvider empty.
+    cloud = document.section("metadata").section("labels").text("alpha.kops.k8s.io/cloud") or spec.text("cloudProvider")
+    boot = BootConfig(
+        cloud=next((provider for provider in CloudProvider if provider.value == cloud), CloudProvider.METAL),
+        cluster_name=name,
+        instance_group="",
+        role=Role.NONE,
+        # A revision includes the URLs of the manifests, so they must be spelled as in the nodes' user data.
+        config_base=spec.text("configBase") or url,
+        config_server=None,
+        config_hash="",
+        api_server_addresses=(),
+        etcd_addresses=(),
+    )
+    return _Cluster(spec=spec, boot=boot)
+
+
+def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mapping[str, str]) -> StoredGroup | None:
+    """Return a group, or None if kops has not written its configuration."""
+    roles = (_ROLES[spec.text("role")],) if spec.text("role") in _ROLES else dict.fromkeys(_ROLES.values())
+    boots = (replace(cluster.boot, instance_group=name, role=role) for role in roles)
+    boot = next((boot for boot in boots if _exists(boot.config_url, environment)), None)
+    if boot is None:
+        return None
+    config = load_group_config(boot, environment)
+    node = decode_node_config(boot, config, where=boot.config_url)
+    if node.cluster_name != boot.cluster_name:
+        raise SpecError(
+            f"{boot.config_url} belongs to cluster {node.cluster_name}, not to {boot.cluster_name}",
+            hint="check --state or KOPS_STATE_STORE",
+        )
+    max_unavailable = resolve_max_unavailable(cluster.spec, spec)
+    return StoredGroup(
+        target=GroupTarget(
+            name=name, role=boot.role, revision=compute_revision(config), max_unavailable=max_unavailable
+        ),
+        config=config,
+        kubernetes_version=node.kubernetes_version,
+        spec=spec,
+        etcd_versions=find_etcd_versions(node),
+    )
+
+
+def _read_object(url: str, environment: Mapping[str, str]) -> Section:
+    """Return a kops API object, or an empty section if it does not exist."""
+    store, key = open_blob(url, environment=environment)
+    content = none_on_error(NotFoundError, lambda: store.read(key))
+    return Section("", {} if content is None else as_mapping(load_yaml(content, where=url), where=url))
+
+
+def _exists(url: str, environment: Mapping[str, str]) -> bool:
+    store, key = open_blob(url, environment=environment)
+    return store.exists(key)
