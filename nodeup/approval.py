@@ -42,7 +42,7 @@ class ConfigSource:
 def read_origin(source: ConfigSource) -> ConfigOrigin:
     """Identify the configuration that user data selects now, without using the network."""
     boot = source.boot
-    local = None if boot.config_hash else _read_local_config(source)
+    local = _read_local_config(source)
     return ConfigOrigin(
         cluster=boot.cluster_name,
         instance_group=boot.instance_group,
@@ -78,9 +78,10 @@ def load_approved_spec(source: ConfigSource, config: NodeConfig) -> NodeSpec:
 
 
 def _read_local_config(source: ConfigSource) -> bytes | None:
-    """Return the configuration in the machine's bundle or local directory, or None if it has neither."""
+    """Return the configuration in the machine's bundle or local directory if user data has no hash, or else None."""
     boot = source.boot
-    if boot.config_server is not None or not (boot.has_local_config or source.open_bundle is not None):
+    is_local = boot.has_local_config or source.open_bundle is not None
+    if boot.config_hash or boot.config_server is not None or not is_local:
         return None
     directory, key = split_blob_url(boot.config_url)
     return source.open(directory).read(key)

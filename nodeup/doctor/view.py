@@ -170,11 +170,11 @@ class ConfigurationView:
     #: The state store's URL and any problem with reading it. None for a node that gets its configuration from
     #: kops-controller.
     store: Observed[EndpointCheck | None] = NOT_CHECKED
-    #: The configuration hash in user data, and the hash of the configuration in the state store. Either is "" if there
-    #: is nothing to compare.
+    #: The configuration hash from the last rollout or else from user data, and the hash of the configuration in the
+    #: state store. Either is "" if there is nothing to compare.
     wanted_hash: Observed[str] = NOT_CHECKED
     stored_hash: Observed[str] = NOT_CHECKED
-    #: Whether the machine has a valid saved copy of the configuration that matches user data.
+    #: Whether the machine has a valid saved copy of the configuration with the wanted hash.
     has_saved_copy: Observed[bool] = NOT_CHECKED
     #: Operations that a nodeup run started but did not finish.
     pending: Observed[tuple[str, ...]] = NOT_CHECKED

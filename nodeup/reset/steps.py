@@ -45,6 +45,8 @@ NODE_DIRECTORIES = (
 IMAGE_DIRECTORIES = ("/var/lib/containerd", "/var/cache/nodeup")
 #: The units that run nodeup at boot.
 NODEUP_UNITS = ("kops-configuration.service", "nodeup.service")
+#: The prefix of the transient units in which nodeup does the work of a rollout.
+_ROLLOUT_UNIT_PREFIX = "nodeup-rollout-"
 #: Units in the order in which they are stopped. A unit that starts other units comes before them. Instances of a
 #: template are stopped in the order found.
 UNIT_STOP_ORDER = (
@@ -52,6 +54,8 @@ UNIT_STOP_ORDER = (
     # Stop protokube before its fallback proxy (protokube-spare), to which it hands over the API server load balancer's
     # port. Stop the proxy's socket before its service, or the socket would start the service again.
     "protokube.service", "protokube-spare.socket", "protokube-spare.service",
+    # protokube would start a rollout's units again.
+    _ROLLOUT_UNIT_PREFIX,
 )  # fmt: skip
 #: The container runtime, which is stopped after its pods are removed.
 RUNTIME_UNIT = "containerd.service"
@@ -115,7 +119,8 @@ class ResetView:
 class StopUnit:
     """A step that stops and disables a unit.
 
-    A template instance is only stopped. A mount unit is only disabled, so it stays mounted until the next boot.
+    A template instance or transient unit is only stopped. A mount unit is only disabled, so it stays mounted until the
+    next boot.
     """
 
     unit: str
@@ -130,7 +135,8 @@ class StopUnit:
         """The command that performs the step."""
         if self.unit.endswith(".mount"):
             return ("systemctl", "disable", self.unit)
-        return ("systemctl", "stop", self.unit) if "@" in self.unit else ("systemctl", "disable", "--now", self.unit)
+        only_stops = "@" in self.unit or self.unit.startswith(_ROLLOUT_UNIT_PREFIX)
+        return ("systemctl", "stop", self.unit) if only_stops else ("systemctl", "disable", "--now", self.unit)
 
 
 @dataclass(frozen=True, slots=True)

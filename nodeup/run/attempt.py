@@ -12,7 +12,7 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from nodeup.assets.download import DISK_FULL
 from nodeup.assets.prune import collect_used_cache_names, free_cache_space, prune_cache
-from nodeup.bootstrap.state import save_config_copy, try_read_config_copy
+from nodeup.bootstrap.state import compute_config_hash, save_config_copy, try_read_config_copy
 from nodeup.engine.converge import ConvergeResult, StepStatus, converge
 from nodeup.engine.graph import StepGraph
 from nodeup.engine.history import KEPT_RUNS, RecordedRun, generate_run_id, prune_history, read_last_run_id, read_runs
@@ -80,9 +80,9 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     progress.report_warnings(session.warnings)
     graph = session.graph if choose is None else choose(session)
     _save_config(session, is_whole_plan=choose is None)
-    recorder.run = replace(
-        recorder.run, config_hash=session.spec.boot.config_hash, node=session.spec.boot.instance_group
-    )
+    boot = session.spec.boot
+    config_hash = boot.config_hash if session.approval is None else compute_config_hash(session.config.content)
+    recorder.run = replace(recorder.run, config_hash=config_hash, node=boot.instance_group)
     progress.start_phase(
         "apply", f"{len(graph.steps)} steps for {session.spec.boot.instance_group} of {session.spec.cluster_name}"
     )

@@ -11,6 +11,7 @@ from agents.errors import NotFoundError
 from agents.host.protocol import Host
 from agents.host.reading import read_host_text, read_text_if_exists
 from agents.stores.url import open_blob
+from nodeup.approval import ConfigSource, find_approval
 from nodeup.bootstrap.state import compute_config_hash, try_read_config_copy
 from nodeup.doctor.collectors.probes import LONG_PROBE_TIMEOUT_SECONDS, call_with_timeout
 from nodeup.doctor.view import ConfigurationView, EndpointCheck
@@ -47,17 +48,27 @@ def collect_configuration(
         if reads_store and boot.config_server is None and boot.config_url
         else None
     )
+    approved_hash = "" if store is None else try_observe(lambda: _read_approved_hash(host, boot, environment))
     return ConfigurationView(
         boot_problem="",
         store=None
         if store is None
         else EndpointCheck(purpose="the state store", address=boot.config_url, problem=store.problem),
-        wanted_hash=boot.config_hash,
+        wanted_hash=approved_hash or boot.config_hash,
         stored_hash="" if store is None else store.digest,
-        has_saved_copy=try_read_config_copy(host, boot) is not None,
+        has_saved_copy=bool(approved_hash) or try_read_config_copy(host, boot) is not None,
         pending=pending,
         hold=shown_hold,
     )
+
+
+def _read_approved_hash(host: Host, boot: BootConfig, environment: Mapping[str, str]) -> str:
+    """Return the hash of the configuration from a rollout, or "" if there is none to compare with the store."""
+    if boot.has_local_config and not boot.config_hash:
+        # The store is the directory of an enrolled machine, which a rollout does not update.
+        return ""
+    approval = find_approval(host, ConfigSource(boot=boot, environment=environment))
+    return "" if approval is None else compute_config_hash(approval.config.content)
 
 
 def _check_stored_config(boot: BootConfig, environment: Mapping[str, str]) -> StoredConfigCheck:

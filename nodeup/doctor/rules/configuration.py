@@ -39,16 +39,16 @@ def check_state_store(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 
 def check_config_hash(view: NodeView) -> Iterator[DiagnosedProblem]:
-    """Report a configuration in the state store that does not match the hash in user data."""
+    """Report a configuration in the state store that is not the one that this machine expects."""
     expected, stored = view.configuration.wanted_hash, view.configuration.stored_hash
     if isinstance(expected, Unknown) or isinstance(stored, Unknown) or not expected or not stored or expected == stored:
         return
-    evidence = f"user data expects {expected}, the store has {stored}"
+    evidence = f"this machine expects {expected}, the store has {stored}"
     if view.configuration.has_saved_copy is True:
         yield warning_problem(
             "the configuration in the state store has changed; this machine keeps working with its saved copy",
             evidence=evidence,
-            fix="kops rolling-update cluster --yes replaces this machine with one that has the new configuration",
+            fix="apply it in place with `nodeup rollout`, or replace this machine (kops rolling-update cluster --yes)",
         )
         return
     yield critical_problem(
@@ -58,9 +58,9 @@ def check_config_hash(view: NodeView) -> Iterator[DiagnosedProblem]:
         ),
         evidence=evidence,
         fix=(
-            "if the state store is a versioned S3 bucket, `nodeup apply` recovers the original; otherwise replace "
-            "this machine (kops rolling-update cluster), or copy NodeupConfigHash from the instance group's current "
-            "user data into kube_env.yaml"
+            "if the state store is a versioned S3 bucket, `nodeup apply` recovers the original; otherwise update this "
+            "machine in place (nodeup rollout), replace it (kops rolling-update cluster), or copy NodeupConfigHash "
+            "from the instance group's current user data into kube_env.yaml"
         ),
     )
 

@@ -51,13 +51,13 @@ _NEXT_TASK_POLL_INTERVAL = timedelta(milliseconds=250)
 _BOOT_UNIT_PATIENCE = timedelta(minutes=1)
 
 
-def execute_pending_task(options: SessionOptions, *, clock: Clock | None = None) -> None:
+def execute_pending_task(options: SessionOptions, *, host: Host | None = None, clock: Clock | None = None) -> None:
     """Finish an interrupted task, then perform the tasks that the Node announces until there is none.
 
     Raises:
         AgentError: If the API server cannot be reached to read or report a task. protokube then starts nodeup again.
     """
-    host, clock = open_host(options), clock or SystemClock()
+    host, clock = host or open_host(options), clock or SystemClock()
     journal = _read_valid_journal(host)
     name = read_node_name(host) if journal is None else journal.task.node
     with closing(OwnNode(host, clock, name)) as node:

@@ -80,9 +80,14 @@ class Trial:
         while (step := self._choose_step(journal)) is not TrialStep.REPORT:
             try:
                 journal = self._record_start(step, journal)
-                journal = write_journal(self.host, self._perform(step, journal))
+                journal = self._perform(step, journal)
             except Exception as error:  # noqa: BLE001 - every failure must end in a rollback or a final status
-                journal = self._record_error(step, journal, describe_exception(error))
+                journal = _add_error(journal, step, describe_exception(error))
+            try:
+                write_journal(self.host, journal)
+            except AgentError as error:
+                # If the disk is full, a rollback must still run. After a crash, the last step would only be repeated.
+                log.warning("cannot update the task's journal: %s", error)
         return journal
 
     def _choose_step(self, journal: Journal) -> TrialStep:
@@ -103,15 +108,6 @@ class Trial:
             self._write_approval(TRIAL_FILE, journal, boot_id=boot_id)
             rebooted = replace(journal, phase=TrialPhase.APPLYING, boot_id=boot_id, has_rebooted=True)
             return write_journal(self.host, rebooted)
-        return journal
-
-    def _record_error(self, step: TrialStep, journal: Journal, error: Outcome) -> Journal:
-        if step in _FINAL_STEP_FAILURES:
-            journal = finish(journal, TaskPhase.FAILED, f"{_FINAL_STEP_FAILURES[step]}: {error.message}", error.details)
-        else:
-            journal = start_rollback(journal, error.message, error.details)
-        # If the disk is full, the rollback must still run, and may free the space.
-        none_on_error(AgentError, lambda: write_journal(self.host, journal))
         return journal
 
     def _perform(self, step: TrialStep, journal: Journal) -> Journal:  # noqa: PLR0911 - one return for each step
@@ -157,6 +153,8 @@ class Trial:
         return finish_applying(journal, now_seconds=self.clock.monotonic())
 
     def _reboot(self, journal: Journal) -> Journal:
+        # Without this record, the next boot would count as a power cut.
+        write_journal(self.host, journal)
         self._write_approval(TRIAL_FILE, journal, boot_id=NEXT_BOOT)
         self.report("rebooting")
         self.machine.reboot()
@@ -204,3 +202,9 @@ class Trial:
         config = unpack_configuration(journal.configuration, revision=journal.task.revision)
         approval = Approval(origin=self.read_origin(), config=config, task=journal.task.id, boot_id=boot_id)
         write_approval(self.host, path, approval)
+
+
+def _add_error(journal: Journal, step: TrialStep, error: Outcome) -> Journal:
+    if step in _FINAL_STEP_FAILURES:
+        return finish(journal, TaskPhase.FAILED, f"{_FINAL_STEP_FAILURES[step]}: {error.message}", error.details)
+    return start_rollback(journal, error.message, error.details)

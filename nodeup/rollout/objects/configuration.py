@@ -6,8 +6,9 @@ import hashlib
 import json
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from agents.codec.documents import load_yaml
 from agents.codec.encode import encode
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import SpecError, VerificationError
@@ -29,8 +30,13 @@ class _Document:
 
 
 def compute_revision(config: NodeConfig) -> str:
-    """Return the hexadecimal SHA-256 of a configuration together with its secrets, manifests and CA certificates."""
-    return hashlib.sha256(json.dumps(encode(_to_document(config)), sort_keys=True).encode()).hexdigest()
+    """Return the hexadecimal SHA-256 of a configuration together with its secrets, manifests and CA certificates.
+
+    The formatting of the configuration does not count. On bare metal, kops-controller sends workers as JSON what the
+    state store has as YAML.
+    """
+    document = replace(_to_document(config), content=_normalize(config.content))
+    return hashlib.sha256(json.dumps(encode(document), sort_keys=True).encode()).hexdigest()
 
 
 def pack_configuration(config: NodeConfig) -> bytes:
@@ -61,6 +67,13 @@ def unpack_configuration(packed: bytes, *, revision: str) -> NodeConfig:
     if (actual := compute_revision(config)) != revision:
         raise VerificationError(f"the configuration has revision {actual[:12]}, but {revision[:12]} was approved")
     return config
+
+
+def _normalize(content: bytes) -> bytes:
+    try:
+        return json.dumps(load_yaml(content, where="nodeup config"), sort_keys=True).encode()
+    except (SpecError, TypeError):
+        return content
 
 
 def _to_document(config: NodeConfig) -> _Document:

@@ -450,3 +450,19 @@ def test_certificate_renewal_does_not_replace_saved_config_that_matches_user_dat
     assert node.worker().get_node_config().content == CONFIG.encode()
 
     assert get_not_after(node.certificate("kubelet")) > first
+
+
+def test_node_with_an_approved_configuration_renews_aging_certificates_without_taking_a_configuration(
+    node: Node,
+) -> None:
+    node.join()
+    old = node.certificate("kubelet")
+    node.worker().renew_aging_certificates()
+    assert node.controller.statuses == [200, 200]
+    node.clock.advance(timedelta(days=400))
+
+    node.with_unreachable_controller().worker().renew_aging_certificates()
+    node.worker().renew_aging_certificates()
+
+    assert node.certificate("kubelet") != old
+    assert not node.controller.requests[-1].get("includeNodeConfig")

@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from agents.clock import SystemClock
+from agents.host.rooted import RootedHost
 from nodeup.bootstrap.state import CONFIG_COPY
+from nodeup.status.lock import hold_apply_lock
 from tests.support.node_directory import Node
 
 
@@ -43,3 +46,8 @@ def test_saved_config_copy_is_readable_only_by_root_and_has_no_private_keys(node
     keysets = json.loads(path.read_text())["copy"]["publicKeysets"]
     assert "kubernetes-ca" in keysets
     assert not [name for name, text in keysets.items() if b"privateMaterial" in base64.b64decode(text)]
+
+
+def test_trial_apply_runs_under_the_lock_of_its_task(applied: Node) -> None:
+    with hold_apply_lock(RootedHost(applied.root), SystemClock()):
+        assert applied.apply("--trial", "--max-time=600s").stdout.rstrip().endswith("success")

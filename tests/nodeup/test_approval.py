@@ -1,0 +1,229 @@
+"""Tests for the configuration that a node uses after a rollout, and for the revision that the node reports."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+import yaml
+
+from agents.errors import VerificationError
+from agents.host.rooted import RootedHost
+from agents.pki.keypair import generate_rsa_key
+from agents.pki.keyset import Keyset
+from agents.secret import Secret
+from agents.stores.url import open_store
+from examples.state_store.assets import find_assets
+from examples.state_store.keysets import make_keysets
+from examples.state_store.stand_ins import write_stub_assets
+from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
+from nodeup.approval import read_origin
+from nodeup.bootstrap.approved import APPROVED_FILE, NEXT_BOOT, TRIAL_FILE, Approval, write_approval
+from nodeup.bootstrap.messages import NodeConfig
+from nodeup.bootstrap.state import CONFIG_COPY, compute_config_hash, save_config_copy
+from nodeup.doctor.collectors.configuration import collect_configuration
+from nodeup.facts.machine_identity import BOOT_ID, read_boot_instance
+from nodeup.load import load_boot_config, load_group_config
+from nodeup.rollout.node.applied import publish_trial, read_applied_configuration, record_complete_apply
+from nodeup.rollout.objects.configuration import compute_revision
+from nodeup.session import NodeSession, SessionOptions, open_config_source, open_session
+from nodeup.spec.boot import BootConfig
+from tests.support.node_directory import OS_RELEASE
+
+CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
+
+
+@dataclass(frozen=True)
+class Machine:
+    directory: Path
+    group: str
+
+    @property
+    def host(self) -> RootedHost:
+        return RootedHost(self.directory / "root")
+
+    @property
+    def options(self) -> SessionOptions:
+        conf = self.directory / "boot" / self.group / "kube_env.yaml"
+        return SessionOptions(conf=str(conf), environment={}, root=self.directory / "root")
+
+    @property
+    def boot(self) -> BootConfig:
+        return load_boot_config(self.options.conf, {})
+
+    @property
+    def stored_file(self) -> Path:
+        return next(self.directory.glob(f"store/igconfig/*/{self.group}/nodeupconfig.yaml"))
+
+    def edit_user_data(self, **fields: object) -> None:
+        conf = Path(self.options.conf)
+        conf.write_text(yaml.safe_dump(yaml.safe_load(conf.read_text()) | fields))
+
+    def load_stored(self) -> NodeConfig:
+        return load_group_config(replace(self.boot, config_base=f"file://{self.directory}/store"), {})
+
+    def approve(self, path: str = APPROVED_FILE, *, level: int = 4, boot_id: str = "") -> NodeConfig:
+        stored = self.load_stored()
+        config = replace(stored, content=stored.content.replace(b"logLevel: 2", f"logLevel: {level}".encode()))
+        origin = read_origin(open_config_source(self.host, self.options))
+        write_approval(self.host, path, Approval(origin=origin, config=config, boot_id=boot_id))
+        return config
+
+    def open(self) -> NodeSession:
+        return open_session(self.options)
+
+    def get_log_level(self) -> int | None:
+        return self.open().spec.kubelet.number("logLevel")
+
+
+@pytest.fixture(scope="module")
+def keysets() -> dict[str, Keyset]:
+    return dict(make_keysets(datetime.now(UTC)))
+
+
+@pytest.fixture
+def machine(tmp_path: Path, keysets: dict[str, Keyset]) -> Machine:
+    write_stub_assets(tmp_path / "assets", kubernetes_version="1.34.0")
+    cluster = build_example_cluster(
+        "demo.example.com",
+        base=f"file://{tmp_path}/store",
+        now=datetime.now(UTC),
+        kubernetes_version="1.34.0",
+        assets=find_assets(tmp_path / "assets", "http://127.0.0.1:1"),
+    )
+    store = open_store(cluster.base, environment={})
+    write_boot_configs(tmp_path / "boot", write_state_store(store, cluster, keysets=keysets))
+    store.write("secrets/dockerconfig", b'{"Data": "e30="}')
+    store.write("secrets/admin", b'{"Data": "dG9rZW4="}')
+    (tmp_path / "root/etc").mkdir(parents=True)
+    (tmp_path / "root/etc/os-release").write_text(OS_RELEASE)
+    (tmp_path / "root/etc/hostname").write_text("cp-a\n")
+    return Machine(tmp_path, CONTROL_PLANE)
+
+
+def make_worker(machine: Machine, keysets: dict[str, Keyset], *, as_json: bool = False) -> Machine:
+    """Return a worker with kops-controller's saved response (kops cmd/kops-controller/pkg/server/node_config.go)."""
+    worker = replace(machine, group=WORKERS)
+    ca = keysets["kubernetes-ca"].items[0].certificate_pem.decode()
+    worker.edit_user_data(ConfigServer={"servers": ["https://127.0.0.1:1/"], "CACertificates": ca})
+    content = worker.stored_file.read_bytes()
+    served = json.dumps(yaml.safe_load(content)).encode() if as_json else content
+    response = NodeConfig(content=served, secrets={"dockerconfig": Secret(b"{}")})
+    save_config_copy(worker.host, worker.boot, response, now=datetime.now(UTC))
+    return worker
+
+
+def report_revision(machine: Machine) -> str:
+    record_complete_apply(machine.open())
+    applied = read_applied_configuration(machine.host)
+    assert applied is not None
+    return applied.revision
+
+
+@pytest.mark.parametrize("has_hash", [True, False])
+@pytest.mark.parametrize("is_worker", [True, False])
+def test_new_node_reports_the_revision_of_its_group_in_the_store(
+    machine: Machine, keysets: dict[str, Keyset], is_worker: bool, has_hash: bool
+) -> None:
+    # On bare metal, where user data has no hash, kops-controller serves JSON.
+    machine = make_worker(machine, keysets, as_json=not has_hash) if is_worker else machine
+    if not has_hash:
+        machine.edit_user_data(NodeupConfigHash="")
+
+    assert report_revision(machine) == compute_revision(machine.load_stored())
+
+
+@pytest.mark.parametrize("is_worker", [True, False])
+def test_approved_configuration_is_used_whatever_the_store_and_the_saved_copy_have(
+    machine: Machine, keysets: dict[str, Keyset], is_worker: bool
+) -> None:
+    machine = make_worker(machine, keysets) if is_worker else machine
+    approved = machine.approve()
+    machine.stored_file.write_text("{")
+    machine.host.remove(CONFIG_COPY)
+
+    assert (machine.get_log_level(), machine.open().config_to_save) == (4, None)
+    assert report_revision(machine) == compute_revision(approved)
+    assert b"privateMaterial" not in b"".join(approved.public_keysets.values())
+    assert (machine.directory / f"root{APPROVED_FILE}").stat().st_mode & 0o777 == 0o600
+
+
+def test_key_that_does_not_match_the_approved_certificate_is_rejected(
+    machine: Machine, keysets: dict[str, Keyset]
+) -> None:
+    machine.approve()
+    ca = keysets["kubernetes-ca"]
+    forged = replace(ca, items=(replace(ca.items[0], key=generate_rsa_key()),))
+    (machine.directory / "store/pki/private/kubernetes-ca/keyset.yaml").write_bytes(forged.dump())
+
+    with pytest.raises(VerificationError, match="does not match the certificate"):
+        machine.open()
+
+
+@pytest.mark.parametrize("has_hash", [True, False])
+def test_changed_user_data_ends_the_approval_for_good(machine: Machine, has_hash: bool) -> None:
+    if not has_hash:
+        machine.edit_user_data(NodeupConfigHash="")
+    machine.approve()
+    assert machine.get_log_level() == 4
+    machine.stored_file.write_text(machine.stored_file.read_text().replace("logLevel: 2", "logLevel: 3"))
+    if has_hash:
+        machine.edit_user_data(NodeupConfigHash=compute_config_hash(machine.stored_file.read_bytes()))
+
+    assert machine.get_log_level() == 3
+    report_revision(machine)
+    assert machine.host.stat(APPROVED_FILE) is None
+
+
+def test_enrolled_machine_needs_no_access_to_the_state_store(machine: Machine) -> None:
+    store, local = machine.directory / "store", machine.directory / "enrolled"
+    shutil.copytree(store, local)
+    copy = local / machine.stored_file.relative_to(store)
+    copy.write_text(copy.read_text().replace(str(store), str(local)))
+    machine.edit_user_data(NodeupConfigHash="", ConfigBase=f"file://{local}")
+    machine.approve()
+    shutil.rmtree(store)
+
+    spec = machine.open().spec
+
+    assert (spec.kubelet.number("logLevel"), bool(spec.private_key("kubernetes-ca"))) == (4, True)
+
+
+def test_trial_is_used_only_during_its_boot_and_is_reported_only_after_the_commit(machine: Machine) -> None:
+    approved = compute_revision(machine.approve())
+    assert report_revision(machine) == approved
+    machine.host.write(BOOT_ID, b"first")
+    trial = machine.approve(TRIAL_FILE, level=5, boot_id=read_boot_instance(machine.host))
+
+    assert (machine.get_log_level(), report_revision(machine)) == (5, approved)
+    machine.host.write(BOOT_ID, b"second")
+    assert machine.get_log_level() == 4
+    machine.approve(TRIAL_FILE, level=5, boot_id=NEXT_BOOT)
+    assert machine.get_log_level() == 5
+
+    machine.approve(level=5)
+    machine.host.remove(TRIAL_FILE)
+    publish_trial(machine.host, rollout="r1")
+    assert report_revision(machine) == compute_revision(trial)
+    assert getattr(read_applied_configuration(machine.host), "rollout", None) == "r1"
+
+
+def test_corrupt_approval_stops_nodeup_instead_of_downgrading_the_node(machine: Machine) -> None:
+    machine.host.write(APPROVED_FILE, b"{")
+
+    with pytest.raises(VerificationError) as caught:
+        machine.open()
+
+    assert caught.value.code == "approved-config"
+
+
+def test_doctor_compares_the_store_with_the_approved_configuration(machine: Machine) -> None:
+    machine.stored_file.write_bytes(machine.approve().content)
+
+    view = collect_configuration(machine.host, machine.boot, {}, hold_path="/hold")
+
+    assert view.wanted_hash == view.stored_hash != machine.boot.config_hash
