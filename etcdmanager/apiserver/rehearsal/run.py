@@ -58,6 +58,8 @@ _COMPONENT_TIMEOUT = timedelta(minutes=1)
 _POLL_INTERVAL = timedelta(milliseconds=50)
 #: Every component logs this after it has validated its flags and loaded its files.
 _STARTED_LINE = b"Serving securely on"
+#: Every component reads this ConfigMap at startup. The request fails if only a webhook can authorize it.
+_FIRST_REQUEST = "extension-apiserver-authentication"
 #: Abstract unix sockets belong to a network namespace.
 _ABSTRACT_SOCKET = b"unix:///@"
 
@@ -186,10 +188,13 @@ class _Rehearsal:
                     self.report.passed.append(f"{container.program} accepts its flags and files")
                     return
                 await asyncio.sleep(_POLL_INTERVAL.total_seconds())
-            if process.returncode is None or process.returncode <= 0:
-                self.report.not_checked.append(f"{container.program}, which neither started nor reported an error")
-            else:
-                self.report.problems.append(f"{container.program} does not start: {read_failure_reason(log_path)}")
+            reason = read_failure_reason(log_path) if (process.returncode or 0) > 0 else ""
+        if not reason:
+            self.report.not_checked.append(f"{container.program}, which neither started nor reported an error")
+        elif _FIRST_REQUEST in reason:
+            self.report.not_checked.append(f"{container.program}, whose requests the isolated API server rejects")
+        else:
+            self.report.problems.append(f"{container.program} does not start: {reason}")
 
     def _build_root(self, component: Component) -> list[str]:
         root = self.sandbox / component.container.program
