@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import AgentError, DeadlineError, RefusedError, SpecError
+from agents.errors import AgentError, DeadlineError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.values.sizes import format_size
@@ -151,16 +151,7 @@ class _Rehearsal:
             self.report.passed.append("kube-apiserver accepts its flags and files")
             self.report.not_checked.append("all objects, because a KMS plugin listens on an abstract socket")
             return []
-        try:
-            await server.wait_for(READY_PATH, timeout=_EARLY_READ_AFTER)
-        except DeadlineError:
-            early = await asyncio.to_thread(self._read, server, list(filter(is_built_in, self.resources)))
-            failed = [objects for objects in early.unreadable if objects.error]
-            try:
-                await server.wait_for(READY_PATH)
-            except (DeadlineError, SpecError):
-                self.report.problems.extend(map(str, failed))
-                raise
+        await self._wait_until_ready(server)
         with KubeApi(server.access) as api:
             version = api.get("/version")["gitVersion"]
         self.report.passed.append(f"kube-apiserver {version} accepts its flags and files, and becomes ready")
@@ -171,6 +162,21 @@ class _Rehearsal:
         self.report.passed.append(f"read {result.objects} objects of {result.resources} resources")
         self.report.not_checked.extend(f"{name}, which need a conversion webhook" for name in result.need_conversion)
         return result.unreadable
+
+    async def _wait_until_ready(self, server: ScratchApiServer) -> None:
+        """Wait until the server is ready. If it never is, report the unreadable objects that may be the cause."""
+        with suppress(DeadlineError):
+            await server.wait_for(READY_PATH, timeout=_EARLY_READ_AFTER)
+            return
+        early = ReadResult()
+        # A server that is only slow may still refuse requests, and its discovery documents may be incomplete.
+        with suppress(TransientError, NotFoundError):
+            early = await asyncio.to_thread(self._read, server, list(filter(is_built_in, self.resources)))
+        try:
+            await server.wait_for(READY_PATH)
+        except (DeadlineError, SpecError):
+            self.report.problems.extend(str(objects) for objects in early.unreadable if objects.error)
+            raise
 
     def _read(self, server: ScratchApiServer, resources: Sequence[StoredObjects]) -> ReadResult:
         with KubeApi(server.access, timeout=_REQUEST_TIMEOUT) as api:

@@ -32,6 +32,7 @@ from tests.support.rehearsal_node import Edit, RehearsalNode, api_server, create
 pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
 
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+BROKEN_KEY, BROKEN_VALUE = b"/registry/limitranges/default/broken-today", b"k8s\0\xff\xff"
 #: No manager runs here, so the test takes the backup. The real `rehearse` sees the node's directory at its usual paths.
 ETCD_MANAGER = """
 import json, os, subprocess, sys
@@ -113,7 +114,7 @@ def fill_cluster(cluster: RecordedCluster, url: str) -> None:
     other_version = {"apiVersion": "example.com/v2", "kind": "Gadget", "metadata": {"name": "b"}}
     cluster.call(cluster.client.put(b"/registry/example.com/gadgets/b", json.dumps(other_version).encode()))
     cluster.call(cluster.client.put(b"/registry/podsecuritypolicy/left-over", b"k8s\0"))
-    cluster.call(cluster.client.put(b"/registry/limitranges/default/broken-today", b"k8s\0\xff\xff"))
+    cluster.call(cluster.client.put(BROKEN_KEY, BROKEN_VALUE))
 
 
 @pytest.fixture(scope="module")
@@ -182,7 +183,6 @@ def test_valid_configuration_passes_without_touching_the_node_or_the_network(sta
     outcome = stage.rehearse(edit)
 
     report = "\n".join(outcome.report)
-    print(report)
     assert outcome.problems == ()
     assert f"took backup {stage.backup}" in report
     assert all(f"{name} " in report for name in COMPONENTS)
@@ -212,12 +212,11 @@ def test_valid_configuration_passes_without_touching_the_node_or_the_network(sta
 def test_rejected_setting_is_reported_with_the_servers_error(stage: Stage, settings: dict, error: str) -> None:
     (problem,) = stage.rehearse(lambda document: api_server(document).update(settings)).problems
 
-    print(problem)
     assert problem.startswith("kube-apiserver does not start: ")
     assert error in problem
 
 
-def test_removed_key_unserved_resource_and_bad_scheduler_setting_are_reported(stage: Stage) -> None:
+def test_unreadable_objects_and_a_bad_scheduler_setting_are_reported_together(stage: Stage) -> None:
     encryption = (stage.node.config.secrets["encryptionconfig"].reveal()).replace(b'"one"', b'"two"', 1)
 
     def edit(document: dict[str, Any]) -> None:
@@ -225,9 +224,15 @@ def test_removed_key_unserved_resource_and_bad_scheduler_setting_are_reported(st
         document["ControlPlaneConfig"]["KubeScheduler"]["featureGates"] = {"NoSuchGate": "true"}
         api_server(document)["runtimeConfig"] = {"networking.k8s.io/v1/ingressclasses": "false"}
 
-    scheduler, unserved, secrets = stage.rehearse(edit, {"encryptionconfig": encryption}).problems
+    # The live cluster can now read the object that is corrupt in the backup.
+    cluster, valid = stage.cluster, {"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "broken-today"}}
+    cluster.call(cluster.client.put(BROKEN_KEY, json.dumps(valid).encode()))
+    try:
+        scheduler, unserved, corrupt, secrets = stage.rehearse(edit, {"encryptionconfig": encryption}).problems
+    finally:
+        cluster.call(cluster.client.put(BROKEN_KEY, BROKEN_VALUE))
 
-    print(scheduler, unserved, secrets, sep="\n")
+    assert corrupt.startswith("cannot read 1 of 2 limitranges (default/broken-today): ")
     assert scheduler.startswith("kube-scheduler does not start: ")
     assert "NoSuchGate" in scheduler
     assert unserved == "kube-apiserver does not serve ingressclasses.networking.k8s.io, but etcd has 1 (web)"
