@@ -23,6 +23,11 @@ _ROLES = {
     "APIServer": Role.API_SERVER,
     "Node": Role.NODE,
 }
+#: Source: kops cmd/kops-controller/pkg/server/node_config.go and pkg/commands/toolbox_enroll.go.
+_METAL_HINT = (
+    "on bare metal, kops generates a node's configuration on demand and does not store it; "
+    "a rollout needs it as igconfig/ROLE/GROUP/nodeupconfig.yaml in the state store"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,9 +56,10 @@ def read_groups(
         groups = pool.map(lambda name: _read_group(cluster, name, specs[name], environment), specs)
         result = {group.target.name: group for group in groups if group is not None}
     if names and not result:
+        is_metal = bool(cluster.spec) and cluster.boot.cloud is CloudProvider.METAL
         raise NotFoundError(
             f"{url} has no configuration for instance group {' or '.join(names[:3])}",
-            hint="check --state or KOPS_STATE_STORE, and run kops update cluster --yes",
+            hint=_METAL_HINT if is_metal else "check --state or KOPS_STATE_STORE, and run kops update cluster --yes",
         )
     return result
 
