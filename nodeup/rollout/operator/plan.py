@@ -69,6 +69,9 @@ class RolloutPlan:
     skipped: tuple[SkippedNodes, ...]
     #: Violations of the version rules. Any of them prevents the rollout.
     violations: tuple[str, ...]
+    #: The worker groups for which the state store has an older Kubernetes version than for the control plane.
+    #: kops gives workers the version that the control plane runs (pkg/nodemodel/nodeupconfigbuilder.go).
+    held_back: tuple[str, ...]
 
 
 def build_plan(
@@ -105,7 +108,13 @@ def build_plan(
         *_check_etcd(included, stored),
         *_check_architectures(rollout, nodes),
     )
-    return RolloutPlan(rollout=rollout, groups=groups, skipped=skipped, violations=tuple(dict.fromkeys(violations)))
+    return RolloutPlan(
+        rollout=rollout,
+        groups=groups,
+        skipped=skipped,
+        violations=tuple(dict.fromkeys(violations)),
+        held_back=_find_held_back(stored),
+    )
 
 
 def changes_control_plane(group: GroupPlan) -> bool:
@@ -189,6 +198,11 @@ def _collect_kubernetes_versions(
             )
         )
     return list(dict.fromkeys(found))
+
+
+def _find_held_back(stored: Mapping[str, StoredGroup]) -> tuple[str, ...]:
+    servers = [group.kubernetes_version for group in stored.values() if group.target.role is not Role.NODE]
+    return tuple(name for name, group in sorted(stored.items()) if servers and group.kubernetes_version < min(servers))
 
 
 def _check_etcd(groups: Sequence[GroupPlan], stored: Mapping[str, StoredGroup]) -> Iterator[str]:

@@ -30,6 +30,7 @@ def format_plan(plan: RolloutPlan, *, source: str, stopped: Rollout | None = Non
         tuple(_format_skipped(plan)),
         ("Version checks failed:", *(f"  {text}" for text in plan.violations)) if plan.violations else (),
         tuple(_format_procedure(plan)),
+        _format_held_back(plan.held_back) if plan.held_back else (),
         _format_stopped(stopped, is_replaced=bool(plan.rollout.groups)) if stopped else (),
         (*_MACHINE_NOTE, *_ROLLING_UPDATE_NOTE) if plan.rollout.groups else (),
     )
@@ -123,6 +124,13 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
+
+
+def _format_held_back(groups: Sequence[str]) -> tuple[str, ...]:
+    return (
+        f"The state store still has an older Kubernetes version for {format_names(groups)}.",
+        "Once the control plane is updated, run kops update cluster --yes and nodeup rollout again.",
+    )
 
 
 def _format_stopped(stopped: Rollout, *, is_replaced: bool) -> tuple[str, ...]:

@@ -157,6 +157,11 @@ def test_workers_cannot_overtake_a_control_plane_that_is_left_out_or_not_selecte
         assert "instance group cp would run 1.33.4" in str(find_refusal(plan))
 
 
+def test_plan_asks_for_a_second_pass_if_kops_holds_the_workers_back() -> None:
+    plan = make_plan([make_group("cp", "1.34.0"), make_group("web")], [make_node("cp-1"), make_node("web-1", "new")])
+    assert "still has an older Kubernetes version for web." in format_plan(plan, source="")
+
+
 def test_skipped_node_counts_for_version_skew() -> None:
     nodes = [make_node("cp-1"), make_node("web-1"), make_node("web-2", applied=None, kubelet_version="1.30.1")]
     (violation,) = make_plan([make_group("cp", "1.34.0"), make_group("web", "1.34.0")], nodes).violations
