@@ -81,6 +81,7 @@ test-api-server: $(VENV) $(ETCD)  ## test log, get, view and undelete against a 
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n $(WORKERS) --dist loadfile \
 		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
 		tests/nodeup/rollout/operator/test_real_api_server.py \
+		tests/nodeup/rollout/node/test_real_api_server.py \
 		tests/nodeup/removal/test_real_api_server.py \
 		tests/nodeup/rollout/rehearsal/test_real_api_server.py \
 		-k "not test_real_cluster or with_its_contents or second_run"

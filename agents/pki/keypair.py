@@ -148,6 +148,14 @@ def allow_long_common_names() -> Iterator[None]:
         yield
 
 
+def get_common_name(certificate: Certificate) -> str:
+    """Return the common name of a certificate's subject. Several names are joined with commas."""
+    from cryptography.x509.oid import NameOID
+
+    with allow_long_common_names():
+        return ", ".join(str(name.value) for name in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME))
+
+
 def export_public_key_pem(key: Secret) -> bytes:
     """Return the public key of a private key as SPKI PEM ("PUBLIC KEY")."""
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat

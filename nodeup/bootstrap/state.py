@@ -296,14 +296,12 @@ def validate_certificates(
 
 
 def _check_common_name(name: str, certificate: Certificate, node_name: str) -> str:
-    from cryptography.x509.oid import NameOID
+    from agents.pki.keypair import get_common_name
 
     pattern = _COMMON_NAMES.get(name, "")
     if not node_name or not pattern:
         return ""
-    actual = ", ".join(
-        str(attribute.value) for attribute in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    )
+    actual = get_common_name(certificate)
     expected = pattern.format(node=node_name)
     return "" if actual == expected else f"the certificate was issued to {actual}, but this node is {expected}"
 

@@ -311,11 +311,13 @@ def test_source_never_uses_fork_or_preexec_fn() -> None:
     assert not violations, "grpc's threads do not survive a fork (measured: random SIGABRT):\n" + "\n".join(violations)
 
 
-def test_only_the_daemon_supervisor_catches_every_exception() -> None:
+def test_only_supervisors_catch_every_exception() -> None:
+    # A rollout's task must roll back and report a final status even after a bug, or the node would stay half changed.
+    supervisors = {"agents/service/daemon.py", "nodeup/rollout/node/execute.py", "nodeup/rollout/node/trial.py"}
     violations = []
     for source in _sources():
         for node in ast.walk(ast.parse((ROOT / source).read_text(), source)):
-            if isinstance(node, ast.ExceptHandler) and source != "agents/service/daemon.py":
+            if isinstance(node, ast.ExceptHandler) and source not in supervisors:
                 caught = "everything" if node.type is None else ast.unparse(node.type)
                 reraises = any(isinstance(inner, ast.Raise) and inner.exc is None for inner in ast.walk(node))
                 if caught in {"everything", "Exception", "BaseException"} and not reraises:

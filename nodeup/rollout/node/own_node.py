@@ -22,7 +22,7 @@ from agents.kube.node_annotations import (
     format_annotation,
     get_annotation,
 )
-from agents.pki.keypair import load_certificate
+from agents.pki.keypair import get_common_name, load_certificate
 from nodeup.rollout.node.messages import sanitize_details, sanitize_message
 from nodeup.rollout.node.trial_steps import Outcome
 from nodeup.rollout.objects.delivery import write_result
@@ -141,10 +141,7 @@ class OwnNode:
 
 def read_node_name(host: Host) -> str:
     """Return the name of this machine's Node, according to kubelet's client certificate."""
-    from cryptography.x509.oid import NameOID
-
-    subject = load_certificate(read_kubeconfig_access(host, KUBELET_KUBECONFIG).certificate).subject
-    user = "".join(str(name.value) for name in subject.get_attributes_for_oid(NameOID.COMMON_NAME))
+    user = get_common_name(load_certificate(read_kubeconfig_access(host, KUBELET_KUBECONFIG).certificate))
     if not user.startswith(_NODE_USER):
         raise SpecError(
             f"{KUBELET_KUBECONFIG} has a certificate for {user!r}, expected {_NODE_USER}<name>",
