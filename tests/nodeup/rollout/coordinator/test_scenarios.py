@@ -220,6 +220,18 @@ def test_replaced_node_is_dropped_and_new_nodes_with_agents_are_picked_up() -> N
     assert (applied(simulation), simulation.list_leftovers()) == (["web-1"], ["web-0"])
 
 
+def test_new_node_of_an_earlier_group_waits_for_the_active_group() -> None:
+    simulation = Simulation({"db": (1, "5"), "web": (1, "5")})
+    simulation.run(is_in(NodeStep.APPLYING, "web-0"))
+    simulation.silent.add("web-0")
+    simulation.add_node("db-1", "db")
+
+    assert [node.name for node in simulation.run().active] == ["web-0"]
+    simulation.silent.clear()
+    simulation.run()
+    assert applied(simulation) == ["db-0", "web-0", "db-1"]
+
+
 def test_pause_lets_the_active_node_finish() -> None:
     simulation = Simulation({"web": (2, "1")})
     simulation.run(is_in(NodeStep.PREPARING, "web-0"))
