@@ -80,6 +80,7 @@ test-machines: $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-i
 test-api-server: $(VENV) $(ETCD)  ## test log, get, view and undelete against a real kube-apiserver
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n $(WORKERS) --dist loadfile \
 		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
+		tests/nodeup/rollout/coordinator/test_real_api_server.py \
 		tests/nodeup/rollout/operator/test_real_api_server.py \
 		tests/nodeup/rollout/node/test_real_api_server.py \
 		tests/nodeup/removal/test_real_api_server.py \
