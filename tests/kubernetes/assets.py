@@ -41,13 +41,12 @@ def kubernetes_version(programs: Path | None = None) -> str:
     return host((programs or kubernetes_programs()) / "kubelet", "--version").stdout.split()[1].removeprefix("v")
 
 
-def make_assets(directory: Path, etcd_binaries: Path) -> tuple[str, ...]:
-    """Write every asset that the node configuration lists to `directory`, and return the image archives' names."""
-    programs, version = kubernetes_programs(), kubernetes_version()
-    release = directory / f"release/v{version}/bin/linux/amd64"
-    release.mkdir(parents=True)
-    for name in ("kubelet", "kubectl"):
-        (release / name).symlink_to(programs / name)
+def make_assets(directory: Path, etcd_binaries: Path, programs: Path | None = None) -> tuple[str, ...]:
+    """Write every asset that the node configuration lists to `directory`, and return the image archives' names.
+
+    `programs` selects the Kubernetes release. The default is the one under test.
+    """
+    archives = add_kubernetes_release(directory, programs or kubernetes_programs())
     containerd, runtime = (
         containerd_programs() or unpack_debian_packages(*CONTAINERD) / "usr/bin",
         unpack_debian_packages(*RUNTIME),
@@ -60,10 +59,20 @@ def make_assets(directory: Path, etcd_binaries: Path) -> tuple[str, ...]:
     top = f"etcd-v{etcd_binaries.name}-linux-amd64"
     present = [path for path in (etcd_binaries / name for name in ("etcd", "etcdctl", "etcdutl")) if path.is_file()]
     pack(directory / f"{top}.tar.gz", {f"{top}/{path.name}": path for path in present})
+    return archives
+
+
+def add_kubernetes_release(directory: Path, programs: Path) -> tuple[str, ...]:
+    """Write the binaries and images of one Kubernetes release, and return the image archives' relative paths."""
+    version = kubernetes_version(programs)
+    release = f"release/v{version}/bin/linux/amd64"
+    (directory / release).mkdir(parents=True)
+    for name in ("kubelet", "kubectl"):
+        (directory / release / name).symlink_to(programs / name)
     images = all_images(programs, version)
     for image in images:
-        save(directory / image.file, image)
-    return tuple(image.file for image in images)
+        save(directory / release / image.file, image)
+    return tuple(f"{release}/{image.file}" for image in images)
 
 
 def containerd_version(programs: Path) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.kubernetes import addons
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
-from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
+from tests.kubernetes.joining import enroll_and_boot_worker, label_workers, route_pods
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
@@ -20,7 +20,7 @@ class Cluster:
     """A control plane machine and a worker machine."""
 
     def __init__(self, bed: Bed, executable: Path) -> None:
-        self._bed = bed
+        self.bed = bed
         self.control_plane = ControlPlane(bed, KubernetesSite(bed, executable))
         self.worker = bed.machine("worker-a", 12)
 
@@ -39,9 +39,10 @@ class Cluster:
         self._wait_for_control_plane()
         control_plane.wait_for_node()
         control_plane.wait_for_addons(addons.names())
-        enroll_and_boot_worker(self._bed, control_plane, self.worker, lives=lives)
+        enroll_and_boot_worker(self.bed, control_plane, self.worker, lives=lives)
         self.wait_for_nodes()
-        route_pods(self._bed, control_plane, self.machines)
+        label_workers(control_plane, [self.worker])
+        route_pods(self.bed, control_plane, self.machines)
         self.wait_for_pod_responses()
 
     def reboot(self) -> None:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.kubernetes.assets import make_assets
+from tests.kubernetes.assets import kubernetes_version, make_assets
 from tests.kubernetes.write_state_store import ADMINISTRATOR
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
@@ -18,6 +18,7 @@ from tests.machines.test_control_plane_boot import ControlPlaneNode
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 
 ADDRESS = "10.222.0.11"
+ASSETS_URL = f"http://{GATEWAY}:{WEB_PORT}/assets"
 DISKS = {"vdb": "etcd-main", "vdc": "etcd-events"}
 #: The control plane components, in startup order.
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
@@ -29,8 +30,10 @@ class KubernetesSite(Site):
     #: The storage for etcd's data: "disks", or "directories" as with kops on bare metal.
     volumes = "disks"
 
-    def __init__(self, bed: Bed, executable: Path, addresses: Sequence[str] = (ADDRESS,)) -> None:
-        self._addresses = addresses
+    def __init__(
+        self, bed: Bed, executable: Path, addresses: Sequence[str] = (ADDRESS,), *, programs: Path | None = None
+    ) -> None:
+        self._addresses, self._programs = addresses, programs
         super().__init__(bed, executable, etcd_binaries(VERSION))
 
     @property
@@ -41,11 +44,11 @@ class KubernetesSite(Site):
     def _write_state_store(self, etcd: Path) -> None:
         assets = self._web / "assets"
         assets.mkdir()
-        archives = (*make_assets(assets, etcd), *self.more_images(assets, etcd))
+        archives = (*make_assets(assets, etcd, self._programs), *self.more_images(assets, etcd))
         self._python(
             "-m", "tests.kubernetes.write_state_store", f"s3://{BUCKET}/{CLUSTER}", ",".join(self._addresses),
-            etcd.name, assets, f"http://{GATEWAY}:{WEB_PORT}/assets", self._bed.directory / "boot", self.volumes,
-            *archives,
+            kubernetes_version(self._programs), etcd.name, assets, ASSETS_URL, self._bed.directory / "boot",
+            self.volumes, *archives,
         )  # fmt: skip
 
     def more_images(self, assets: Path, etcd: Path) -> Sequence[str]:

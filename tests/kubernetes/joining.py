@@ -15,9 +15,9 @@ GROUP = "nodes-main"
 
 
 def enroll_and_boot_worker(
-    bed: Bed, control_plane: ControlPlane, worker: Machine, *, lives: timedelta | None = None
+    bed: Bed, control_plane: ControlPlane, *workers: Machine, lives: timedelta | None = None
 ) -> None:
-    """Enroll a new machine as `kops toolbox enroll` does, and boot it.
+    """Enroll new machines as `kops toolbox enroll` does, and boot them.
 
     A fake kops-controller runs on the control plane machine. `lives` is the lifetime of the certificates that it
     issues. None means kops' default.
@@ -27,14 +27,21 @@ def enroll_and_boot_worker(
     store = f"s3://{BUCKET}/{CLUSTER}"
     controller = Controller(bed, cluster=CLUSTER, store=store, group=GROUP, environment=S3_ENVIRONMENT)
     controller.start(address, machine=control_plane.machine)
-    controller.enroll(worker)
+    for worker in workers:
+        controller.enroll(worker)
     if lives is not None:
         controller.change(lives=lives.total_seconds())
-    control_plane.say("the worker is powered on")
-    # This is the only name that the cluster's DNS zone provides for the worker.
-    worker.boot(
-        user_data=control_plane.site.user_data(group=GROUP), hosts={f"kops-controller.internal.{CLUSTER}": address}
-    )
+    user_data = control_plane.site.user_data(group=GROUP)
+    for worker in workers:
+        control_plane.say(f"{worker.name} is powered on")
+        # This is the only name that the cluster's DNS zone provides for a worker.
+        worker.boot(user_data=user_data, hosts={f"kops-controller.internal.{CLUSTER}": address})
+
+
+def label_workers(control_plane: ControlPlane, workers: Iterable[Machine]) -> None:
+    """Label each worker's Node with its instance group, as the real kops-controller does in a cloud."""
+    for worker in workers:
+        control_plane.kubectl(f"label node {worker.name} kops.k8s.io/instancegroup={GROUP}")
 
 
 def route_pods(bed: Bed, control_plane: ControlPlane, machines: Iterable[Machine]) -> None:

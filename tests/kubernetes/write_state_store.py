@@ -1,7 +1,7 @@
 """Write a cluster's state store. Run this inside the test bed's network.
 
-python -m tests.kubernetes.write_state_store STORE ADDRESS[,ADDRESS…] ETCD_VERSION ASSETS_DIR ASSETS_URL
-    BOOT_CONFIG_DIR disks|directories IMAGE_ARCHIVE …
+python -m tests.kubernetes.write_state_store STORE ADDRESS[,ADDRESS…] KUBERNETES_VERSION ETCD_VERSION
+    ASSETS_DIR ASSETS_URL BOOT_CONFIG_DIR disks|directories IMAGE_ARCHIVE …
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from examples.state_store.keysets import make_keysets
 from examples.state_store.nodeup_config import build_boot_config, serialize_document
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
 from tests.kubernetes import addons
-from tests.kubernetes.assets import kubernetes_version
 from tests.kubernetes.node_config import for_test_machine
 from tests.kubernetes.programs import kops_programs
 
@@ -34,7 +33,7 @@ DAY = timedelta(days=1)
 def main(
     url: str,
     addresses: list[str],
-    etcd_version: str,
+    versions: tuple[str, str],
     assets: Path,
     assets_url: str,
     boot_configs: Path,
@@ -48,8 +47,8 @@ def main(
         now=datetime.now(UTC),
         control_planes=len(addresses),
         addresses=addresses,
-        kubernetes_version=kubernetes_version(),
-        etcd_version=etcd_version,
+        kubernetes_version=versions[0],
+        etcd_version=versions[1],
         assets=find_assets(assets, assets_url),
         environment=os.environ,
     )
@@ -91,5 +90,5 @@ def sha256(path: Path) -> str:
 
 
 if __name__ == "__main__":
-    _, store_url, node_addresses, version, directory, base, boot, kind, *names = sys.argv
-    main(store_url, node_addresses.split(","), version, Path(directory), base, Path(boot), kind, names)
+    _, store_url, node_addresses, kubernetes, etcd, directory, base, boot, kind, *names = sys.argv
+    main(store_url, node_addresses.split(","), (kubernetes, etcd), Path(directory), base, Path(boot), kind, names)

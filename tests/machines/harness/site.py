@@ -100,6 +100,14 @@ class Site:
         )
         self._python("-c", program, key, content)
 
+    def read_object(self, key: str) -> str:
+        """Return the content of an object in the cluster's store."""
+        program = (
+            "import os, sys; from agents.stores.url import open_store\n"
+            f"sys.stdout.buffer.write(open_store('s3://{BUCKET}/{CLUSTER}', environment=os.environ).read(sys.argv[1]))"
+        )
+        return self._python("-c", program, key)
+
     def count_versions(self, key: str) -> int:
         """Return the number of stored versions of an object in the cluster's store."""
         url = f"{S3_ENVIRONMENT['S3_ENDPOINT']}/{BUCKET}?versions&prefix={CLUSTER}/{key}"

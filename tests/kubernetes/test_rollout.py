@@ -1,0 +1,285 @@
+"""`nodeup rollout` on three control plane machines and two workers. `make test-rollout` prints all timings.
+
+The cluster starts on the previous Kubernetes minor version. The operator works from a workstation that can reach only
+the API server and the state store, and a client on a worker writes throughout. Each test leaves the cluster healthy and
+up to date.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from agents.kube.node_annotations import TASK_ANNOTATION, TaskPhase, parse_task_status
+from tests.kubernetes import addons
+from tests.kubernetes.assets import kubernetes_version
+from tests.kubernetes.control_plane import collect_diagnostics
+from tests.kubernetes.programs import kubernetes_programs, older_kubernetes_programs
+from tests.kubernetes.rollout_checks import (
+    APPROVE,
+    assert_nothing_is_left_behind,
+    find_restarted,
+    list_processes,
+    read_arguments,
+    read_revisions,
+    set_api_server,
+    set_kubelet,
+    set_worker_kubelet,
+)
+from tests.kubernetes.steady_client import SteadyClient
+from tests.kubernetes.three_control_planes import ThreeNodeCluster
+from tests.kubernetes.workstation import Workstation
+from tests.kubernetes.write_state_store import sha256
+from tests.machines.harness.bed import Bed
+from tests.machines.harness.machine import Machine
+from tests.machines.harness.network import GATEWAY
+from tests.machines.harness.shell import HarnessError, eventually, host
+from tests.machines.harness.site import CLUSTER, WEB_PORT
+from tests.machines.test_control_plane_boot import nodeup
+
+pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1800)]
+
+#: A workload that a drain has to move, and a budget that allows only one of its pods to be down.
+WORKLOAD = (
+    {
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": "web"},
+        "spec": {
+            "replicas": 2,
+            "selector": {"matchLabels": {"app": "web"}},
+            "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [addons.CONTAINER]}},
+        },
+    },
+    {
+        "apiVersion": "policy/v1",
+        "kind": "PodDisruptionBudget",
+        "metadata": {"name": "web"},
+        "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"app": "web"}}},
+    },
+)
+
+
+@pytest.fixture(scope="module")
+def cluster(executable: Path) -> Iterator[ThreeNodeCluster]:
+    with Bed("rollout") as bed:
+        cluster = ThreeNodeCluster(bed, executable, workers=2, programs=older_kubernetes_programs())
+        try:
+            cluster.first_boot()
+            items = json.dumps({"apiVersion": "v1", "kind": "List", "items": WORKLOAD})
+            cluster.members[0].kubectl(f"apply --filename - <<< {shlex.quote(items)}")
+            cluster.members[0].wait_for_pods("hello", len(cluster.machines), within=400)
+            cluster.members[0].kubectl("rollout status deployment/web")
+            yield cluster
+        except HarnessError:
+            print(*(collect_diagnostics(machine) for machine in cluster.machines), sep="\n")
+            raise
+
+
+@pytest.fixture(scope="module")
+def workstation(cluster: ThreeNodeCluster) -> Workstation:
+    workstation = Workstation(cluster.bed, cluster.site)
+    eventually(lambda: all(read_revisions(workstation).values()), within=120, what="all nodes to report", every=1)
+    return workstation
+
+
+@pytest.fixture(scope="module")
+def client(cluster: ThreeNodeCluster) -> SteadyClient:
+    return cluster.client()
+
+
+def roll_out(workstation: Workstation, client: SteadyClient, *options: str) -> str:
+    """Run a rollout that must succeed, print its duration and the client's longest outages, and return its output."""
+    started = time.time()
+    code, output = workstation.run_nodeup(*APPROVE, *options)
+    print(f"the rollout took {time.time() - started:.0f} s")
+    for what in ("write", "write on a kept connection", "pod"):
+        print(f"longest time without a {what}: {client.longest_outage(what, started):.1f} s")
+    assert code == 0, output
+    assert_nothing_is_left_behind(workstation)
+    return output
+
+
+def list_web_pods(workstation: Workstation) -> set[str]:
+    pods = workstation.get("/api/v1/namespaces/default/pods?labelSelector=app%3Dweb")["items"]
+    return {pod["metadata"]["name"] for pod in pods}
+
+
+def read_boot_id(machine: Machine) -> str:
+    return machine.run("cat /proc/sys/kernel/random/boot_id").stdout
+
+
+def test_new_cluster_is_up_to_date(workstation: Workstation) -> None:
+    code, output = workstation.run_nodeup("rollout")
+
+    assert (code, "up to date" in output) == (0, True), output
+
+
+def test_kubelet_setting_restarts_only_the_kubelets(
+    cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient
+) -> None:
+    before = list_processes(cluster.machines)
+    workstation.update_cluster(set_kubelet(logLevel=3))
+
+    _, plan = workstation.run_nodeup("rollout")
+    assert "logLevel" in plan
+    assert find_restarted(before, cluster.machines) == set(), "a plan must not change any machine"
+    roll_out(workstation, client)
+
+    assert find_restarted(before, cluster.machines) == {(machine.name, "kubelet") for machine in cluster.machines}
+    assert all("--v=3" in read_arguments(machine, "kubelet") for machine in cluster.machines)
+
+
+def test_api_server_setting_restarts_only_the_api_servers(
+    cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient
+) -> None:
+    before, started = list_processes(cluster.machines), time.time()
+    workstation.update_cluster(set_api_server(maxRequestsInflight=500))
+
+    roll_out(workstation, client)
+
+    machines = [member.machine for member in cluster.members]
+    assert find_restarted(before, cluster.machines) == {(machine.name, "kube-apiserver") for machine in machines}
+    assert all("--max-requests-inflight=500" in read_arguments(machine, "kube-apiserver") for machine in machines)
+    assert client.longest_outage("write", started) < 15
+
+
+def test_rehearsal_catches_bad_api_server_flag(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
+    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+
+    with workstation.trying(set_api_server(featureGates={"NoSuchGate": "true"})):
+        code, output = workstation.run_nodeup(*APPROVE)
+
+    assert code != 0
+    assert "unrecognized feature gate: NoSuchGate" in output
+    assert (find_restarted(before, cluster.machines), read_revisions(workstation)) == (set(), revisions)
+    abort(workstation)
+
+
+def test_canary_rolls_back_bad_kubelet_setting_and_no_other_node_is_touched(
+    cluster: ThreeNodeCluster, workstation: Workstation
+) -> None:
+    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+
+    with workstation.trying(set_worker_kubelet(featureGates={"NoSuchGate": "true"})):
+        code, output = workstation.run_nodeup(*APPROVE)
+
+    assert code != 0
+    assert "unrecognized feature gate: NoSuchGate" in output
+    ((name, program),) = find_restarted(before, cluster.machines)
+    canary = next(worker for worker in cluster.workers if worker.name == name)
+    assert program == "kubelet"
+    assert read_revisions(workstation) == revisions
+    cluster.members[0].wait_for_node(canary)
+    nodeup(canary, "verify")
+    abort(workstation)
+
+
+def test_minor_upgrade_drains_nodes_and_keeps_client_writing(
+    cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient
+) -> None:
+    pods, version = list_web_pods(workstation), f"v{kubernetes_version()}"
+    workstation.upgrade_kubernetes(kubernetes_programs())
+    started = time.time()
+
+    roll_out(workstation, client)
+
+    assert client.longest_outage("write", started) < 15
+    nodes = workstation.get("/api/v1/nodes")["items"]
+    assert {node["status"]["nodeInfo"]["kubeletVersion"] for node in nodes} == {version}
+    for member in cluster.members:
+        assert json.loads(member.kubectl("version -o json"))["serverVersion"]["gitVersion"] == version
+    assert list_web_pods(workstation).isdisjoint(pods), "a minor upgrade of the kubelet needs a drain"
+    cluster.members[0].kubectl("rollout status deployment/web")
+
+
+def abort(workstation: Workstation) -> None:
+    code, output = workstation.run_nodeup("rollout", "abort", "--yes", "--cluster", CLUSTER)
+    assert code == 0, output
+    assert_nothing_is_left_behind(workstation)
+
+
+def test_configuration_without_approval_is_refused(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
+    """Write access to the state store and a kubelet's identity change no node, not even after a reboot."""
+    worker, member, revisions = cluster.workers[1], cluster.members[2], read_revisions(workstation)
+    as_kubelet = "kubectl --kubeconfig /var/lib/kubelet/kubeconfig"
+
+    def read_status() -> TaskPhase | None:
+        status = parse_task_status(workstation.get(f"/api/v1/nodes/{member.machine.name}"))
+        return status.phase if status and status.task == "forged" and status.phase.is_final else None
+
+    with workstation.trying(set_kubelet(logLevel=7)):
+        uid = workstation.get(f"/api/v1/nodes/{member.machine.name}")["metadata"]["uid"]
+        forged = f"{as_kubelet} create secret generic --namespace kube-system node-agents-task-{uid} 2>&1"
+        assert "forbidden" in member.machine.run(forged, check=False).stdout.lower()
+        member.machine.run(f"{as_kubelet} annotate --overwrite node {member.machine.name} {TASK_ANNOTATION}=forged")
+        assert eventually(read_status, within=90, what="the node's response", every=0.5) is TaskPhase.REFUSED
+        for machine in (worker, member.machine):
+            machine.reboot()
+        cluster.wait([member])
+        worker.wait_for_boot(240)
+        member.wait_for_node(worker, within=240)
+
+    assert read_revisions(workstation) == revisions
+    for machine in (worker, member.machine):
+        assert "--v=3" in read_arguments(machine, "kubelet"), "the approved configuration must survive a reboot"
+
+
+def test_rollout_finishes_after_terminal_is_closed_and_all_machines_lose_power(
+    cluster: ThreeNodeCluster, workstation: Workstation
+) -> None:
+    workstation.update_cluster(set_kubelet(logLevel=1))
+    second = cluster.members[1].machine
+
+    with workstation.start_nodeup(*APPROVE) as terminal:
+        try:
+            eventually(
+                lambda: "--v=1" in second.run("cat /etc/sysconfig/kubelet").stdout,
+                within=400,
+                what=f"the new configuration to be on trial on {second.name}",
+            )
+        finally:
+            terminal.kill()
+    for machine in (second, *(machine for machine in cluster.machines if machine is not second)):
+        machine.power_cut()
+    for member in cluster.members:
+        member.start_clock()
+    for machine in cluster.machines:
+        machine.start()
+    cluster.members[0].wait_for_api(400)
+    code, output = workstation.run_nodeup("rollout", "status", "--watch")
+
+    assert code == 0, output
+    assert_nothing_is_left_behind(workstation)
+    for machine in cluster.machines:
+        assert "--v=1" in read_arguments(machine, "kubelet")
+        nodeup(machine, "verify")
+
+
+def test_new_agents_release_is_installed_and_survives_the_reboot(
+    cluster: ThreeNodeCluster, workstation: Workstation, executable: Path
+) -> None:
+    release = cluster.bed.directory / "web/next/linux/amd64"
+    release.mkdir(parents=True)
+    # xz allows padding after a stream, so this is a working executable with another digest.
+    shutil.copy(executable / "nodeup", release / "nodeup")
+    with (release / "nodeup").open("ab") as file:
+        file.write(bytes(4))
+    host("xz", "--keep", "-0", release / "nodeup")
+    digest = sha256(release / "nodeup")
+    (release / "nodeup.sha256").write_text(f"{digest}\n")
+    boot_ids = [read_boot_id(machine) for machine in cluster.machines]
+
+    code, output = workstation.run_nodeup(*APPROVE, "--agents", f"http://{GATEWAY}:{WEB_PORT}/next", "--reboot")
+
+    assert code == 0, output
+    assert_nothing_is_left_behind(workstation)
+    for machine, boot_id in zip(cluster.machines, boot_ids, strict=True):
+        assert read_boot_id(machine) != boot_id
+        assert machine.run("sha256sum /opt/kops/bin/nodeup").stdout.split()[0] == digest
