@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from agents.errors import NotFoundError, RefusedError, TransientError
+from agents.host.exit_reason import cut_stack_trace, ends_with_stack_trace
 from agents.host.protocol import Host
 
 #: systemd's default start timeout is 90 s, but user hooks are oneshot units that may need to pull an image first.
@@ -39,6 +40,8 @@ _PROPERTIES = (
     "Job",
     *_CONDITION,
 )
+#: How far back in a log to search for the message that precedes a stack trace.
+_MAX_STACK_TRACE_LINES = 500
 
 
 def show_unit_properties(host: Host, name: str) -> dict[str, str] | None:
@@ -80,20 +83,22 @@ def read_last_log_lines(host: Host, name: str, lines: int = 5, *, invocation: st
     """Return a unit's last log lines, preferring those of `invocation`. The result is empty without a journal.
 
     systemd's own messages about the unit are used only if the unit logged nothing. For a crash-looping unit, they would
-    otherwise fill the end of `journalctl --unit`.
+    otherwise fill the end of `journalctl --unit`. After a Go panic, the lines end with the panic message.
     """
     matches = [[f"_SYSTEMD_INVOCATION_ID={invocation}"]] if invocation else []
     for match in (*matches, [f"_SYSTEMD_UNIT={name}"], ["--unit", name]):
-        argv = ["journalctl", "--boot", "--lines", str(lines), "--no-pager", "--output", "cat", "--quiet", *match]
         try:
-            result = host.run(argv, timeout=QUERY_DEADLINE)
+            log_lines = _read_journal(host, match, lines)
+            if ends_with_stack_trace(log_lines):
+                log_lines = cut_stack_trace(_read_journal(host, match, _MAX_STACK_TRACE_LINES))
         except (RefusedError, NotFoundError):
             return ()
-        log_lines = (
-            tuple(line.strip()[:300] for line in result.stdout.splitlines() if line.strip())[-lines:]
-            if result.ok
-            else ()
-        )
         if log_lines:
-            return log_lines
+            return log_lines[-lines:]
     return ()
+
+
+def _read_journal(host: Host, match: list[str], lines: int) -> tuple[str, ...]:
+    argv = ["journalctl", "--boot", "--lines", str(lines), "--no-pager", "--output", "cat", "--quiet", *match]
+    result = host.run(argv, timeout=QUERY_DEADLINE)
+    return tuple(line.strip()[:300] for line in result.stdout.splitlines() if line.strip()) if result.ok else ()

@@ -17,6 +17,8 @@ _ERROR_LINE = re.compile(
 )
 #: The text that `nodeup.resources.unit.format_log_suffix` puts before log lines.
 _LOG_SUFFIX = "; last log lines: "
+#: The step counts that `nodeup.run.loop.select_primary_error` appends to an error.
+_RUN_SUMMARY = re.compile(r"; \d+ changes?(, \d+ \w+)* in [\d.]+ s$")
 
 
 def append_log_cause(problem: str, lines: Sequence[str]) -> str:
@@ -28,7 +30,8 @@ def append_log_cause(problem: str, lines: Sequence[str]) -> str:
 def summarize_apply_error(stderr: str) -> str:
     """Return the cause of a failed `nodeup apply` from its output, or "" if it printed no error."""
     _, found, rest = f"\n{stderr}".rpartition("\nerror: ")
-    problem, _, log_text = " ".join(rest.partition("\nhint: ")[0].split()).partition(_LOG_SUFFIX)
+    message = _RUN_SUMMARY.sub("", " ".join(rest.partition("\nhint: ")[0].split()))
+    problem, _, log_text = message.partition(_LOG_SUFFIX)
     lines = log_text.split(" | ")
     summary = append_log_cause(problem, lines)
     return "" if not found else f"{problem}: {lines[-1]}" if log_text and summary == problem else summary

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from agents.codec.documents import load_yaml
 from agents.errors import AgentError
+from agents.host.exit_reason import cut_stack_trace
 from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
 from agents.net.http import HTTPConnection, HTTPException, HTTPSConnection
@@ -70,7 +71,7 @@ def read_container_log(host: Host, directory: str, lines: int) -> tuple[str, ...
             # Each line starts with a timestamp, the stream and a tag.
             texts = [line.split(" ", 3)[3:] for line in file.read().decode(errors="replace").splitlines()]
             if found := tuple(text[0].strip()[:500] for text in texts if text and text[0].strip()):
-                return found[-lines:]
+                return cut_stack_trace(found)[-lines:]
     return ()
 
 

@@ -203,6 +203,7 @@ def test_status_of_a_failed_apply_quotes_the_last_error_in_the_log() -> None:
         'kubelet.service started but does not stay up: "command failed" err="unknown flag: --bad"'
     )
     assert summarize_apply_error("Killed\n") == ""
+    assert summarize_apply_error("error: disk full; 1 change, 73 unchanged, 1 failed in 12.2 s\n") == "disk full"
 
 
 def test_reports_are_short_and_have_no_secrets() -> None:

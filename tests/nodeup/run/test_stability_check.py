@@ -283,3 +283,16 @@ def test_interrupted_stability_check_is_repeated_by_next_run(tmp_path: Path) -> 
     assert world.apply().is_complete
 
     assert world.waited - before >= MIN_UPTIME
+
+
+def test_error_quotes_panic_message_instead_of_its_stack_trace(tmp_path: Path) -> None:
+    world = UnitSimulation(tmp_path, KUBELET)
+    world.happens = world.simulate_crash_loop()
+    frames = ["main.main()", "\tk8s.io/kubernetes/cmd/kubelet/kubelet.go:36 +0x18"] * 20
+    log = ["starting", "panic: unrecognized feature gate: NoSuchGate", "goroutine 1 [running]:", *frames]
+    for count in (5, 500):
+        world.host.answer(("journalctl", "--boot", "--lines", str(count)), stdout="\n".join(log[-count:]))
+
+    (outcome,) = world.apply().outcomes
+
+    assert str(outcome.error).endswith("last log lines: starting | panic: unrecognized feature gate: NoSuchGate")
