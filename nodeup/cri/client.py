@@ -62,14 +62,18 @@ class ContainerRuntimeClient:
             and item.labels[f"{_LABEL_PREFIX}pod.namespace"] == "kube-system"
         )
 
+    def stop_container(self, container: str, *, grace: timedelta) -> None:
+        """Stop a container. It is killed if it has not exited after `grace`."""
+        stop = messages.StopContainerRequest(container_id=container, timeout=int(grace.total_seconds()))
+        self._call("StopContainer", stop, messages.StopContainerResponse.FromString, timeout=grace + _REQUEST_TIMEOUT)
+
     def stop_and_remove_container(self, container: str, *, grace: timedelta) -> None:
         """Stop a container and remove it.
 
         The container is removed because kubelet delays a restart with an increasing backoff if it finds an exited
         container.
         """
-        stop = messages.StopContainerRequest(container_id=container, timeout=int(grace.total_seconds()))
-        self._call("StopContainer", stop, messages.StopContainerResponse.FromString, timeout=grace + _REQUEST_TIMEOUT)
+        self.stop_container(container, grace=grace)
         remove = messages.RemoveContainerRequest(container_id=container)
         self._call("RemoveContainer", remove, messages.RemoveContainerResponse.FromString)
 

@@ -21,6 +21,7 @@ from nodeup.resources.container_restart import connect_to_runtime
 from nodeup.resources.readiness import find_readiness_endpoint
 from nodeup.resources.systemctl import QUERY_DEADLINE, STARTED, query_systemctl, read_last_log_lines, show_many_units
 from nodeup.rollout.node import health_checks as rules
+from nodeup.rollout.node.api_server_shutdown import API_SERVER, ApiServerShutdown
 from nodeup.rollout.node.health_checks import ETCD_MANAGER_PREFIX, KUBELET, PodManifest
 from nodeup.rollout.node.health_verdict import (
     Check,
@@ -41,7 +42,6 @@ log = logging.getLogger(__name__)
 _POLL_INTERVAL = timedelta(milliseconds=500)
 #: A check counts as broken before the change only if it fails this many polls in a row.
 _BASELINE_POLLS = 6
-_API_SERVER = "kube-apiserver"
 _LOG_LINES = 15
 
 
@@ -77,7 +77,9 @@ def await_health(
 ) -> HealthFailure | None:
     """Return None once the node is healthy, or else the failure. `deadline` is a monotonic time."""
     observer, state, waiting_for = _Observer(host, clock, node), GateState(), ""
+    shutdown = ApiServerShutdown(host, clock, node)
     while True:
+        shutdown.reconcile(observer.list_static_pods(), baseline.pods)
         checks = observer.observe(baseline.pods)
         state = add_observation(state, checks, ignored=baseline.failing, now=clock.monotonic())
         verdict = decide_verdict(state, now=clock.monotonic(), deadline=deadline)
@@ -119,7 +121,7 @@ class _Observer:
         pods = {
             manifest.name: self._check_pod(manifest, found, pods_before) for manifest, found in self.list_static_pods()
         }
-        api_server = pods.pop(_API_SERVER, None)
+        api_server = pods.pop(API_SERVER, None)
         return (
             *(rules.check_unit(name, properties) for name, properties in units.items()),
             *self._check_kubelet_endpoint(),

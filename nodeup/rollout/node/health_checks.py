@@ -69,6 +69,11 @@ def identify_pod(manifest: PodManifest, pod: StaticPod) -> str:
     return f"{manifest.digest}/{pod.uid}"
 
 
+def is_outdated(manifest: PodManifest, pod: StaticPod, *, before: str) -> bool:
+    """Return True if a pod runs from an earlier version of its manifest. `before` is as for `check_static_pod`."""
+    return pod.seen is not None and pod.seen < manifest.written and identify_pod(manifest, pod) != before
+
+
 def check_static_pod(manifest: PodManifest, pods: Sequence[StaticPod], *, before: str, waited: timedelta) -> Check:
     """Check that a static pod runs from the current manifest.
 
@@ -79,8 +84,7 @@ def check_static_pod(manifest: PodManifest, pods: Sequence[StaticPod], *, before
     pod = max(pods, key=lambda pod: pod.seen or manifest.written, default=None)
     if pod is None:
         return Check(name=name, problem="has not been started")
-    is_outdated = pod.seen is not None and pod.seen < manifest.written and identify_pod(manifest, pod) != before
-    if is_outdated and waited < POD_REPLACEMENT_TIMEOUT:
+    if is_outdated(manifest, pod, before=before) and waited < POD_REPLACEMENT_TIMEOUT:
         return Check(name=name, problem="still runs from the previous manifest")
     own = [container for container in pod.containers if container.name in manifest.containers]
     running = {container.name: container.id for container in own if container.is_running}

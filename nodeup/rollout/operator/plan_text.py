@@ -120,7 +120,7 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     if rollout.reboot:
         yield "Each node is rebooted."
     if rollout.needs_rehearsal:
-        yield "First, the new API server is rehearsed on a copy of a new backup."
+        yield "First, a backup is taken, and control-plane components that change are rehearsed on a copy of it."
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
