@@ -64,7 +64,7 @@ fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on mem
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
 .PHONY: conformance test-root test-machines test-kubernetes test-aws test-control-planes test-certificates
-.PHONY: test-api-server test-vm
+.PHONY: test-api-server test-rollout test-vm
 .PHONY: crash-matrix simulate soak bench
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	$(PYTEST) -n $(WORKERS) tests/conformance
@@ -77,14 +77,11 @@ test-root: $(VENV) $(ETCD)  ## run the tests that need root: mounts, loop device
 test-machines: $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-init (needs root)
 	$(PYTEST) tests/machines
 
-test-api-server: $(VENV) $(ETCD)  ## test log, get, view and undelete against a real kube-apiserver
+test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node removal against a real kube-apiserver
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n $(WORKERS) --dist loadfile \
 		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
-		tests/nodeup/rollout/coordinator/test_real_api_server.py \
-		tests/nodeup/rollout/operator/test_real_api_server.py \
-		tests/nodeup/rollout/node/test_real_api_server.py \
-		tests/nodeup/removal/test_real_api_server.py \
-		tests/nodeup/rollout/rehearsal/test_real_api_server.py \
+		tests/nodeup/rollout/*/test_real_api_server.py tests/nodeup/removal/test_real_api_server.py \
+		tests/protokube/watch/test_real_api_server.py \
 		-k "not test_real_cluster or with_its_contents or second_run"
 
 test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node Kubernetes cluster from user data (needs root)
@@ -95,6 +92,9 @@ test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, wi
 
 test-control-planes: $(VENV) $(ETCD)  ## test machine loss, power loss and a restore on three control planes (needs root, 4 GiB)
 	$(PYTEST) -s tests/kubernetes/test_three_control_planes.py
+
+test-rollout: $(VENV) $(ETCD)  ## roll out settings, an upgrade and bad changes to five machines (needs root, 6 GiB)
+	$(PYTEST) -s tests/kubernetes/test_rollout.py
 
 test-certificates: $(VENV) $(ETCD)  ## run a cluster with ten-minute certificates for MINUTES (default 10; needs root)
 	CERTIFICATES_MINUTES=$(MINUTES) $(PYTEST) -s tests/kubernetes/test_short_certificates.py

@@ -19,6 +19,17 @@ from tests.kubernetes import addons, secret_leaks, shop
 from tests.kubernetes.assets import kubernetes_version
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.control_plane import COMPONENTS, collect_diagnostics, find_pid, format_memory_usage
+from tests.kubernetes.rollout_checks import (
+    APPROVE,
+    assert_nothing_is_left_behind,
+    find_restarted,
+    list_processes,
+    read_arguments,
+    read_revisions,
+    set_api_server,
+    set_kubelet,
+)
+from tests.kubernetes.workstation import Workstation
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
@@ -140,6 +151,30 @@ def test_apply_restores_deleted_manifest_and_its_pod(cluster: Cluster) -> None:
 
     eventually(lambda: find_pid(machine, "kube-scheduler"), within=90, what="kube-scheduler", every=0.5)
     nodeup(machine, "verify")
+
+
+def test_rollout_changes_settings_in_place(cluster: Cluster) -> None:
+    """The other cases are in test_rollout.py. The next test also searches the logs of this rollout for secrets."""
+    control_plane, workstation = cluster.control_plane, Workstation(cluster.bed, cluster.control_plane.site)
+    eventually(lambda: all(read_revisions(workstation).values()), within=120, what="both nodes to report", every=1)
+    before = list_processes(cluster.machines)
+    workstation.update_cluster(set_kubelet(logLevel=3))
+    workstation.update_cluster(set_api_server(maxRequestsInflight=500))
+
+    result = control_plane.machine.run(f"bash -lc 'nodeup {shlex.join(APPROVE)}' 2>&1", check=False, timeout=900)
+
+    print(result.stdout)
+    assert result.returncode == 0
+    assert "accepts its flags" in result.stdout, "the new API server must be rehearsed"
+    assert find_restarted(before, cluster.machines) == {
+        (control_plane.machine.name, "kube-apiserver"),
+        *((machine.name, "kubelet") for machine in cluster.machines),
+    }
+    assert "--max-requests-inflight=500" in read_arguments(control_plane.machine, "kube-apiserver")
+    assert_nothing_is_left_behind(workstation)
+    for machine in cluster.machines:
+        assert "--v=3" in read_arguments(machine, "kubelet")
+        nodeup(machine, "verify")
 
 
 def test_output_leaks_no_secrets_and_key_files_are_owner_only(cluster: Cluster) -> None:

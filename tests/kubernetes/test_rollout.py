@@ -40,7 +40,7 @@ from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import HarnessError, eventually, host
-from tests.machines.harness.site import CLUSTER, WEB_PORT
+from tests.machines.harness.site import WEB_PORT
 from tests.machines.test_control_plane_boot import nodeup
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1800)]
@@ -200,7 +200,7 @@ def test_minor_upgrade_drains_nodes_and_keeps_client_writing(
 
 
 def abort(workstation: Workstation) -> None:
-    code, output = workstation.run_nodeup("rollout", "abort", "--yes", "--cluster", CLUSTER)
+    code, output = workstation.run_nodeup("rollout", "abort")
     assert code == 0, output
     assert_nothing_is_left_behind(workstation)
 
