@@ -25,7 +25,7 @@ CASES = [
     ("nodeup plan --profile k", "kops"),
     ("nodeup plan --conf kube_", "kube_env.yaml"),
     ("nodeup bundle cr", "create"),
-    ("nodeup help roll", "rollback"),
+    ("nodeup help rollb", "rollback"),
     ("nodeup completion z", "zsh"),
     ("etcd-manager --json restore", "restore-backup"),
     ("etcd-manager restore-backup main latest --discard-n", "--discard-newer"),
