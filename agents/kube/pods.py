@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from agents.values.names import format_names
+
 _MIRROR_ANNOTATION = "kubernetes.io/config.mirror"
 _PODS_SHOWN = 3
 
@@ -77,5 +79,4 @@ def select_pods_to_evict(pods: Iterable[Mapping[str, Any]]) -> tuple[Pod, ...]:
 
 
 def _format_pods(pods: list[Pod]) -> str:
-    more = f" and {len(pods) - _PODS_SHOWN} more" if len(pods) > _PODS_SHOWN else ""
-    return f"{'pod' if len(pods) == 1 else 'pods'} {', '.join(map(str, pods[:_PODS_SHOWN]))}{more}"
+    return f"{'pod' if len(pods) == 1 else 'pods'} {format_names([str(pod) for pod in pods], limit=_PODS_SHOWN)}"

@@ -9,7 +9,7 @@ from agents.codec.documents import load_yaml_all
 from agents.errors import SpecError
 from nodeup.assets.mirrors import mirrors_by_registry
 from nodeup.paths import MANIFESTS
-from nodeup.resources.content import LiteralContent, SecretLiteral
+from nodeup.resources.content import reveal_literal
 from nodeup.resources.file import File
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
 from nodeup.resources.kinds import AnyResource
@@ -78,13 +78,8 @@ def _pod_images(file: File) -> Iterator[str]:
 
     A manifest that is not valid YAML yields nothing, because kubelet could not run it either.
     """
-    match file.content:
-        case LiteralContent(content):
-            text = content
-        case SecretLiteral(secret):
-            text = secret.reveal()
-        case _:
-            return
+    if (text := reveal_literal(file.content)) is None:
+        return
     try:
         documents = load_yaml_all(text, where=file.path)
     except SpecError:

@@ -11,13 +11,12 @@ earlier release of nodeup can still boot the machine.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import NotFoundError, SpecError, VerificationError
 from agents.host.protocol import Host
-from agents.secret import Secret
+from nodeup.bootstrap.config_document import ConfigDocument
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.paths import STATE_DIRECTORY
 
@@ -52,27 +51,16 @@ class Approval:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Document:
+class _Document(ConfigDocument):
     origin: ConfigOrigin
-    content: bytes
-    secrets: Mapping[str, bytes]
-    manifests: Mapping[str, bytes]
-    public_keysets: Mapping[str, bytes]
     task: str = ""
     boot_id: str = ""
 
 
 def write_approval(host: Host, path: str, approval: Approval) -> None:
     """Atomically replace `APPROVED_FILE` or `TRIAL_FILE`."""
-    config = approval.config
-    document = _Document(
-        origin=approval.origin,
-        content=config.content,
-        secrets={name: secret.reveal() for name, secret in config.secrets.items()},
-        manifests=config.manifests,
-        public_keysets=config.public_keysets,
-        task=approval.task,
-        boot_id=approval.boot_id,
+    document = _Document.from_config(
+        approval.config, origin=approval.origin, task=approval.task, boot_id=approval.boot_id
     )
     host.make_directory(ROLLOUT_DIRECTORY, mode=0o700)
     host.write(path, dump_versioned_json(_KIND, document), mode=0o600)
@@ -95,10 +83,4 @@ def read_approval(host: Host, path: str) -> Approval | None:
             code="approved-config",
             hint="delete the file to return to the configuration in user data, then run `nodeup rollout` again",
         ) from None
-    config = NodeConfig(
-        content=document.content,
-        secrets={name: Secret(value) for name, value in document.secrets.items()},
-        manifests=document.manifests,
-        public_keysets=document.public_keysets,
-    )
-    return Approval(origin=document.origin, config=config, task=document.task, boot_id=document.boot_id)
+    return Approval(origin=document.origin, config=document.to_config(), task=document.task, boot_id=document.boot_id)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agents import errors
-from agents.codec.documents import parse_json
+from agents.cli.json_output import parse_command_error, parse_result_document
 from agents.exit_codes import ExitCode
 from nodeup.paths import NODEUP_EXECUTABLE
 from nodeup.removal.members import EtcdCluster, EtcdPeer, MemberAction, choose_member_action, parse_etcd_cluster
@@ -113,19 +113,9 @@ def _find_program() -> str:
 
 def _parse_result(command: str, exit_code: int, stdout: bytes, stderr: bytes) -> Section:
     """Return the result of a command, or raise its error. A check that fails still has a result."""
-    if result := _parse_document(stdout):
+    if result := parse_result_document(stdout.decode(errors="replace")):
         return Section("", result)
-    # Log lines can precede the error document, which is the only text that has a brace on a line of its own.
-    error = Section("", _parse_document(stderr[max(0, stderr.rfind(b"\n{\n")) :]))
-    message = error.text("message") or stderr.decode(errors="replace").strip() or f"exit code {exit_code}"
+    error = parse_command_error(stderr.decode(errors="replace"), exit_code)
     raise _ERRORS.get(exit_code, errors.AgentError)(
-        f"{_PROGRAM} {command} failed: {message}", code=error.text("code") or None, hint=error.text("hint")
+        f"{_PROGRAM} {command} failed: {error.message}", code=error.code or None, hint=error.hint
     )
-
-
-def _parse_document(content: bytes) -> dict[str, object]:
-    try:
-        document = parse_json(content)
-    except ValueError:
-        return {}
-    return document if isinstance(document, dict) else {}

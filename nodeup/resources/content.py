@@ -56,6 +56,13 @@ class FromResource:
 Content = LiteralContent | SecretLiteral | FromAsset | FromResource
 
 
+def reveal_literal(content: object) -> bytes | None:
+    """Return content that is known at planning time, even if it is secret. Return None for any other content."""
+    if isinstance(content, SecretLiteral):
+        return content.content.reveal()
+    return content.content if isinstance(content, LiteralContent) else None
+
+
 @dataclass(frozen=True, slots=True)
 class ActualContent:
     """The content of a file that differs from the desired content. Only `read` produces it, never a planner."""

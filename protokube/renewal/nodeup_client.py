@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
+from agents.cli.json_output import parse_command_error
 from agents.codec.documents import as_list, as_mapping, as_str, load_json
-from agents.errors import AgentError, BusyError, SpecError, TransientError, none_on_error
+from agents.errors import AgentError, BusyError, TransientError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.host.protocol import CommandResult, Host
 from agents.values.timestamps import parse_timestamp
@@ -99,17 +100,6 @@ def raise_on_nodeup_failure(result: CommandResult, action: str, *, hint: str = "
     """
     if result.exit_code in {ExitCode.OK, ExitCode.FINDING}:
         return
-    message, own_hint = _parse_nodeup_error(result)
+    error = parse_command_error(result.stderr, result.exit_code)
     kind = BusyError if result.exit_code == ExitCode.BUSY else TransientError
-    raise kind(f"nodeup failed to {action}: {message}", hint=own_hint or f"journalctl -u protokube; {hint}")
-
-
-def _parse_nodeup_error(result: CommandResult) -> tuple[str, str]:
-    """Return the message and hint from the JSON error that nodeup prints to stderr after its log lines."""
-    _, brace, document = f"\n{result.stderr}".rpartition("\n{")
-    try:
-        fields = as_mapping(load_json(f"{{{document}", where="nodeup"), where="nodeup") if brace else {}
-    except SpecError:
-        fields = {}
-    message = fields.get("message") or result.stderr.strip()[-300:] or f"exit code {result.exit_code}"
-    return str(message), str(fields.get("hint") or "")
+    raise kind(f"nodeup failed to {action}: {error.message}", hint=error.hint or f"journalctl -u protokube; {hint}")

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import islice
 
+from agents.values.names import format_names
 from nodeup.rollout.coordinator.node_index import GroupNodes, NodeIndex
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import NodeStep, Rollout
@@ -27,7 +28,6 @@ from nodeup.spec.boot import Role
 LOST_AFTER = timedelta(minutes=5)
 #: Limits the size of the record, which lists every active node and is written after every step.
 MAX_ACTIVE_NODES = 100
-_NAMES_SHOWN = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,5 +147,4 @@ def _format_wait(nodes: Iterable[ClusterNode], kind: str = "") -> str:
 
 def _format_nodes(nodes: Iterable[ClusterNode]) -> str:
     names = sorted(node.name for node in nodes)
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-    return f"{'node' if len(names) == 1 else 'nodes'} {', '.join(names[:_NAMES_SHOWN])}{more}"
+    return f"{'node' if len(names) == 1 else 'nodes'} {format_names(names)}"

@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from agents.codec.documents import parse_json
+from agents.cli.json_output import parse_command_error, parse_result_document
 from agents.errors import AgentError, NotFoundError
 from agents.host.protocol import CommandResult, Host
 from agents.service.status import get_status_path, read_status
@@ -47,22 +47,19 @@ def _check_cluster(host: Host, cluster: str) -> str:
 
 
 def _check_member(host: Host, cluster: str, member: dict[str, Any]) -> str:
-    result, advice = _run_members(host, cluster, f"--safe-to-stop={member.get('id')}")
-    if result.ok or (advice.get("kind") == "Error" and advice.get("code") == NotFoundError.code):
+    result = _run_members(host, cluster, f"--safe-to-stop={member.get('id')}")
+    if result.ok:
         return ""
+    if not (advice := parse_result_document(result.stdout)):
+        error = parse_command_error(result.stderr, result.exit_code)
+        return "" if error.code == NotFoundError.code else error.message
     if advice.get("code") == _COSTS_QUORUM:
         # Upstream's rolling update also goes ahead in a cluster that is complete but too small to spare a member.
-        listed, members = _run_members(host, cluster)
-        if listed.ok and 0 < len(members.get("items") or ()) < _SMALLEST_REDUNDANT_CLUSTER:
+        listed = _run_members(host, cluster)
+        if listed.ok and 0 < len(parse_result_document(listed.stdout).get("items") or ()) < _SMALLEST_REDUNDANT_CLUSTER:
             return ""
-    return str(advice.get("reason") or advice.get("message") or result.output_tail)
+    return str(advice.get("reason") or result.output_tail)
 
 
-def _run_members(host: Host, cluster: str, *arguments: str) -> tuple[CommandResult, dict[str, Any]]:
-    """Run `etcd-manager members`, and return its result or its error as a document, which is empty if invalid."""
-    result = host.run([f"{BIN_DIRECTORY}/etcd-manager", "members", "--json", *arguments, cluster], timeout=_TIMEOUT)
-    try:
-        document = parse_json(result.stdout or result.stderr[result.stderr.find("{") :])
-    except ValueError:
-        return result, {}
-    return result, document if isinstance(document, dict) else {}
+def _run_members(host: Host, cluster: str, *arguments: str) -> CommandResult:
+    return host.run([f"{BIN_DIRECTORY}/etcd-manager", "members", "--json", *arguments, cluster], timeout=_TIMEOUT)

@@ -19,7 +19,7 @@ from nodeup.planners.bootstrap_client import plan_bootstrap_client
 from nodeup.planners.containerd import plan_containerd
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.resources.certificate import BootstrapCertificates
-from nodeup.resources.content import LiteralContent, SecretLiteral
+from nodeup.resources.content import reveal_literal
 from nodeup.resources.file import File
 from nodeup.resources.readiness import CONTAINERD_CONFIG, CONTAINERD_SOCKET
 from nodeup.spec.component_settings import try_read_quantity
@@ -296,13 +296,8 @@ def _parse_runtime_config(context: PlanContext) -> object:
     """Return the planned config.toml, or None if there is none. An invalid file fails the apply and is rolled back."""
     for resource in plan_containerd(context):
         if isinstance(resource, File) and resource.path == CONTAINERD_CONFIG:
-            match resource.content:
-                case LiteralContent(content):
-                    text = content
-                case SecretLiteral(secret):
-                    text = secret.reveal()
-                case _:
-                    continue
+            if (text := reveal_literal(resource.content)) is None:
+                continue
             try:
                 return tomllib.loads(text.decode())
             except ValueError:

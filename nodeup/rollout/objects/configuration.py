@@ -5,14 +5,13 @@ from __future__ import annotations
 import hashlib
 import json
 import zlib
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agents.codec.documents import load_yaml
 from agents.codec.encode import encode
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import SpecError, VerificationError
-from agents.secret import Secret
+from nodeup.bootstrap.config_document import ConfigDocument
 from nodeup.bootstrap.messages import NodeConfig
 
 _KIND = "NodeConfiguration"
@@ -21,27 +20,19 @@ _MAX_PACKED_BYTES = 960 << 10
 _MAX_UNPACKED_BYTES = 64 << 20
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Document:
-    content: bytes
-    secrets: Mapping[str, bytes]
-    manifests: Mapping[str, bytes]
-    public_keysets: Mapping[str, bytes]
-
-
 def compute_revision(config: NodeConfig) -> str:
     """Return the hexadecimal SHA-256 of a configuration together with its secrets, manifests and CA certificates.
 
     The formatting of the configuration does not count. On bare metal, kops-controller sends workers as JSON what the
     state store has as YAML.
     """
-    document = replace(_to_document(config), content=_normalize(config.content))
+    document = replace(ConfigDocument.from_config(config), content=_normalize(config.content))
     return hashlib.sha256(json.dumps(encode(document), sort_keys=True).encode()).hexdigest()
 
 
 def pack_configuration(config: NodeConfig) -> bytes:
     """Serialize and compress a configuration. Raise SpecError if the result does not fit into a Secret."""
-    packed = zlib.compress(dump_versioned_json(_KIND, _to_document(config)))
+    packed = zlib.compress(dump_versioned_json(_KIND, ConfigDocument.from_config(config)))
     if len(packed) > _MAX_PACKED_BYTES:
         raise SpecError(
             f"the configuration takes {len(packed) >> 10} KiB after compression, "
@@ -55,15 +46,10 @@ def unpack_configuration(packed: bytes, *, revision: str) -> NodeConfig:
     """Return the configuration in `packed`. Raise VerificationError if it is corrupt or has another revision."""
     try:
         content = zlib.decompressobj().decompress(packed, _MAX_UNPACKED_BYTES)
-        document = load_versioned_json(_KIND, _Document, content, where="configuration")
+        document = load_versioned_json(_KIND, ConfigDocument, content, where="configuration")
     except (zlib.error, SpecError) as error:
         raise VerificationError(f"the configuration with revision {revision[:12]} is corrupt") from error
-    config = NodeConfig(
-        content=document.content,
-        secrets={name: Secret(value) for name, value in document.secrets.items()},
-        manifests=document.manifests,
-        public_keysets=document.public_keysets,
-    )
+    config = document.to_config()
     if (actual := compute_revision(config)) != revision:
         raise VerificationError(f"the configuration has revision {actual[:12]}, but {revision[:12]} was approved")
     return config
@@ -74,12 +60,3 @@ def _normalize(content: bytes) -> bytes:
         return json.dumps(load_yaml(content, where="nodeup config"), sort_keys=True).encode()
     except (SpecError, TypeError):
         return content
-
-
-def _to_document(config: NodeConfig) -> _Document:
-    return _Document(
-        content=config.content,
-        secrets={name: secret.reveal() for name, secret in config.secrets.items()},
-        manifests=config.manifests,
-        public_keysets=config.public_keysets,
-    )

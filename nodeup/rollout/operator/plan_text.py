@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from agents.cli.core import format_table
+from agents.values.names import format_names
 from nodeup.rollout.objects.record import Rollout
 from nodeup.rollout.objects.task import Preview
 from nodeup.rollout.operator.plan import CohortPreview, GroupPlan, RolloutPlan, changes_control_plane
-from nodeup.rollout.operator.text import format_names, join_lines
+from nodeup.rollout.operator.text import join_lines
 
 _MACHINE_NOTE = (
     "A rollout never changes a machine's image, instance type or disks. Nodes do not report their image or disk types,",

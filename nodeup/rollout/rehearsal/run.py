@@ -11,13 +11,13 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from agents.codec.documents import parse_json
+from agents.cli.json_output import parse_command_error, parse_result_document
 from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.child import build_parent_death_prefix
@@ -125,16 +125,10 @@ def _run_etcd_manager(program: Sequence[str], subcommand: str, *arguments: str) 
     """Run a subcommand for the main etcd cluster, and return its JSON document. Raise AgentError if it fails."""
     command = [*build_parent_death_prefix(), *program, subcommand, *arguments, "--json", "--quiet"]
     result = run_command(command, timeout=_COMMAND_TIMEOUT)
-    if result.exit_code in {ExitCode.OK, ExitCode.FINDING}:
-        with suppress(ValueError):
-            return dict(parse_json(result.stdout))
-    # Log lines may precede the error document.
-    try:
-        error = parse_json("{" + f"\n{result.stderr}".rpartition("\n{")[2])
-    except ValueError:
-        last_line = result.stderr.strip().rpartition("\n")[2]
-        error = {"message": f"exit status {result.exit_code}: {last_line or 'no output'}"}
-    raise AgentError(f"etcd-manager {subcommand} failed: {error.get('message')}", hint=error.get("hint", ""))
+    if result.exit_code in {ExitCode.OK, ExitCode.FINDING} and (document := parse_result_document(result.stdout)):
+        return document
+    error = parse_command_error(result.stderr, result.exit_code)
+    raise AgentError(f"etcd-manager {subcommand} failed: {error.message}", hint=error.hint)
 
 
 def _describe(what: str, cause: str, *hints: str) -> str:
