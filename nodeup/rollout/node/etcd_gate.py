@@ -1,4 +1,4 @@
-"""Ask etcd-manager whether each etcd cluster can spare this node's member."""
+"""Ask etcd-manager whether each etcd cluster can spare this node's member, and which version the member runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from agents.cli.json_output import parse_command_error, parse_result_document
-from agents.errors import AgentError, NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.protocol import CommandResult, Host
 from agents.service.status import get_status_path, read_status
 from nodeup.planners.native_agents import BIN_DIRECTORY
@@ -33,14 +33,25 @@ def find_etcd_obstacle(host: Host) -> str:
         return next(filter(None, pool.map(partial(_check_cluster, host), clusters)), "")
 
 
+def read_etcd_version(host: Host, cluster: str) -> str:
+    """Return the version that this node's member of an etcd cluster runs, or "" if the member does not respond."""
+    return str((none_on_error(AgentError, lambda: _read_member(host, cluster)) or {}).get("version") or "")
+
+
+def _read_member(host: Host, cluster: str) -> dict[str, Any]:
+    """Return the local member's part of its manager's status, which is empty while the manager starts."""
+    member = read_status(host, get_status_path(f"{ETCD_MANAGER_PREFIX}{cluster}")).details.get("member")
+    return member if isinstance(member, dict) else {}
+
+
 def _check_cluster(host: Host, cluster: str) -> str:
     try:
-        member = read_status(host, get_status_path(f"{ETCD_MANAGER_PREFIX}{cluster}")).details.get("member")
+        member = _read_member(host, cluster)
     except NotFoundError:
         # The manager has not run since the machine booted, so there is no member to stop.
         return ""
     try:
-        reason = _check_member(host, cluster, member) if isinstance(member, dict) else "its manager is starting"
+        reason = _check_member(host, cluster, member) if member else "its manager is starting"
     except AgentError as error:
         reason = str(error)
     return reason and f"etcd {cluster} cannot spare this node: {reason}"

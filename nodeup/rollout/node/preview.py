@@ -17,12 +17,14 @@ from nodeup.load import decode_node_config, load_node_config
 from nodeup.paths import MANIFESTS
 from nodeup.planners import build_plan_context
 from nodeup.planners.certificates import KUBELET
+from nodeup.planners.context import PlanContext
 from nodeup.planners.native_agents import load_etcd_manifests
 from nodeup.planners.protokube import PROTOKUBE
 from nodeup.resources.file import File
 from nodeup.resources.mount import FormattedVolume
 from nodeup.resources.unit import Unit
 from nodeup.rollout.node.agents_upgrade import download_agents, find_executable, needs_agents_upgrade
+from nodeup.rollout.node.etcd_gate import read_etcd_version
 from nodeup.rollout.node.preview_downloads import download_assets, download_images
 from nodeup.rollout.node.preview_rules import (
     NodeChange,
@@ -79,13 +81,16 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
             *(f"{outcome.id} cannot be read: {outcome.error}" for outcome in report.unreadable),
         ),
         kubernetes_version=str(current.kubernetes_version),
-        # Without --static-config, the version is in the backup store and not in the manifest.
-        etcd_versions={
-            manifest.cluster: manifest.static.etcd_version
-            for manifest in (load_etcd_manifests(change.current) if change.current.is_control_plane else ())
-            if manifest.static is not None
-        },
+        etcd_versions=dict(_iter_etcd_versions(session.host, change.current)),
     )
+
+
+def _iter_etcd_versions(host: Host, current: PlanContext) -> Iterator[tuple[str, str]]:
+    """Yield each etcd cluster with its running version. For a member that is down, only bare metal has a version."""
+    for manifest in load_etcd_manifests(current) if current.is_control_plane else ():
+        configured = "" if manifest.static is None else manifest.static.etcd_version
+        if version := read_etcd_version(host, manifest.cluster) or configured:
+            yield manifest.cluster, version
 
 
 def _load_current_spec(host: Host, options: SessionOptions) -> NodeSpec:

@@ -79,7 +79,7 @@ class Preview:
     notes: tuple[str, ...] = ()
     #: The Kubernetes version that the node is configured for now, without a leading "v".
     kubernetes_version: str = ""
-    #: The version that the node's manifests specify now for each etcd cluster.
+    #: The version that the node's member of each etcd cluster runs. It is missing if it is unknown.
     etcd_versions: Mapping[str, str] = field(default_factory=dict)
 
 

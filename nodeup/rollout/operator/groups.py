@@ -11,8 +11,6 @@ from agents.values.versions import Version
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.rollout.objects.record import GroupTarget
 from nodeup.rollout.objects.task import AgentsRelease
-from nodeup.spec.etcd_manifest import read_etcd_manifest
-from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section
 
 #: 128 bits, so that a writer of the state store cannot prepare two contents with the same digest.
@@ -28,7 +26,10 @@ class StoredGroup:
     kubernetes_version: Version
     #: The `spec` of the InstanceGroup, which is empty if the store does not have that object.
     spec: Section
+    #: The desired version of each etcd cluster that the group has a member of.
     etcd_versions: Mapping[str, Version] = field(default_factory=dict)
+    #: The etcd releases that the group installs besides the desired ones.
+    etcd_releases: tuple[Version, ...] = ()
 
 
 def resolve_max_unavailable(cluster: Section, group: Section) -> str:
@@ -38,20 +39,6 @@ def resolve_max_unavailable(cluster: Section, group: Section) -> str:
     """
     values = (spec.section("rollingUpdate").text("maxUnavailable") for spec in (group, cluster))
     return next(filter(None, values), "1")
-
-
-def find_etcd_versions(spec: NodeSpec) -> dict[str, Version]:
-    """Return the etcd versions that a group's manifests specify, by etcd cluster.
-
-    Only bare metal has the version in the manifest. Elsewhere it is in the backup store, and etcd-manager changes it
-    without a rollout.
-    """
-    manifests = (read_etcd_manifest(spec.manifest(url), where=url) for url in spec.config.texts("etcdManifests"))
-    return {
-        manifest.cluster: Version.parse(manifest.static.etcd_version)
-        for manifest in manifests
-        if manifest.static is not None and manifest.static.etcd_version
-    }
 
 
 def compute_plan_digest(groups: Iterable[StoredGroup], agents: AgentsRelease | None) -> str:

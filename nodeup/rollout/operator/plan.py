@@ -207,11 +207,11 @@ def _find_held_back(stored: Mapping[str, StoredGroup]) -> tuple[str, ...]:
 
 def _check_etcd(groups: Sequence[GroupPlan], stored: Mapping[str, StoredGroup]) -> Iterator[str]:
     for group in groups:
-        targets = stored[group.target.name].etcd_versions
+        desired = stored[group.target.name]
         versions = (item for cohort in group.cohorts if cohort.preview for item in cohort.preview.etcd_versions.items())
         for name, text in versions:
-            target, current = targets.get(name), _try_parse_version(text)
-            if target and current and (violation := find_etcd_violation(name, current, target)):
+            target, current = desired.etcd_versions.get(name), _try_parse_version(text)
+            if target and current and (violation := find_etcd_violation(name, current, target, desired.etcd_releases)):
                 yield violation
 
 

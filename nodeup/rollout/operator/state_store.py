@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import NotFoundError, SpecError, none_on_error
+from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.stores.url import open_blob
+from agents.values.versions import Version
 from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.objects.record import GroupTarget
-from nodeup.rollout.operator.groups import StoredGroup, find_etcd_versions, resolve_max_unavailable
+from nodeup.rollout.operator.groups import StoredGroup, resolve_max_unavailable
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
+from nodeup.spec.etcd_manifest import EtcdManifest, read_etcd_manifest
 from nodeup.spec.section import Section
+
+log = logging.getLogger(__name__)
 
 #: The roles as an InstanceGroup spells them. kops stores the control-plane role as "Master".
 _ROLES = {
@@ -99,6 +104,7 @@ def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mappin
             f"{boot.config_url} belongs to cluster {node.cluster_name}, not to {boot.cluster_name}",
             hint="check --state or KOPS_STATE_STORE",
         )
+    manifests = [read_etcd_manifest(node.manifest(url), where=url) for url in node.config.texts("etcdManifests")]
     max_unavailable = resolve_max_unavailable(cluster.spec, spec)
     return StoredGroup(
         target=GroupTarget(
@@ -107,8 +113,28 @@ def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mappin
         config=config,
         kubernetes_version=node.kubernetes_version,
         spec=spec,
-        etcd_versions=find_etcd_versions(node),
+        etcd_versions={item.cluster: found for item in manifests if (found := _read_etcd_version(item, environment))},
+        # A manifest that names a version installs only that release. See `nodeup.planners.etcd_binaries`.
+        etcd_releases=tuple(
+            Version.parse(image.versions[-1]) for item in manifests if item.static is None for image in item.images
+        ),
     )
+
+
+def _read_etcd_version(manifest: EtcdManifest, environment: Mapping[str, str]) -> Version | None:
+    """Return an etcd cluster's desired version, or None if it is unknown.
+
+    On a cloud, kops writes the version to the backup store, which the operator may have no permission to read.
+    """
+    if manifest.static is not None:
+        return Version.parse(manifest.static.etcd_version) if manifest.static.etcd_version else None
+    url = f"{manifest.flag('backup-store').rstrip('/')}/control/etcd-cluster-spec"
+    try:
+        version = _read_object(url, environment).text("etcdVersion")
+        return Version.parse(version) if version else None
+    except AgentError as error:
+        log.warning("cannot check the upgrade path of etcd cluster %s: %s", manifest.cluster, error)
+        return None
 
 
 def _read_object(url: str, environment: Mapping[str, str]) -> Section:

@@ -8,7 +8,7 @@ A violation that already exists is reported only if the rollout changes one of t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from agents.values.etcd_upgrades import UPGRADE_PREREQUISITES, has_native_downgrade
@@ -47,19 +47,23 @@ def find_skew_violations(nodes: Sequence[KubernetesVersions]) -> tuple[str, ...]
     return tuple(dict.fromkeys(found))
 
 
-def find_etcd_violation(cluster: str, current: Version, target: Version) -> str:
+def find_etcd_violation(cluster: str, current: Version, target: Version, available: Collection[Version] = ()) -> str:
     """Return why etcd-manager would not take an etcd cluster to the target version, or "" if it would.
 
-    etcd-manager can go through intermediate releases, but a manifest that names a version installs only that release.
+    `available` has the releases that the rollout installs, through which etcd-manager can go on its way to the target.
     """
     prefix = f"etcd cluster {cluster} cannot go from {current} to {target}"
     if (distance := _count_minors(current, target)) <= 0:
         is_possible = distance == 0 or (distance == -1 and has_native_downgrade(current))
         return "" if is_possible else f"{prefix}: this downgrade requires restoring a backup"
-    prerequisite = UPGRADE_PREREQUISITES.get((current.major, current.minor + 1))
-    if prerequisite is not None and current < prerequisite.at_least:
-        return f"{prefix}: {prerequisite.why}"
-    return f"{prefix}: {_advise_next_minor(current)}" if distance > 1 else ""
+    for minor in range(current.minor, target.minor):
+        newest = max((version for version in (current, *available) if version.minor == minor), default=None)
+        if newest is None:
+            return f"{prefix}: {_advise_next_minor(current)}"
+        prerequisite = UPGRADE_PREREQUISITES.get((current.major, minor + 1))
+        if prerequisite is not None and newest < prerequisite.at_least:
+            return f"{prefix}: {prerequisite.why}"
+    return ""
 
 
 def _check_api_server(server: KubernetesVersions, servers: Sequence[KubernetesVersions]) -> Iterator[str]:

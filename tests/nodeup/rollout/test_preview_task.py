@@ -13,7 +13,9 @@ import pytest
 from agents.errors import AgentError
 from agents.host.rooted import RootedHost
 from agents.pki.keyset import Keyset
+from agents.service.status import AgentStatus, write_status
 from agents.stores.url import open_store
+from etcdmanager.status.model import LocalMemberStatus, ManagerStatus, encode_manager_status
 from examples.state_store.assets import find_assets
 from examples.state_store.cluster import ExampleCluster
 from examples.state_store.keysets import make_keysets
@@ -104,6 +106,14 @@ def test_unchanged_configuration_reports_only_the_current_versions(site: Site, r
     assert site.preview(root, site.load()) == Preview(
         kubernetes_version="1.34.0", etcd_versions={"main": "3.5.16", "events": "3.5.16"}
     )
+
+
+def test_etcd_version_is_the_one_that_the_member_runs(site: Site, root: Path) -> None:
+    details = encode_manager_status(ManagerStatus(member=LocalMemberStatus(version="3.5.31")))
+    status = AgentStatus(agent="etcd-manager@main", state="running", details=details)
+    write_status(RootedHost(root), status)
+
+    assert site.preview(root, site.load()).etcd_versions == {"main": "3.5.31", "events": "3.5.16"}
 
 
 def test_api_server_flag_restarts_only_its_static_pod(site: Site, root: Path) -> None:

@@ -57,3 +57,16 @@ def test_wrong_directory_and_bare_metal_without_configurations_have_their_own_hi
         with pytest.raises(NotFoundError) as raised:
             read(directory)
         assert hint in raised.value.hint
+
+
+def test_etcd_version_on_a_cloud_comes_from_the_backup_store(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    store = write_store(tmp_path, "aws")
+    for name, content in (("main", '{"memberCount": 3, "etcdVersion": "3.6.12"}'), ("events", "[corrupt")):
+        (control := store / "backups/etcd" / name / "control").mkdir(parents=True, exist_ok=True)
+        (control / "etcd-cluster-spec").write_text(content)
+
+    (group,) = read_groups(str(store), CLUSTER, ["control-plane-us-east-1a"], {}).values()
+
+    assert group.etcd_versions == {"main": Version.parse("3.6.12")}
+    assert set(map(str, group.etcd_releases)) == {"3.5.31", "3.6.12", "3.7.0"}
+    assert "cannot check the upgrade path of etcd cluster events" in caplog.text

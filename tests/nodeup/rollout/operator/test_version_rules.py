@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import combinations, product
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agents.values.versions import Version
 from etcdmanager.leader.actions import Notice
-from etcdmanager.leader.rules.versions_path import MemberVersions, next_version_step
+from etcdmanager.leader.rules.versions_path import MemberVersions, VersionMove, next_version_step
 from nodeup.rollout.rehearsal.versions import KubernetesVersions, find_etcd_violation, find_skew_violations
 
 Minors = list[tuple[int, int]]
@@ -99,3 +101,15 @@ def test_etcd_change_is_refused_exactly_if_etcd_manager_would_be_blocked(current
         if target.minor - current.minor == 1 and not isinstance(step, Notice):
             assert step.to == target
         assert bool(find_etcd_violation("main", current, target)) == isinstance(step, Notice), target
+
+
+@pytest.mark.parametrize("current", _RELEASES, ids=str)
+def test_etcd_change_may_go_through_the_releases_that_the_rollout_installs(current: Version) -> None:
+    def is_blocked(running: Version, target: Version, available: list[Version]) -> bool:
+        member = MemberVersions(peer="a", asked=running, runs=running)
+        step = next_version_step(target, [member], available=available, cluster=running)
+        return is_blocked(step.to, target, available) if isinstance(step, VersionMove) else isinstance(step, Notice)
+
+    for target, others in product(_RELEASES, combinations(_RELEASES, 2)):
+        expected = is_blocked(current, target, [current, target, *others])
+        assert bool(find_etcd_violation("main", current, target, others)) == expected, (target, others)
