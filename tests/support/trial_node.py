@@ -10,7 +10,7 @@ from agents.codec.versioned_json import dump_versioned_json
 from agents.host.protocol import CommandResult
 from agents.kube.node_annotations import APPLIED_CONFIGURATION_FILE, APPLIED_CONFIGURATION_KIND, AppliedConfiguration
 from nodeup.approval import ConfigSource, find_approval
-from nodeup.bootstrap.approved import ROLLOUT_DIRECTORY
+from nodeup.bootstrap.approved import ROLLOUT_DIRECTORY, TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.facts.machine_identity import BOOT_ID
 from nodeup.paths import NODEUP_EXECUTABLE, STATE_DIRECTORY
@@ -66,6 +66,7 @@ class TrialNode:
 
     scratch: Path
     boots: int = 0
+    trial_applies: int = 0
     #: The configuration that each boot applied.
     booted: list[NodeConfig] = field(default_factory=list)
 
@@ -96,9 +97,11 @@ class TrialNode:
         return OLD if approval is None else approval.config
 
     def _apply_trial(self, argv: tuple[str, ...]) -> CommandResult:
+        self.trial_applies += 1
         config = self._select_config()
         assert self.machine.apply(*_plan(config)).is_complete
-        self._record(TRIAL_APPLIED_FILE, config)
+        if self.host.stat(TRIAL_FILE) is not None:
+            self._record(TRIAL_APPLIED_FILE, config)
         return CommandResult(argv=argv, exit_code=0, stdout="success\n", stderr="")
 
     def _record(self, path: str, config: NodeConfig) -> None:

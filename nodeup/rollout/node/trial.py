@@ -173,6 +173,11 @@ class Trial:
         self.host.remove(TRIAL_FILE)
         commit_agents(self.host, journal.task)
         publish_trial(self.host, rollout=journal.task.rollout)
+        # A boot since the approval has started the daemons with the previous executable.
+        has_old_daemons = journal.task.agents is not None and journal.boot_id != read_boot_instance(self.host)
+        if has_old_daemons and (failure := self.machine.apply_trial()) is not None:
+            message = f"the new agents are installed, but the apply that restarts them failed: {failure.cause}"
+            return finish(journal, TaskPhase.FAILED, message, failure.details)
         ignored = tuple(f"not checked, because it was unhealthy before: {name}" for name in journal.baseline.failing)
         return finish(journal, TaskPhase.SUCCEEDED, details=ignored)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -12,11 +13,12 @@ import pytest
 from agents.errors import TransientError
 from agents.kube.node_annotations import TASK_JOURNAL_FILE, TaskPhase
 from nodeup.approval import read_origin
+from nodeup.assets.cache import detect_architecture
 from nodeup.bootstrap.approved import APPROVED_FILE, TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.engine.history import KEPT_RUNS, read_last_run_id
 from nodeup.install import UNIT
-from nodeup.paths import NODEUP_EXECUTABLE
+from nodeup.paths import NODEUP_EXECUTABLE, STATE_DIRECTORY
 from nodeup.rollout.node.applied import read_applied_configuration
 from nodeup.rollout.node.health import HealthFailure
 from nodeup.rollout.node.journal import read_journal
@@ -25,7 +27,7 @@ from nodeup.rollout.node.own_node import OwnNode
 from nodeup.rollout.node.trial import Trial
 from nodeup.rollout.node.trial_steps import MAX_ATTEMPTS, Baseline, Journal, Outcome
 from nodeup.rollout.objects.configuration import compute_revision, pack_configuration
-from nodeup.rollout.objects.task import Task, TaskKind
+from nodeup.rollout.objects.task import AgentsRelease, Task, TaskKind
 from nodeup.run.hold import place_hold
 from nodeup.run.rollback import read_started_units
 from nodeup.session import SessionOptions
@@ -55,7 +57,9 @@ class ObservedMachine(LocalMachine):
         raise Rebooting
 
 
-def execute(node: TrialNode, config: NodeConfig, *, reboot: bool = False) -> Outcome:
+def execute(
+    node: TrialNode, config: NodeConfig, *, reboot: bool = False, agents: AgentsRelease | None = None
+) -> Outcome:
     """Start or resume the task, as `nodeup rollout execute` does, and boot the machine if the task requests it."""
     host, clock = node.host, FakeClock()
     task = Task(
@@ -67,6 +71,7 @@ def execute(node: TrialNode, config: NodeConfig, *, reboot: bool = False) -> Out
         revision=compute_revision(config),
         rollout="rollout-1",
         reboot=reboot,
+        agents=agents,
     )
     baseline = Baseline(last_run=read_last_run_id(host), units=tuple(read_started_units(host)[0]))
     new = Journal(task=task, node_uid="uid", configuration=pack_configuration(config), baseline=baseline)
@@ -162,6 +167,25 @@ def test_configuration_that_keeps_crashing_the_machine_is_given_up(node: TrialNo
 
     assert (outcome.phase, "interrupted 3 times" in outcome.message) == (TaskPhase.ROLLED_BACK, True)
     assert_runs(node, OLD)
+
+
+@pytest.mark.parametrize(("loses_power", "applies"), [(True, 2), (False, 1)])
+def test_daemons_are_restarted_if_the_machine_boots_between_approval_and_commit_of_the_agents(
+    node: TrialNode, loses_power: bool, applies: int
+) -> None:
+    node.host.write(NODEUP_EXECUTABLE, b"new", mode=0o755)
+    architecture = detect_architecture()
+    agents = AgentsRelease(urls={architecture: ""}, digests={architecture: hashlib.sha256(b"new").hexdigest()})
+    node.host.failures[f"{STATE_DIRECTORY}/agents/approved.json"] = PowerCut()  # type: ignore[assignment]
+    with pytest.raises(PowerCut):
+        execute(node, GOOD, agents=agents)
+    node.host.failures.clear()
+    if loses_power:
+        node.boot()
+
+    assert execute(node, GOOD, agents=agents).phase is TaskPhase.SUCCEEDED
+    assert node.trial_applies == applies
+    assert_runs(node, GOOD)
 
 
 def test_history_is_not_pruned_while_a_rollback_may_need_it(node: TrialNode) -> None:
