@@ -14,9 +14,17 @@ from dataclasses import dataclass
 from agents.errors import AccessError
 from agents.host.protocol import Host
 from agents.stores.url import open_store, split_blob_url
-from nodeup.bootstrap.approved import APPROVED_FILE, NEXT_BOOT, TRIAL_FILE, Approval, ConfigOrigin, read_approval
+from nodeup.bootstrap.approved import (
+    APPROVED_FILE,
+    NEXT_BOOT,
+    TRIAL_FILE,
+    Approval,
+    ConfigOrigin,
+    read_approval,
+    write_approval,
+)
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.bootstrap.state import compute_config_hash
+from nodeup.bootstrap.state import compute_config_hash, try_read_config_copy
 from nodeup.facts.machine_identity import read_boot_instance
 from nodeup.load import BlobReader, OpenBlobs, add_private_keys, decode_node_config, get_keyset_and_secret_urls
 from nodeup.spec.boot import BootConfig
@@ -64,6 +72,19 @@ def find_approval(host: Host, source: ConfigSource) -> Approval | None:
             return approval
         log.warning("ignoring the configuration from a rollout, because this machine's user data has changed since")
     return None
+
+
+def pin_saved_config(host: Host, source: ConfigSource, candidate: NodeConfig) -> None:
+    """Approve the machine's saved configuration if a boot would otherwise load `candidate` from the state store.
+
+    The hash in user data does not cover manifests and secrets. If only those have changed, the next boot would apply
+    them even after their trial was interrupted or rolled back.
+    """
+    boot = source.boot
+    if boot.config_server is not None or compute_config_hash(candidate.content) != boot.config_hash:
+        return
+    if find_approval(host, source) is None and (saved := try_read_config_copy(host, boot)) is not None:
+        write_approval(host, APPROVED_FILE, Approval(origin=read_origin(source), config=saved))
 
 
 def load_approved_spec(source: ConfigSource, config: NodeConfig) -> NodeSpec:

@@ -13,12 +13,15 @@ from agents.errors import TransientError, VerificationError
 from agents.pki.keypair import generate_rsa_key
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
+from nodeup.approval import ConfigSource, find_approval, load_approved_spec, pin_saved_config
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.bootstrap.state import compute_config_hash
-from nodeup.load import load_node_config
+from nodeup.bootstrap.state import compute_config_hash, save_config_copy
+from nodeup.load import load_group_config, load_node_config
 from nodeup.spec.boot import BootConfig
 from nodeup.spec.node import NodeSpec
 from tests.agents.stores.test_s3 import enable_versioning
+from tests.fakes.clock import FakeClock
+from tests.fakes.host import FakeHost
 from tests.fakes.run_context import keyset
 from tests.nodeup.test_load import CONFIG, boot
 from tests.support.s3 import S3Server, s3_server
@@ -84,6 +87,25 @@ def test_changed_manifest_is_used_and_saved_while_node_config_hash_still_matches
 
     assert to_save != saved
     assert list(spec.manifests.values()) == list(to_save.manifests.values()) == [b"members: 3\n"]
+
+
+@pytest.mark.parametrize("changes_hash", [False, True])
+def test_rollout_pins_the_saved_config_only_if_the_hash_would_accept_the_candidate(
+    cluster: Cluster, changes_hash: bool
+) -> None:
+    host, source = FakeHost(), ConfigSource(boot=cluster.boot, environment=cluster.environment)
+    _, saved = cluster.load()
+    save_config_copy(host, cluster.boot, saved, now=FakeClock().now())
+    cluster.store.write("manifests/etcd/main.yaml", b"members: 3\n")
+    if changes_hash:
+        cluster.upgrade()
+
+    pin_saved_config(host, source, load_group_config(cluster.boot, cluster.environment))
+
+    approval = find_approval(host, source)
+    assert (approval is None) == changes_hash
+    booted = cluster.load(saved)[0] if approval is None else load_approved_spec(source, approval.config)
+    assert list(booted.manifests.values()) == [b"members: 1\n"]
 
 
 def test_private_key_that_was_replaced_under_the_same_id_is_rejected(cluster: Cluster) -> None:

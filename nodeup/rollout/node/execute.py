@@ -24,7 +24,7 @@ from agents.kube.node_annotations import (
     parse_task_status,
 )
 from agents.redaction import is_credential_name
-from nodeup.approval import read_origin
+from nodeup.approval import pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import decode_node_config
@@ -198,6 +198,7 @@ class _Executor:
             with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_PATIENCE, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
+                    pin_saved_config(self.host, open_config_source(self.host, self.options), config)
                     baseline = measure_baseline(self.host, self.clock, self.node)
                     packed = pack_configuration(config)
                     return self._run_trial(
