@@ -102,5 +102,10 @@ def is_up_to_date(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bo
         applied is not None
         and applied.revision == group.revision
         and (rollout.agents is None or applied.agents_digest == rollout.agents.digests.get(node.architecture))
-        and (not rollout.reboot or applied.rollout == rollout.id)
+        and (not rollout.reboot or applied.rollout == rollout.id or _is_newer(node, rollout))
     )
+
+
+def _is_newer(node: ClusterNode, rollout: Rollout) -> bool:
+    """Return True if the node joined after the rollout started. Rebooting it could keep a rollout from ever ending."""
+    return bool(node.created) and datetime.fromisoformat(node.created) > rollout.started

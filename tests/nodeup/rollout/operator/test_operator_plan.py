@@ -162,6 +162,17 @@ def test_plan_asks_for_a_second_pass_if_kops_holds_the_workers_back() -> None:
     assert "still has an older Kubernetes version for web." in format_plan(plan, source="")
 
 
+def test_node_that_joins_during_a_reboot_is_updated_only_if_its_configuration_differs() -> None:
+    before, after = "2026-12-25T23:59:59Z", "2026-12-26T00:00:01Z"
+    nodes = [
+        make_node("web-1", "new", created=before),
+        make_node("web-2", "new", created=after),
+        make_node("web-3", "old", created=after),
+    ]
+    (group,) = make_plan([make_group("web")], nodes, reboot=True).groups
+    assert [cohort.nodes for cohort in group.cohorts] == [("web-1",), ("web-3",)]
+
+
 def test_skipped_node_counts_for_version_skew() -> None:
     nodes = [make_node("cp-1"), make_node("web-1"), make_node("web-2", applied=None, kubelet_version="1.30.1")]
     (violation,) = make_plan([make_group("cp", "1.34.0"), make_group("web", "1.34.0")], nodes).violations
