@@ -22,6 +22,7 @@ from nodeup.resources.certificate import BootstrapCertificates
 from nodeup.resources.content import reveal_literal
 from nodeup.resources.file import File
 from nodeup.resources.readiness import CONTAINERD_CONFIG, CONTAINERD_SOCKET
+from nodeup.rollout.node.preview_encryption import find_encryption_reasons
 from nodeup.spec.component_settings import try_read_quantity
 from nodeup.spec.flags import read_list_items
 from nodeup.spec.node import CLUSTER_CA, NodeSpec
@@ -104,6 +105,7 @@ def find_replace_reasons(change: NodeChange) -> tuple[str, ...]:
         *_describe_difference("the node's name", change.current.node_name, change.candidate.node_name),
         *_find_certificate_reasons(change),
         *_find_etcd_ca_reasons(change),
+        *find_encryption_reasons(change.current.spec, change.candidate.spec),
         *_find_directory_reasons(change),
         *_find_network_reasons(change.current.spec, change.candidate.spec),
         *_find_volume_reasons(change),

@@ -13,6 +13,7 @@ import pytest
 from agents.errors import AgentError
 from agents.host.rooted import RootedHost
 from agents.pki.keyset import Keyset
+from agents.secret import Secret
 from agents.service.status import AgentStatus, write_status
 from agents.stores.url import open_store
 from etcdmanager.status.model import LocalMemberStatus, ManagerStatus, encode_manager_status
@@ -114,6 +115,16 @@ def test_etcd_version_is_the_one_that_the_member_runs(site: Site, root: Path) ->
     write_status(RootedHost(root), status)
 
     assert site.preview(root, site.load()).etcd_versions == {"main": "3.5.31", "events": "3.5.16"}
+
+
+def test_encryption_cannot_be_enabled_in_one_step(site: Site, root: Path) -> None:
+    config = site.edit("  KubeAPIServer:\n", "  EncryptionConfigSecretHash: aGFzaA\n  KubeAPIServer:\n")
+    encryption = b"resources: [{resources: [secrets], providers: [{aescbc: {keys: [{name: one, secret: a2V5}]}}]}]"
+
+    preview = site.preview(root, replace(config, secrets={**config.secrets, "encryptionconfig": Secret(encryption)}))
+
+    (reason,) = preview.replace_reasons
+    assert reason.startswith("secrets would be written with aescbc key one")
 
 
 def test_api_server_flag_restarts_only_its_static_pod(site: Site, root: Path) -> None:
