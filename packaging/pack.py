@@ -33,6 +33,7 @@ UNCHECKED_PYC_HEADER = (1).to_bytes(4, "little") + bytes(8)
 XZ_FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 6, "dict_size": 32 << 20}]
 #: Size of the zero-filled tar record that ends an archive.
 TAR_RECORD_BYTES = 10240
+OWN_PACKAGES = frozenset({"agents", "nodeup", "protokube", "etcdmanager"})
 
 
 def compile_tree(tree: Path) -> None:
@@ -40,9 +41,10 @@ def compile_tree(tree: Path) -> None:
     for source in sorted(tree.rglob("*.py")):
         name = str(source.relative_to(tree))
         if name != "start.py":
-            code = compile(
-                strip_function_docstrings(ast.parse(source.read_bytes(), name)), name, "exec", dont_inherit=True
-            )
+            module = strip_function_docstrings(ast.parse(source.read_bytes(), name))
+            if OWN_PACKAGES.intersection(Path(name).parts[:2]):
+                module = shorten_other_docstrings(module)
+            code = compile(module, name, "exec", dont_inherit=True)
             source.with_suffix(".pyc").write_bytes(
                 importlib.util.MAGIC_NUMBER + UNCHECKED_PYC_HEADER + marshal_reproducibly(code)
             )
@@ -60,6 +62,20 @@ def strip_function_docstrings(module: ast.Module) -> ast.Module:
             and ast.get_docstring(node, clean=False) is not None
         ):
             node.body[0] = ast.copy_location(ast.Pass(), node.body[0])
+    return module
+
+
+def shorten_other_docstrings(module: ast.Module) -> ast.Module:
+    """Replace the docstrings of a module and its classes with one character, unless the module reads a docstring.
+
+    They are not removed, because `dataclass` would then generate longer ones. Libraries keep their docstrings, because
+    one module may read those of another.
+    """
+    nodes = list(ast.walk(module))
+    if not any(getattr(node, "id", None) == "__doc__" or getattr(node, "attr", None) == "__doc__" for node in nodes):
+        for node in nodes:
+            if isinstance(node, ast.Module | ast.ClassDef) and ast.get_docstring(node, clean=False) is not None:
+                node.body[0].value.value = "-"
     return module
 
 

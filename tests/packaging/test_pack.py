@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from bundle import XZ_STREAM_BOUNDARY
-from pack import strip_function_docstrings
+from pack import shorten_other_docstrings, strip_function_docstrings
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULE = """\
@@ -83,3 +83,12 @@ def test_docstring_stripping_affects_only_functions_and_keeps_assertions() -> No
     )
     with pytest.raises(AssertionError):
         namespace["check"](0)
+
+
+def test_module_and_class_docstrings_are_shortened_unless_the_module_reads_one() -> None:
+    source = '"""Module."""\nclass Thing:\n    """Class."""\n'
+
+    for addition, expected in (("", ("-", "-")), ("usage = __doc__", ("Module.", "Class."))):
+        namespace = {}
+        exec(compile(shorten_other_docstrings(ast.parse(source + addition)), "module", "exec"), namespace)  # noqa: S102
+        assert (namespace["__doc__"], namespace["Thing"].__doc__) == expected
