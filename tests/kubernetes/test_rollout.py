@@ -147,7 +147,7 @@ def test_api_server_setting_restarts_only_the_api_servers(
     machines = [member.machine for member in cluster.members]
     assert find_restarted(before, cluster.machines) == {(machine.name, "kube-apiserver") for machine in machines}
     assert all("--max-requests-inflight=500" in read_arguments(machine, "kube-apiserver") for machine in machines)
-    assert client.longest_outage("write", started) < 15
+    assert client.longest_outage("write", started) < 5
 
 
 def test_rehearsal_catches_bad_api_server_flag(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
@@ -190,7 +190,7 @@ def test_minor_upgrade_drains_nodes_and_keeps_client_writing(
 
     roll_out(workstation, client)
 
-    assert client.longest_outage("write", started) < 15
+    assert client.longest_outage("write", started) < 5
     nodes = workstation.get("/api/v1/nodes")["items"]
     assert {node["status"]["nodeInfo"]["kubeletVersion"] for node in nodes} == {version}
     for member in cluster.members:
