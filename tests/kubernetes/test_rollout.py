@@ -40,7 +40,7 @@ from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import HarnessError, eventually, host
-from tests.machines.harness.site import WEB_PORT
+from tests.machines.harness.site import CLUSTER, WEB_PORT
 from tests.machines.test_control_plane_boot import nodeup
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1800)]
@@ -159,6 +159,23 @@ def test_rehearsal_catches_bad_api_server_flag(cluster: ThreeNodeCluster, workst
     assert code != 0
     assert "unrecognized feature gate: NoSuchGate" in output
     assert (find_restarted(before, cluster.machines), read_revisions(workstation)) == (set(), revisions)
+    abort(workstation)
+
+
+def test_control_plane_node_rolls_back_without_its_api_server(
+    cluster: ThreeNodeCluster, workstation: Workstation
+) -> None:
+    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+
+    with workstation.trying(set_api_server(featureGates={"NoSuchGate": "true"})):
+        code, output = workstation.run_nodeup(*APPROVE, "--skip-rehearsal")
+
+    assert code != 0
+    assert "the node rolled back" in output
+    assert "unrecognized feature gate: NoSuchGate" in output
+    assert find_restarted(before, cluster.machines) == {(cluster.members[0].machine.name, "kube-apiserver")}
+    assert read_revisions(workstation) == revisions
+    nodeup(cluster.members[0].machine, "verify")
     abort(workstation)
 
 
@@ -283,3 +300,35 @@ def test_new_agents_release_is_installed_and_survives_the_reboot(
     for machine, boot_id in zip(cluster.machines, boot_ids, strict=True):
         assert read_boot_id(machine) != boot_id
         assert machine.run("sha256sum /opt/kops/bin/nodeup").stdout.split()[0] == digest
+
+
+def test_drift_appears_on_the_node_and_clears_after_an_apply(cluster: ThreeNodeCluster) -> None:
+    worker, kubectl = cluster.workers[1], cluster.members[0].kubectl
+    drop_in = {"apiVersion": "node-agents/v1", "kind": "ProtokubeConfig", "health": {"interval": "5s"}}
+    worker.run(
+        f"mkdir -p /etc/node-agents/protokube.d && echo {shlex.quote(json.dumps(drop_in))} "
+        "> /etc/node-agents/protokube.d/health.yaml && systemctl restart protokube"
+    )
+
+    worker.run("echo '# edited' >> /etc/sysconfig/kubelet")
+
+    kubectl(f"wait node/{worker.name} --for condition=ConfigurationDrift --timeout 55s")
+    description = kubectl(f"describe node {worker.name}")
+    print(description)
+    assert "/etc/sysconfig/kubelet" in description
+    assert "nodeup apply" in description
+    nodeup(worker, "apply")
+    kubectl(f"wait node/{worker.name} --for condition=ConfigurationDrift=false --timeout 55s")
+
+
+def test_remove_node_drains_and_deletes_a_worker(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
+    """This test must be the last one, because the worker does not come back."""
+    name = cluster.workers[1].name
+    assert workstation.run_nodeup("remove-node", cluster.members[2].machine.name)[0] == 0
+    assert len(read_revisions(workstation)) == len(cluster.machines), "a plan must not remove a node"
+
+    code, output = workstation.run_nodeup("remove-node", name, "--yes", "--cluster", CLUSTER)
+
+    assert code == 0, output
+    assert name not in read_revisions(workstation)
+    cluster.members[0].kubectl("rollout status deployment/web")
