@@ -24,7 +24,7 @@ from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
 from tests.aws.region.account import REGION, get_tags
 from tests.aws.region.region import Region, run_periodically
 from tests.aws.writer import Writer
-from tests.kubernetes.write_state_store import write_administrator
+from tests.kubernetes.write_state_store import write_administrator, write_kubeconfig
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import HarnessError, eventually
 
@@ -51,9 +51,9 @@ def running_cluster(executable: Path) -> Iterator[Cluster]:
         key = f"{CLUSTER}/pki/private/kubernetes-ca/keyset.yaml"
         ca_keyset = Keyset.parse(s3.get_object(Bucket=BUCKET, Key=key)["Body"].read(), where=key)
         write_administrator(bed.directory / "administrator", ca_keyset, datetime.now(UTC))
-        cluster = Cluster(
-            region, installation, KubernetesApi(region.load_balancer_address(), bed.directory / "administrator")
-        )
+        address, kubeconfig = region.load_balancer_address(), bed.directory / "administrator/kubeconfig"
+        write_kubeconfig(kubeconfig, address, kubeconfig.parent)
+        cluster = Cluster(region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig)
         stack.enter_context(
             run_periodically(CloudController(cluster.api, region.account, bed.network).reconcile, seconds=2)
         )
@@ -62,8 +62,8 @@ def running_cluster(executable: Path) -> Iterator[Cluster]:
 
 
 class Cluster:
-    def __init__(self, region: Region, installation: Installation, api: KubernetesApi) -> None:
-        self.region, self.installation, self.api = region, installation, api
+    def __init__(self, region: Region, installation: Installation, api: KubernetesApi, kubeconfig: Path) -> None:
+        self.region, self.installation, self.api, self.kubeconfig = region, installation, api, kubeconfig
         self.writer = Writer(api)
 
     def instances(self, group_prefix: str = "") -> list[Any]:

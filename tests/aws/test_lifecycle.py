@@ -2,7 +2,7 @@
 
 The tests are steps that build on each other. A client writes to the API throughout. No step logs in to a machine:
 everything goes through the AWS APIs and the state store. Assertions may read a machine's journal and status. The first
-three steps run without kops. If the KOPS environment variable is set, all seven run with the real kops
+four steps run without kops. If the KOPS environment variable is set, all eight run with the real kops
 (docs/design/testing.md).
 """
 
@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from agents.kube.node_annotations import parse_applied_configuration
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import BUCKET, CLUSTER, CONTROL_PLANE_GROUP, EXTRA_MOUNT, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
@@ -119,6 +120,29 @@ def test_replacement_control_plane_node_attaches_existing_etcd_volumes(cluster: 
     assert replacement.id != terminated.id
     assert list_attachments(cluster) == {volume_id: [replacement.id] for volume_id in volume_ids}
     assert_first_attempt_succeeded(cluster, replacement.id)
+
+
+def test_rollout_updates_the_worker_that_kept_its_old_configuration(cluster: Cluster) -> None:
+    """The control-plane node has been replaced since the configuration changed, so it is up to date."""
+    (worker,) = cluster.instances(WORKER_GROUP)
+    environment = {"KOPS_STATE_STORE": f"s3://{BUCKET}", "KUBECONFIG": str(cluster.kubeconfig)}
+    nodeup = partial(cluster.region.run, ROOT / ".venv/bin/nodeup", environment=environment, timeout=600)
+    eventually(
+        lambda: all(map(parse_applied_configuration, cluster.nodes().values())),
+        within=120,
+        what="both nodes to report their configuration",
+        every=1,
+    )
+    old = parse_applied_configuration(cluster.nodes()[worker.id])
+
+    result = nodeup("rollout", "--yes", "--cluster", CLUSTER)
+
+    print(result.stdout, result.stderr)
+    assert result.returncode == 0
+    assert re.findall(r"(\S+): updated", result.stdout + result.stderr) == [worker.id]
+    assert parse_applied_configuration(cluster.nodes()[worker.id]).revision != old.revision
+    assert "All nodes are up to date" in nodeup("rollout").stdout
+    assert_healthy(cluster)
 
 
 @needs_kops

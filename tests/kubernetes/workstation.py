@@ -19,10 +19,10 @@ from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import Document, KubeApi
 from tests.kubernetes.assets import add_kubernetes_release, kubernetes_version
 from tests.kubernetes.control_plane import ADDRESS, ASSETS_URL, KubernetesSite
-from tests.kubernetes.write_state_store import sha256
+from tests.kubernetes.write_state_store import sha256, write_kubeconfig
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import eventually
-from tests.machines.harness.site import BUCKET, CLUSTER, ROOT, S3_ENVIRONMENT
+from tests.machines.harness.site import BUCKET, ROOT, S3_ENVIRONMENT
 
 STATE_STORE = f"s3://{BUCKET}"
 #: A function that changes a parsed nodeupconfig.yaml in place.
@@ -34,16 +34,7 @@ class Workstation:
 
     def __init__(self, bed: Bed, site: KubernetesSite) -> None:
         self._bed, self._site, self._kubeconfig = bed, site, bed.directory / "workstation.kubeconfig"
-        credentials = site.administrator
-        cluster = {"server": f"https://{ADDRESS}", "certificate-authority": str(credentials / "ca.crt")}
-        user = {"client-certificate": str(credentials / "client.crt"), "client-key": str(credentials / "client.key")}
-        document = {
-            "current-context": CLUSTER,
-            "contexts": [{"name": CLUSTER, "context": {"cluster": CLUSTER, "user": CLUSTER}}],
-            "clusters": [{"name": CLUSTER, "cluster": cluster}],
-            "users": [{"name": CLUSTER, "user": user}],
-        }
-        self._kubeconfig.write_text(dump_yaml(document))
+        write_kubeconfig(self._kubeconfig, ADDRESS, site.administrator)
 
     def start_nodeup(self, *arguments: str) -> subprocess.Popen[str]:
         """Start nodeup, with stdout and stderr on one pipe."""

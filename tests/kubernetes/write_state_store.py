@@ -12,7 +12,7 @@ import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from agents.codec.documents import as_mapping, load_yaml
+from agents.codec.documents import as_mapping, dump_yaml, load_yaml
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
 from agents.pki.keypair import generate_rsa_key
 from agents.pki.keyset import Keyset
@@ -82,6 +82,19 @@ def write_administrator(directory: Path, authority: Keyset, now: datetime) -> No
         ("client.key", key.reveal()),
     ):
         (directory / name).write_bytes(content)
+
+
+def write_kubeconfig(path: Path, address: str, credentials: Path) -> None:
+    """Write a kubeconfig for the credentials that `write_administrator` wrote."""
+    cluster = {"server": f"https://{address}", "certificate-authority": str(credentials / "ca.crt")}
+    user = {"client-certificate": str(credentials / "client.crt"), "client-key": str(credentials / "client.key")}
+    document = {
+        "current-context": "admin",
+        "contexts": [{"name": "admin", "context": {"cluster": "admin", "user": "admin"}}],
+        "clusters": [{"name": "admin", "cluster": cluster}],
+        "users": [{"name": "admin", "user": user}],
+    }
+    path.write_text(dump_yaml(document))
 
 
 def sha256(path: Path) -> str:
