@@ -142,7 +142,7 @@ WRONG_CONFIGURATIONS = (
         spoil=lambda room: room.node_config_path().write_bytes(room.node_config_path().read_bytes() + b"\n"),
         code=ExitCode.TEMPORARY,
         says=("config hash mismatch: .*nodeupconfig.yaml has", "user data expects"),
-        hint="replace this machine",
+        hint="(nodeup rollout) or replace it",
     ),
     BadInputCase(
         name="an unknown role",
@@ -561,7 +561,7 @@ def test_worker_does_not_save_configuration_with_hash_mismatch(room: NodeSandbox
         spoil=mismatched_config_controller,
         code=ExitCode.TEMPORARY,
         says=("config hash mismatch: kops-controller has", "user data expects"),
-        hint="replace this machine",
+        hint="(nodeup rollout) or replace it",
         absent=(KUBECONFIG, "usr/local/bin"),
     )
     with serve_controller(room, mismatched_config_controller(room)):
