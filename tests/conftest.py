@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import os
+import signal
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -22,6 +23,10 @@ pytest_plugins = ["tests.support.host_guard"]
 settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile(THOROUGH, settings.get_profile("default"), max_examples=100 * factor())
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+# If the suite runs in the background (nohup, &), child processes would inherit SIG_IGN and could not be interrupted.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -222,15 +221,6 @@ def test_list_backups_command_reports_older_backups_if_none_match_since_option(r
     assert "has 1 backups, but none in the last 24h; the newest is 2020-01-01T00:00:00Z-000001" in done.stdout
 
 
-@pytest.fixture
-def interruptible() -> Iterator[None]:
-    """Let child processes receive SIGINT. They would inherit SIG_IGN if the suite runs in the background (nohup, &)."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
-
-
-@pytest.mark.usefixtures("interruptible")
 def test_interrupted_backup_now_command_reports_that_request_stays_queued(room: CliWorkspace) -> None:
     argv = [
         sys.executable,
