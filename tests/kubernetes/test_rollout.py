@@ -8,6 +8,7 @@ up to date.
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import time
@@ -16,7 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from agents.kube.node_annotations import TASK_ANNOTATION, TaskPhase, parse_task_status
+from agents.kube.node_annotations import ROLLOUT_SECRET, TASK_ANNOTATION, TaskPhase, parse_task_status
+from nodeup.rollout.objects.record import RolloutPhase
+from nodeup.rollout.objects.secrets import SECRETS_PATH
+from nodeup.rollout.objects.store import parse_rollout
 from tests.kubernetes import addons
 from tests.kubernetes.assets import kubernetes_version
 from tests.kubernetes.control_plane import collect_diagnostics
@@ -300,6 +304,28 @@ def test_new_agents_release_is_installed_and_survives_the_reboot(
     for machine, boot_id in zip(cluster.machines, boot_ids, strict=True):
         assert read_boot_id(machine) != boot_id
         assert machine.run("sha256sum /opt/kops/bin/nodeup").stdout.split()[0] == digest
+
+
+def test_restoring_the_backup_of_a_rehearsal_does_not_restart_its_rollout(
+    cluster: ThreeNodeCluster, workstation: Workstation
+) -> None:
+    revisions = read_revisions(workstation)
+    with workstation.trying(set_api_server(featureGates={"NoSuchGate": "true"})):
+        backup = re.search(r"took backup (\S+),", workstation.run_nodeup(*APPROVE)[1])[1]
+    abort(workstation)
+
+    cluster.members[0].machine.run(
+        f"bash -lc 'etcd-manager restore-backup main {backup} --discard-newer --yes --cluster {CLUSTER}'", timeout=300
+    )
+
+    def is_paused() -> bool:
+        record = parse_rollout(workstation.get(f"{SECRETS_PATH}/{ROLLOUT_SECRET}")).rollout
+        return record.phase is RolloutPhase.PAUSED and not record.active
+
+    eventually(is_paused, within=240, what="the restored rollout to pause", every=1)
+    assert "etcd was restored" in workstation.run_nodeup("rollout", "status")[1]
+    abort(workstation)
+    assert read_revisions(workstation) == revisions
 
 
 def test_drift_appears_on_the_node_and_clears_after_an_apply(cluster: ThreeNodeCluster) -> None:

@@ -18,9 +18,10 @@ from nodeup.rollout.coordinator.leadership import Leadership
 from nodeup.rollout.coordinator.node_cache import RETRY_INTERVAL, WATCH_TIMEOUT, NodeCache
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.reconciler import Reconciler
+from nodeup.rollout.coordinator.restores import pause_after_restore, was_restored
 from nodeup.rollout.objects.record import NodeStep
 from nodeup.rollout.objects.secrets import SECRETS_PATH
-from nodeup.rollout.objects.store import StoredRollout, read_rollout
+from nodeup.rollout.objects.store import StoredRollout, read_rollout, write_rollout
 
 log = logging.getLogger(__name__)
 
@@ -126,12 +127,20 @@ class _Coordinator:
         if self._term is None or not self._term.reconciler.try_adopt(stored):
             self._start_term(number, stored)
         elif self._term.cache.is_current:
-            self._reconcile(self._term)
+            if was_restored(stored.version, self._term.cache.listed_version):
+                self._pause_after_restore(stored)
+            else:
+                self._reconcile(self._term)
         return True
 
     def step_down(self) -> None:
         self._end_term()
         self._leadership.hand_over()
+
+    def _pause_after_restore(self, stored: StoredRollout) -> None:
+        log.warning("pausing rollout %s, because etcd was restored from a backup", stored.rollout.id)
+        self._stored = None
+        write_rollout(self._api, pause_after_restore(stored.rollout, self._clock.now()), replaces=stored)
 
     def _refresh_record(self) -> StoredRollout | None:
         version = self._watch.version

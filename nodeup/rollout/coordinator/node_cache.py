@@ -46,6 +46,8 @@ class NodeCache:
         self._changed: set[str] = set()
         self._is_current = False
         self._relist_interval = RETRY_INTERVAL
+        #: The resource version of the most recent list, or "" before the first one.
+        self.listed_version = ""
 
     def __enter__(self) -> Self:
         self.start()
@@ -97,7 +99,7 @@ class NodeCache:
         nodes, version = _list_nodes(self._api, host_groups)
         with self._lock:
             self._changed |= self._nodes.keys() | nodes.keys()
-            self._nodes, self._is_current = nodes, True
+            self._nodes, self.listed_version, self._is_current = nodes, version, True
         self._on_change()
         while not self._closed.is_set():
             for kind, document in self._watch_api.watch(_NODES_PATH, timeout=WATCH_TIMEOUT, resource_version=version):

@@ -150,6 +150,9 @@ class _Executor:
             raise RefusedError(f"the task is invalid, so nothing was changed: {error}") from error
         if (task.id, task.node) != (task_id, self.node.name):
             raise RefusedError(f"only task {task.id} for node {task.node} was approved, so nothing was changed")
+        # Rollout IDs sort by time. Only a restore of etcd can bring back the task of an earlier rollout.
+        if task.rollout and (applied := read_applied_configuration(self.host)) and task.rollout < applied.rollout:
+            raise RefusedError(f"this node has completed the later rollout {applied.rollout}, so nothing was changed")
         return task, config
 
     def _perform(self, task: Task, config: NodeConfig, node_uid: str) -> Journal | Outcome | Preview:

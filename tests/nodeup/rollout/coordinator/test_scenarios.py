@@ -13,6 +13,7 @@ from agents.kube.node_annotations import TaskPhase, TaskStatus
 from nodeup.rollout.coordinator.admission import LOST_AFTER
 from nodeup.rollout.coordinator.cleanup import force_abort
 from nodeup.rollout.coordinator.progress import summarize_groups
+from nodeup.rollout.coordinator.restores import pause_after_restore, was_restored
 from nodeup.rollout.coordinator.steps import RESPONSE_TIMEOUT
 from nodeup.rollout.coordinator.transitions import abort, pause, resume
 from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
@@ -291,3 +292,24 @@ def test_complete_rollout_cannot_be_changed(transition: Callable[..., Rollout]) 
 
     with pytest.raises(RefusedError, match="already complete"):
         simulation.change(transition)
+
+
+@pytest.mark.parametrize(
+    ("record", "cluster", "expected"),
+    [("500", "900", False), ("500", "1000000500", True), ("1000000600", "1000000500", False), ("500", "", False)],
+)
+def test_restore_is_recognized_by_the_jump_in_resource_versions(record: str, cluster: str, expected: bool) -> None:
+    assert was_restored(record, cluster) is expected
+
+
+def test_restored_rollout_releases_its_nodes_and_waits_for_the_operator() -> None:
+    simulation = Simulation({"web": (3, "1")})
+    simulation.run(until=lambda rollout: rollout.active)
+
+    simulation.change(pause_after_restore)
+
+    rollout = simulation.run()
+    assert (rollout.phase, rollout.active) == (RolloutPhase.PAUSED, ())
+    assert simulation.agents.list_started(TaskKind.APPLY) == []
+    simulation.change(resume)
+    assert simulation.run().phase is RolloutPhase.COMPLETE

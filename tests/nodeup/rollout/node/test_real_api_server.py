@@ -213,6 +213,16 @@ def test_task_that_was_not_approved_for_this_node_is_refused(worker: Worker, fie
     assert (worker.execute().phase, worker.node.host.changes) == (TaskPhase.REFUSED, [])
 
 
+def test_task_of_an_earlier_rollout_is_refused(worker: Worker) -> None:
+    """A restore of etcd can bring such a task back."""
+    worker.deliver(GOOD, id="task-2", rollout="rollout-2")
+    assert worker.execute().phase is TaskPhase.SUCCEEDED
+    withdraw_task(worker.admin, worker.name, node_uid=worker.uid)
+    worker.deliver(OLD)
+
+    assert (worker.execute().phase, worker.node.running) == (TaskPhase.REFUSED, GOOD.content)
+
+
 def test_machine_on_hold_fails_the_task(worker: Worker) -> None:
     place_hold(worker.node.host, reason="debugging", now=worker.now())
     worker.deliver(GOOD)
