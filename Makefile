@@ -93,7 +93,7 @@ test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, wi
 test-control-planes: $(VENV) $(ETCD)  ## test machine loss, power loss and a restore on three control planes (needs root, 4 GiB)
 	$(PYTEST) -s tests/kubernetes/test_three_control_planes.py
 
-test-rollout: $(VENV) $(ETCD)  ## roll out settings, an upgrade and bad changes to five machines (needs root, 6 GiB)
+test-rollout: $(VENV) $(ETCD)  ## roll out settings, an upgrade and bad changes to five machines (needs root, 20 minutes)
 	$(PYTEST) -s tests/kubernetes/test_rollout.py
 
 test-certificates: $(VENV) $(ETCD)  ## run a cluster with ten-minute certificates for MINUTES (default 10; needs root)
