@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 
 import pytest
@@ -72,6 +75,16 @@ def test_failure_reason_is_the_servers_own_error(output: str, reason: str, tmp_p
     assert read_failure_reason(tmp_path / "log") == reason
 
 
+@contextmanager
+def short_path(path: Path) -> Iterator[str]:
+    """Yield another name for a Unix socket, whose path is limited to 107 bytes."""
+    directory = os.open(path.parent, os.O_PATH)
+    try:
+        yield f"/proc/self/fd/{directory}/{path.name}"
+    finally:
+        os.close(directory)
+
+
 @pytest.mark.root
 def test_sandbox_replaces_files_and_keeps_sockets_but_changes_nothing(tmp_path: Path) -> None:
     node, replacements = tmp_path / "node", tmp_path / "new"
@@ -87,7 +100,8 @@ def test_sandbox_replaces_files_and_keeps_sockets_but_changes_nothing(tmp_path: 
         with enter_sandbox(tmp_path) as sandbox, socket.socket(socket.AF_UNIX) as client:
             container = make_container(mounts={"/tmp": node})
             command = build_root(sandbox / "sh", container, binary=Path(shutil.which("sh")), replacements=replacements)
-            client.connect(str(sandbox / "sh/tmp/kms.sock"))
+            with short_path(sandbox / "sh/tmp/kms.sock") as address:
+                client.connect(address)
             with pytest.raises(ConnectionRefusedError):
                 socket.create_connection(("127.0.0.1", port))
             result = subprocess.run([*command, "-c", script], capture_output=True, text=True, check=False)
@@ -100,7 +114,8 @@ def test_sandbox_replaces_files_and_keeps_sockets_but_changes_nothing(tmp_path: 
         socket.socket(socket.AF_UNIX) as kms,
         ThreadPoolExecutor(1) as pool,
     ):
-        kms.bind(str(node / "kms.sock"))
+        with short_path(node / "kms.sock") as address:
+            kms.bind(address)
         kms.listen()
         result = pool.submit(run_in_sandbox, live.getsockname()[1]).result()
 
