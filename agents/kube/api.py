@@ -44,7 +44,7 @@ CONNECT_TIMEOUT = timedelta(seconds=5)
 CALL_TIMEOUT = timedelta(seconds=30)
 #: The same page size as client-go. An unpaginated list of 5,000 nodes would take 50 MB of memory.
 PAGE_SIZE = 500
-#: How long after its server-side timeout a silent watch counts as a lost connection.
+#: A watch that is silent for this long after its server-side timeout counts as a lost connection.
 _WATCH_GRACE = timedelta(seconds=10)
 #: TCP keepalive settings for watches. They detect a server that lost power after about 20 s, without any API request.
 _KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 3), (socket.TCP_KEEPCNT, 3))

@@ -26,7 +26,7 @@ class Pod:
     is_terminating: bool = False
     #: False if no controller creates a replacement for the pod.
     has_controller: bool = True
-    #: Why the API server refused the most recent eviction, or "".
+    #: The API server's reason for refusing the most recent eviction, or "".
     refusal: str = ""
 
     def __str__(self) -> str:
@@ -51,7 +51,7 @@ class DrainProgress:
 
     @property
     def message(self) -> str:
-        """What the drain is waiting for, or "" if it is complete."""
+        """The pods that the drain is waiting for, or "" if it is complete."""
         if refused := [pod for pod in self.remaining if pod.refusal]:
             return f"cannot evict {_format_pods(refused)}: {refused[0].refusal}"
         return f"waiting for {_format_pods(list(self.remaining))} to terminate" if self.remaining else ""

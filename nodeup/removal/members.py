@@ -74,7 +74,7 @@ class MemberEvidence:
 
 
 class MemberAction(Enum):
-    """What happens to a member of the node that is being removed."""
+    """The action for an etcd member of the node that is being removed."""
 
     REMOVE = "remove"
     REPLACE = "replace"

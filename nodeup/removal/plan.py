@@ -17,7 +17,7 @@ from nodeup.rollout.objects.record import Rollout, RolloutPhase
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberChange:
-    """What happens to the node's member of one etcd cluster."""
+    """The plan for the node's member of one etcd cluster."""
 
     etcd: str
     member: str

@@ -40,7 +40,7 @@ _PROPERTIES = (
     "Job",
     *_CONDITION,
 )
-#: How far back in a log to search for the message that precedes a stack trace.
+#: The number of log lines to search for the message that precedes a stack trace.
 _MAX_STACK_TRACE_LINES = 500
 
 

@@ -35,7 +35,7 @@ class Admission:
     """The nodes that may start now."""
 
     nodes: tuple[ClusterNode, ...] = ()
-    #: Why no node, or no more nodes, may start. Empty if the rollout only waits for its active nodes.
+    #: The reason that no more nodes may start. Empty if the rollout only waits for its active nodes.
     message: str = ""
     #: True if no node is left to update.
     is_finished: bool = False

@@ -19,13 +19,13 @@ from agents.kube.lease import KubeLease
 log = logging.getLogger(__name__)
 
 LEASE_NAME = "node-agents-rollout"
-#: How long the rollout stands still after the leader loses power.
+#: The rollout waits this long after the leader loses power.
 LEASE_DURATION = timedelta(seconds=10)
 #: The same retry period as Kubernetes' own leader election.
 _RENEW_INTERVAL = timedelta(seconds=2)
-#: How often a standby checks whether the Lease was released.
+#: The interval at which a standby checks whether the Lease was released.
 _ACQUIRE_INTERVAL = timedelta(milliseconds=500)
-#: How long a leader that handed over stays out of the election. It leads again if no standby has taken over by then.
+#: A leader that handed over stays out of the election for this long, and leads again if no standby has taken over.
 _HANDOVER_TIME = timedelta(seconds=3)
 
 

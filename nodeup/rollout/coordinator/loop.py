@@ -25,7 +25,7 @@ from nodeup.rollout.objects.store import StoredRollout, read_rollout, write_roll
 
 log = logging.getLogger(__name__)
 
-#: How often timeouts and `stopping` are checked. Events wake the loop at once, and an idle pass sends no request.
+#: Interval for checking timeouts and `stopping`. Events wake the loop at once, and an idle pass sends no request.
 _TICK = timedelta(milliseconds=250)
 
 

@@ -19,18 +19,18 @@ from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.task import TaskResult
 
-#: How long a node may take to report on a new task. This covers a reboot, or a restart of its API server.
+#: Timeout for a node's first report on a new task. This covers a reboot, or a restart of its API server.
 RESPONSE_TIMEOUT = timedelta(minutes=5)
-#: How long downloads, a backup or the reboots of a large bare-metal machine may take. Nodes enforce their own, shorter
+#: Timeout for downloads, a backup or the reboots of a large bare-metal machine. Nodes enforce their own, shorter
 #: deadlines, so this only ends the wait for a node that died.
 WORK_TIMEOUT = timedelta(minutes=30)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepObservation:
-    """What this coordinator has seen of a node's current step. A new coordinator starts with the defaults."""
+    """This coordinator's observation of a node's current step. A new coordinator starts with the defaults."""
 
-    #: How long the step and the phase of its task have been unchanged. It is measured on the coordinator's monotonic
+    #: The time since the step or the phase of its task changed. It is measured on the coordinator's monotonic
     #: clock, because `ActiveNode.since` may come from another machine.
     waited: timedelta = timedelta()
     #: The result of the step's task. None if the task is not final or stored no result.
@@ -38,7 +38,7 @@ class StepObservation:
     #: The outcome of the most recent pass of the drain, or None before the first pass.
     drain: DrainProgress | None = None
     is_released: bool = False
-    #: Why the most recent action for this step failed, or "".
+    #: The error of the most recent action for this step, or "".
     error: str = ""
 
 

@@ -26,7 +26,7 @@ from nodeup.session import NodeSession
 
 log = logging.getLogger(__name__)
 
-#: What a trial has applied. The apply writes it, because after an upgrade only that process has the new version.
+#: The trial's configuration. The apply writes it, because after an upgrade only that process has the new version.
 TRIAL_APPLIED_FILE = f"{ROLLOUT_DIRECTORY}/trial-applied.json"
 
 

@@ -44,10 +44,10 @@ from nodeup.session import SessionOptions, open_config_source, open_host
 
 log = logging.getLogger(__name__)
 
-#: How long to wait for the task that follows a PREPARE. Starting another process would take longer.
+#: Time to wait for the task that follows a PREPARE. Starting another process would take longer.
 _NEXT_TASK_TIMEOUT = timedelta(seconds=3)
 _NEXT_TASK_POLL_INTERVAL = timedelta(milliseconds=250)
-#: How long a new task waits for the boot unit. A node that is Ready has been configured, so the unit is only retrying.
+#: Time to wait for the boot unit. A node that is Ready has been configured, so the unit is only retrying.
 _BOOT_UNIT_PATIENCE = timedelta(minutes=1)
 
 

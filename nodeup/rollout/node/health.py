@@ -47,7 +47,7 @@ _LOG_LINES = 15
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthFailure:
-    """Why the node is not healthy, and the log lines of the component that is to blame."""
+    """The cause of a failed health check, and the log lines of the component that is to blame."""
 
     cause: str
     details: tuple[str, ...] = ()

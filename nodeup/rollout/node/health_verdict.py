@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
 
-#: How long all checks must pass without a restart. kubelet checks its runtime and network plugin every five seconds.
+#: All checks must pass this long without a restart. kubelet checks its runtime and network plugin every five seconds.
 STABLE_FOR = timedelta(seconds=5)
 #: The same after a crash was seen. It outlasts a process that fails shortly after every start.
 STABLE_AFTER_CRASH_FOR = timedelta(seconds=15)

@@ -37,7 +37,7 @@ _REQUEST_TIMEOUT = timedelta(seconds=5)
 _RETRY_DELAY = timedelta(milliseconds=500)
 #: After this time the process exits, and protokube starts it again.
 _RETRY_TIMEOUT = timedelta(minutes=5)
-#: How long an API server may take to see a new Role, or to fill its caches after a restart.
+#: The time that an API server may take to see a new Role, or to fill its caches after a restart.
 PERMISSION_DELAY = timedelta(seconds=10)
 
 _T = TypeVar("_T")

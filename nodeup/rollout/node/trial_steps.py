@@ -19,7 +19,7 @@ from enum import Enum
 from agents.kube.node_annotations import TaskPhase
 from nodeup.rollout.objects.task import Task
 
-#: How often a trial may start. A configuration that crashes the machine must not be tried forever.
+#: The maximum number of starts of a trial. A configuration that crashes the machine must not be tried forever.
 MAX_ATTEMPTS = 3
 
 
@@ -65,7 +65,7 @@ class Baseline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """How a task ended. The text may still contain secrets."""
+    """The outcome of a task. The text may still contain secrets."""
 
     phase: TaskPhase
     message: str = ""

@@ -85,13 +85,13 @@ class ActiveNode:
     task: str = ""
     #: Whether the rollout cordoned the node. A node that was already cordoned stays cordoned.
     cordoned: bool = False
-    #: What the step is waiting for, such as the pods that a disruption budget protects.
+    #: The reason that the step is waiting, such as the pods that a disruption budget protects.
     message: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolloutFailure:
-    """Why a rollout stopped."""
+    """The failure that stopped a rollout."""
 
     node: str
     step: NodeStep
@@ -124,9 +124,9 @@ class Rollout:
     passed_canaries: tuple[str, ...] = ()
     #: True once no node is left to update, so that the configurations may be deleted.
     is_cleaning_up: bool = False
-    #: What the rollout as a whole is waiting for, or "". For a complete rollout, the nodes that it skipped.
+    #: The reason that the whole rollout is waiting, or "". For a complete rollout, the nodes that it skipped.
     message: str = ""
-    #: What the rehearsal checked.
+    #: The checks that the rehearsal performed or skipped.
     rehearsal_report: tuple[str, ...] = ()
     failure: RolloutFailure | None = None
     finished: datetime | None = None

@@ -1,6 +1,6 @@
 """Build and parse the Secrets in which a rollout keeps all of its data.
 
-Whoever can write these objects controls the nodes. They are Secrets in kube-system, because the right to write those
+Write access to these objects controls the nodes. They are Secrets in kube-system, because the right to write those
 already amounts to cluster administration, which is not true for ConfigMaps or for other namespaces.
 """
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
 
-#: How long a node may stay unhealthy after a change before it rolls itself back.
+#: A node that stays unhealthy for this long after a change rolls itself back.
 DEFAULT_HEALTH_TIMEOUT = timedelta(minutes=5)
 
 
 class TaskKind(Enum):
-    """What a node does with the configuration in its task. Only APPLY changes the node."""
+    """The action that a node takes with its task's configuration. Only APPLY changes the node."""
 
     #: Report what the configuration would change.
     PREVIEW = "Preview"
@@ -64,16 +64,16 @@ class SettingChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preview:
-    """What a configuration would change on a node."""
+    """The changes that a configuration would make on a node."""
 
     settings: tuple[SettingChange, ...] = ()
     #: The IDs of the files, units and other resources that would change.
     resources: tuple[str, ...] = ()
     #: The names of the units and static pods that would restart.
     restarts: tuple[str, ...] = ()
-    #: Why the node must be drained first. Empty if its pods can keep running.
+    #: Reasons to drain the node first. Empty if its pods can keep running.
     drain_reasons: tuple[str, ...] = ()
-    #: Why the configuration cannot be applied in place. Empty if it can.
+    #: Reasons that the configuration cannot be applied in place. Empty if it can.
     replace_reasons: tuple[str, ...] = ()
     #: Changes that can be applied in place but do not take full effect, each with what the operator can do.
     notes: tuple[str, ...] = ()

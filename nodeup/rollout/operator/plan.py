@@ -26,7 +26,7 @@ from nodeup.spec.boot import Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CohortPreview:
-    """What a rollout would change on the nodes of a cohort."""
+    """The changes that a rollout would make on the nodes of a cohort."""
 
     group: str
     #: The revision that the nodes run now.
@@ -41,14 +41,14 @@ class CohortPreview:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupPlan:
-    """What a rollout would do with one instance group."""
+    """The plan of a rollout for one instance group."""
 
     target: GroupTarget
     #: The number of nodes in the group, and the number that are updated at once after the canary.
     size: int
     batch_size: int
     cohorts: tuple[CohortPreview, ...]
-    #: Why the group cannot be updated in place. If there is a reason, the rollout leaves the group out.
+    #: Reasons that the group cannot be updated in place. If there is any, the rollout leaves the group out.
     replace_reasons: tuple[str, ...]
     #: Differences that remain after the rollout. They do not prevent it.
     machine_differences: tuple[MachineDifference, ...]

@@ -24,7 +24,7 @@ from nodeup.rollout.operator.selection import Cohort
 
 log = logging.getLogger(__name__)
 
-#: How many nodes of a cohort are asked in turn, so that one broken node does not prevent every plan.
+#: The number of nodes of a cohort to try in turn, so that one broken node does not prevent every plan.
 _MAX_NODES_ASKED = 2
 _RETRY_DELAY = timedelta(seconds=1)
 

@@ -35,7 +35,7 @@ from nodeup.session import NodeSession, SessionOptions, open_host, open_session
 
 #: The directory for the new files, which include keys, and for the copy of the backup.
 WORK_DIRECTORY = f"{STATE_DIRECTORY}/rehearsal"
-#: How long retention keeps the backup, which is the operator's restore point.
+#: The retention period of the backup, which is the operator's restore point.
 _KEEP_BACKUP = "7d"
 #: etcd-manager has shorter timeouts for each step that makes no progress.
 _COMMAND_TIMEOUT = timedelta(hours=1)

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from agents.values.etcd_upgrades import UPGRADE_PREREQUISITES, has_native_downgrade
 from agents.values.versions import Version
 
-#: How many minor versions a kubelet or kube-proxy may be older than an API server.
+#: The number of minor versions by which a kubelet or kube-proxy may be older than an API server.
 _MAX_KUBELET_SKEW = 3
 
 
