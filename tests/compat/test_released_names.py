@@ -17,7 +17,7 @@ import pytest
 from agents.compat.aliases import NAMES
 from tests.architecture.test_imports import PACKAGES, ROOT
 
-RELEASES = ("2dd289a", "9dabec5")
+RELEASES = ("2dd289a", "9dabec5", "ec4153a")
 #: These decorators give a method the signature of a gRPC handler, so its source does not show how it is called.
 RPC_DECORATORS = frozenset({"answers", "tells"})
 MISSING = object()

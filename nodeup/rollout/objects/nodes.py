@@ -22,6 +22,8 @@ GROUP_LABEL = "kops.k8s.io/instancegroup"
 #: The kubelet cannot set this label either.
 CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"
 _API_SERVER_LABEL = "node-role.kubernetes.io/api-server"
+#: `kops rolling-update` replaces the machines that have this annotation.
+NEEDS_UPDATE_ANNOTATION = "kops.k8s.io/needs-update"
 #: The Host objects that `kops toolbox enroll` creates for bare-metal workers. They are named after their nodes.
 HOSTS_PATH = "/apis/kops.k8s.io/v1alpha2/namespaces/kops-system/hosts"
 
@@ -53,6 +55,8 @@ class ClusterNode:
     #: The ID of the task that was announced to the node, or "".
     task: str = ""
     task_status: TaskStatus | None = None
+    #: True if kops has marked the Node, because it changed an addon whose pods are not replaced automatically.
+    needs_addon_update: bool = False
 
 
 def parse_host_groups(hosts: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -92,6 +96,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         applied=applied,
         task=get_annotation(node, TASK_ANNOTATION),
         task_status=parse_task_status(node),
+        needs_addon_update=NEEDS_UPDATE_ANNOTATION in (metadata.get("annotations") or {}),
     )
 
 

@@ -7,7 +7,7 @@ reports, so the size of the record does not depend on the size of the cluster.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
 
@@ -16,6 +16,9 @@ from nodeup.spec.boot import Role
 
 #: The same default as `kops rolling-update cluster --drain-timeout`.
 DEFAULT_DRAIN_TIMEOUT = timedelta(minutes=15)
+#: The default of `nodeup rollout --soak`. It covers the kubelet's first two restarts of a crashing container, which
+#: follow after 10 and 20 seconds.
+DEFAULT_SOAK_TIME = timedelta(seconds=30)
 
 
 class RolloutPhase(Enum):
@@ -48,6 +51,17 @@ class NodeStep(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class NodeMetadata:
+    """The changes to the labels and taints of a group's Nodes. A kubelet sets them only when it registers."""
+
+    labels: Mapping[str, str] = field(default_factory=dict)
+    removed_labels: tuple[str, ...] = ()
+    #: In the form "key=value:Effect" or "key:Effect". A taint replaces one with the same key and effect.
+    taints: tuple[str, ...] = ()
+    removed_taints: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class GroupTarget:
     """The approved configuration of one instance group."""
 
@@ -56,6 +70,10 @@ class GroupTarget:
     revision: str
     #: The value of rollingUpdate.maxUnavailable: a number of nodes, or a percentage such as "25%".
     max_unavailable: str = "1"
+    #: False if rollingUpdate.drainAndTerminate is false. A node that needs a drain then stops the rollout.
+    may_drain: bool = True
+    #: Applied to each Node after its configuration.
+    node_metadata: NodeMetadata = field(default_factory=NodeMetadata)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +133,12 @@ class Rollout:
     #: True until the rehearsal has passed. No node is changed before that.
     needs_rehearsal: bool = False
     machines: tuple[MachineSettings, ...] = ()
+    #: How long the cluster must stay healthy after each canary, and after the last node.
+    soak_time: timedelta = timedelta()
+    #: The PodDisruptionBudgets, as "namespace/name", whose pods a drain deletes if their eviction is refused.
+    ignored_budgets: tuple[str, ...] = ()
+    #: One line for each part of the operator's request that the plan left out, such as a skipped node or group.
+    left_out: tuple[str, ...] = ()
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()

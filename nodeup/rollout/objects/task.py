@@ -81,6 +81,11 @@ class Preview:
     kubernetes_version: str = ""
     #: The version that the node's member of each etcd cluster runs. It is missing if it is unknown.
     etcd_versions: Mapping[str, str] = field(default_factory=dict)
+    #: Reasons to reboot the node after the change. A reboot implies a drain.
+    reboot_reasons: tuple[str, ...] = ()
+    #: The labels and taints in the node's current configuration. A taint has the form "key=value:Effect".
+    labels: Mapping[str, str] = field(default_factory=dict)
+    taints: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -30,6 +30,8 @@ class StoredGroup:
     etcd_versions: Mapping[str, Version] = field(default_factory=dict)
     #: The etcd releases that the group installs besides the desired ones.
     etcd_releases: tuple[Version, ...] = ()
+    #: The `spec` of the completed cluster specification.
+    cluster_spec: Section = field(default_factory=lambda: Section("spec", {}))
 
 
 def resolve_max_unavailable(cluster: Section, group: Section) -> str:

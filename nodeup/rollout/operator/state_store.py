@@ -113,6 +113,7 @@ def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mappin
         config=config,
         kubernetes_version=node.kubernetes_version,
         spec=spec,
+        cluster_spec=cluster.spec,
         etcd_versions={item.cluster: found for item in manifests if (found := _read_etcd_version(item, environment))},
         # A manifest that names a version installs only that release. See `nodeup.planners.etcd_binaries`.
         etcd_releases=tuple(
