@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
+from agents.kube.api import KubeApi
 from agents.stores.url import open_blob
 from agents.values.versions import Version
 from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
@@ -43,7 +44,12 @@ class _Cluster:
 
 
 def read_groups(
-    url: str, cluster_name: str, names: Iterable[str], environment: Mapping[str, str]
+    url: str,
+    cluster_name: str,
+    names: Iterable[str],
+    environment: Mapping[str, str],
+    *,
+    api: KubeApi | None = None,  # noqa: ARG001
 ) -> dict[str, StoredGroup]:
     """Return those of the named instance groups that exist. `url` is the cluster's directory in the state store.
 
