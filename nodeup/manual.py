@@ -141,6 +141,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Reboot the nodes of one group in a safe order
         nodeup rollout --reboot --instance-group nodes-a --yes --cluster demo.example.com
 
+        # Watch each canary for ten minutes, and drain the only worker although that interrupts CoreDNS
+        nodeup rollout --soak 10m --ignore-budget kube-system/kube-dns
+
         # Preview the installation of another release of the agents
         nodeup rollout --agents https://releases.example.com/node-agents/0.4.0
         """,
@@ -158,6 +161,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "rollout resume": """
         # Continue after a pause, or retry the node that failed
         nodeup rollout resume
+
+        # Continue although the cluster has a problem that the rollout did not cause
+        nodeup rollout resume --force
         """,
         "rollout abort": """
         # End the rollout after the nodes that are being changed have finished
@@ -196,8 +202,8 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "doctor": "problems were found",
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",
-        "rollout": "another rollout is unfinished, or this one was paused or aborted",
+        "rollout": "a part of the request was left out, another rollout is unfinished, or this one was paused or aborted",
         "rollout status": "the rollout is not complete",
-        "rollout resume": "the rollout was paused or aborted",
+        "rollout resume": "a part of the request was left out, or the rollout was paused or aborted",
     }
 )

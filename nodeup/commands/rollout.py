@@ -29,6 +29,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     pause = _add_subcommand(subparsers, "pause", "let the nodes that have started finish, and start no others")
     resume = _add_subcommand(subparsers, "resume", "continue a paused rollout, or retry a stopped one")
+    resume.add_argument(
+        "--force", action="store_true", default=False, help="accept the cluster's current problems and continue"
+    )
     abort = _add_subcommand(subparsers, "abort", "end the rollout; updated nodes keep the new configuration")
     abort.add_argument(
         "--force", action="store_true", default=False, help="do not wait for a coordinator or for any node"
@@ -89,8 +92,16 @@ def _add_plan_options(parser: argparse.ArgumentParser) -> None:
         ("--health-timeout", "roll a node back if it is not healthy after this duration (default 5m)"),
         ("--drain-timeout", "stop the rollout if a node is not drained after this duration (default 15m)"),
         ("--preview-timeout", "wait this long for a node to report what would change (default 2m)"),
+        ("--soak", "watch the cluster's health this long after each canary and at the end; may be 0 (default 30s)"),
     ):
         parser.add_argument(option, default="", metavar="DURATION", help=text)
+    parser.add_argument(
+        "--ignore-budget",
+        action="append",
+        default=[],
+        metavar="NAMESPACE/NAME",
+        help="delete the pods of this PodDisruptionBudget if it refuses their eviction; may be repeated",
+    )
     parser.add_argument(
         "--skip-rehearsal", action="store_true", help="do not try the new API server on a copy of a backup first"
     )

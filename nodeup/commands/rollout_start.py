@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
+import shlex
 import signal
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -25,7 +27,7 @@ from nodeup.commands.machine_conf import read_unit_environment, read_unit_option
 from nodeup.commands.rollout_control import follow_to_end, print_status
 from nodeup.load import load_boot_config
 from nodeup.rollout.coordinator.node_cache import list_nodes
-from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, Rollout
+from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
 from nodeup.rollout.operator.agents_release import resolve_agents_release
@@ -40,6 +42,17 @@ from nodeup.rollout.operator.state_store import read_groups
 _DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
 #: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
 _ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
+#: The options that decide what a rollout does. The command that confirms a plan repeats them.
+_REPEATED_OPTIONS = (
+    "--instance-group",
+    "--reboot",
+    "--agents",
+    "--soak",
+    "--ignore-budget",
+    "--health-timeout",
+    "--drain-timeout",
+    "--skip-rehearsal",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +123,8 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
         drain_timeout=_parse_timeout(arguments.drain_timeout, "--drain-timeout", DEFAULT_DRAIN_TIMEOUT),
         needs_rehearsal=not arguments.skip_rehearsal,
         machines=() if previous is None else previous.machines,
+        soak_time=parse_human_duration(arguments.soak, where="--soak") if arguments.soak else DEFAULT_SOAK_TIME,
+        ignored_budgets=_parse_budget_names(arguments.ignore_budget),
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():
@@ -129,7 +144,7 @@ def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rol
         text=f"{text}\n",
         refused=refusal,
         is_empty=not plan.rollout.groups,
-        confirm_options=("--revision", proposal.digest),
+        confirm_options=("--revision", proposal.digest, *_repeat_options(arguments)),
     )
     if refusal is not None:
         # The error alone would not show the details that the operator needs.
@@ -140,6 +155,13 @@ def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rol
     if code is None and arguments.yes and not get_common_options(arguments).json:
         sys.stdout.write(f"{text}\n\n")
     return code
+
+
+def _repeat_options(arguments: argparse.Namespace) -> Iterator[str]:
+    for option in _REPEATED_OPTIONS:
+        given = getattr(arguments, option.removeprefix("--").replace("-", "_"))
+        for value in filter(None, dict.fromkeys(given) if isinstance(given, list) else [given]):
+            yield option if value is True else f"{option} {shlex.quote(value)}"
 
 
 def _locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
@@ -159,6 +181,13 @@ def _parse_timeout(text: str, option: str, default: timedelta) -> timedelta:
     if timeout <= timedelta(0):
         raise SpecError(f"{option} is {text}, expected a positive duration", code="usage")
     return timeout
+
+
+def _parse_budget_names(names: Sequence[str]) -> tuple[str, ...]:
+    for name in names:
+        if not re.fullmatch(r"[^/\s]+/[^/\s]+", name):
+            raise SpecError(f"--ignore-budget is {name!r}, expected NAMESPACE/NAME", code="usage")
+    return tuple(sorted(set(names)))
 
 
 @contextmanager

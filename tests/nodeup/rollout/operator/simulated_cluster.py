@@ -69,7 +69,7 @@ class SimulatedNodes:
     def add(self, name: str, group: str, revision: str, *, version: str = "1.34.0") -> None:
         """Create a Ready Node that reports `revision`."""
         applied = AppliedConfiguration(
-            cluster=CLUSTER, instance_group=group, revision=revision, config_hash="", agents_version="0.3.0"
+            cluster=CLUSTER, instance_group=group, revision=revision, config_hash="", agents_version="0.4.0"
         )
         labels = {GROUP_LABEL: group} | ({CONTROL_PLANE_LABEL: ""} if group.startswith("control-plane") else {})
         reported = {annotations.CONFIGURATION_ANNOTATION: format_annotation(applied)}

@@ -41,7 +41,7 @@ from tests.support.proxy import tcp_proxy
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
 
 CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
-YES = ("--yes", "--cluster", CLUSTER)
+YES = ("--yes", "--cluster", CLUSTER, "--soak", "0")
 
 
 @dataclass(frozen=True)
@@ -106,7 +106,7 @@ def test_plan_previews_one_node_per_group_and_its_suggested_command_updates_all_
     cluster.set_log_level(CONTROL_PLANE, 4)
     cluster.set_log_level(WORKERS, 4)
 
-    code, plan, _ = cluster.run()
+    code, plan, _ = cluster.run("--soak", "0")
 
     assert code == ExitCode.OK
     assert "KubeletConfig.logLevel: 2 -> 4" in plan
