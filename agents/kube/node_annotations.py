@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, TypeVar
 
@@ -27,6 +27,9 @@ TASK_STATUS_ANNOTATION = "node-agents.kops.k8s.io/task-status"
 #: The file in which nodeup publishes the `AppliedConfiguration` for protokube, and the file's kind.
 APPLIED_CONFIGURATION_FILE = "/var/lib/node-agents/applied-configuration.json"
 APPLIED_CONFIGURATION_KIND = "AppliedConfiguration"
+#: What the last trial applied. After an upgrade of the agents, the previous release publishes that configuration, and
+#: omits the fields that it does not know.
+LAST_TRIAL_FILE = "/var/lib/node-agents/nodeup/rollout/last-trial.json"
 #: This file exists while the node has an unfinished task. Only nodeup reads its content.
 TASK_JOURNAL_FILE = "/var/lib/node-agents/nodeup/rollout/task.json"
 
@@ -37,6 +40,26 @@ ROLLOUT_SECRET = "node-agents-rollout"  # noqa: S105 - the object's name
 ROLLOUT_ACTIVE_LABEL = "node-agents.kops.k8s.io/active"
 
 _T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyUse:
+    """The fingerprints of a node's keys for one purpose."""
+
+    #: The keys that the node signs or encrypts with, or that have signed its certificates.
+    uses: tuple[str, ...] = ()
+    #: The keys that the node trusts or can decrypt with.
+    accepts: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeKeys:
+    """The keys that a node shares with other nodes."""
+
+    #: By the name of the keyset.
+    keysets: Mapping[str, KeyUse] = field(default_factory=dict)
+    #: By resource, such as "secrets" or "*.*". Empty if the node has no API server.
+    encryption: Mapping[str, KeyUse] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +77,8 @@ class AppliedConfiguration:
     agents_digest: str = ""
     #: The ID of the last rollout that this node completed, or "" if there was none.
     rollout: str = ""
+    #: None if the node's agents do not report keys.
+    keys: NodeKeys | None = None
 
 
 class TaskPhase(Enum):

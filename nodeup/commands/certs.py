@@ -136,6 +136,7 @@ def _renew(
 ) -> ExitCode:
     from nodeup.certificates.inventory import select_renewal_resources
     from nodeup.certificates.kubelet_reload import find_reloading_kubelet
+    from nodeup.rollout.node.applied import record_renewal
     from nodeup.run.certificate_renewal import CertificateRenewalRequest, renew_certificates
 
     valid_for = _parse_valid_for(arguments.valid_for)
@@ -185,6 +186,7 @@ def _renew(
         ),
         options,
     )
+    record_renewal(session)
     after = [row for row in inspect_certificates(session, _full_plan(session, options)) if row.place.name in selected]
     print_result(
         get_common_options(arguments),

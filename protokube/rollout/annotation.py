@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 
 from agents.clock import Clock
 from agents.codec.versioned_json import load_versioned_json
@@ -12,6 +13,7 @@ from agents.kube.node_annotations import (
     APPLIED_CONFIGURATION_FILE,
     APPLIED_CONFIGURATION_KIND,
     CONFIGURATION_ANNOTATION,
+    LAST_TRIAL_FILE,
     TASK_JOURNAL_FILE,
     AppliedConfiguration,
     format_annotation,
@@ -50,7 +52,12 @@ class ConfigurationReporter:
         """Return the configuration to report, or None if nodeup has not written one or is in the middle of a task."""
         if self._host.stat(TASK_JOURNAL_FILE) is not None or self._host.stat(APPLIED_CONFIGURATION_FILE) is None:
             return None
-        content = self._host.read(APPLIED_CONFIGURATION_FILE)
-        return load_versioned_json(
-            APPLIED_CONFIGURATION_KIND, AppliedConfiguration, content, where=APPLIED_CONFIGURATION_FILE
-        )
+        applied = self._read(APPLIED_CONFIGURATION_FILE)
+        if applied.keys is None and self._host.stat(LAST_TRIAL_FILE) is not None:
+            complete = replace(self._read(LAST_TRIAL_FILE), rollout=applied.rollout)
+            if replace(complete, keys=None) == applied:
+                return complete
+        return applied
+
+    def _read(self, path: str) -> AppliedConfiguration:
+        return load_versioned_json(APPLIED_CONFIGURATION_KIND, AppliedConfiguration, self._host.read(path), where=path)

@@ -8,21 +8,28 @@ from contextlib import suppress
 from dataclasses import replace
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
-from agents.errors import AgentError, NotFoundError, SpecError
+from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, VerificationError, none_on_error
 from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists
 from agents.kube.node_annotations import (
     APPLIED_CONFIGURATION_FILE,
     APPLIED_CONFIGURATION_KIND,
+    LAST_TRIAL_FILE,
     TASK_JOURNAL_FILE,
     AppliedConfiguration,
+    NodeKeys,
 )
 from agents.project_version import get_project_version
 from nodeup.bootstrap.approved import APPROVED_FILE, ROLLOUT_DIRECTORY
-from nodeup.bootstrap.state import compute_config_hash
+from nodeup.bootstrap.messages import NodeConfig
+from nodeup.bootstrap.state import compute_config_hash, read_certificates
 from nodeup.load import restrict_to_role
+from nodeup.resources.certificate import BootstrapCertificates
+from nodeup.rollout.keys.conflicts import find_own_conflict
+from nodeup.rollout.keys.fingerprints import describe_keys
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.session import NodeSession
+from nodeup.spec.node import NodeSpec
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +42,9 @@ def record_complete_apply(session: NodeSession) -> None:
     host, approval = session.host, session.approval
     try:
         if approval is not None and approval.boot_id:
-            _write_if_changed(host, TRIAL_APPLIED_FILE, _describe(session))
+            applied = _describe(session)
+            _write_if_changed(host, LAST_TRIAL_FILE, applied)
+            _write_if_changed(host, TRIAL_APPLIED_FILE, applied)
         elif host.stat(TASK_JOURNAL_FILE) is None:
             if approval is None:
                 # User data has changed. The old approval must not apply again if the change is reverted.
@@ -43,6 +52,13 @@ def record_complete_apply(session: NodeSession) -> None:
             _write_if_changed(host, APPLIED_CONFIGURATION_FILE, _describe(session))
     except AgentError as error:
         log.warning("cannot record the applied configuration: %s", error)
+
+
+def record_renewal(session: NodeSession) -> None:
+    """Update the published keys of a worker, whose renewed certificates may have another issuer."""
+    host, applied = session.host, read_applied_configuration(session.host)
+    if applied is not None and not session.spec.api_server and host.stat(TASK_JOURNAL_FILE) is None:
+        _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, keys=_read_keys(session)))
 
 
 def publish_trial(host: Host, *, rollout: str) -> None:
@@ -59,6 +75,22 @@ def read_applied_configuration(host: Host, path: str = APPLIED_CONFIGURATION_FIL
     return None
 
 
+def refuse_skipped_rotation_step(host: Host, spec: NodeSpec, config: NodeConfig) -> None:
+    """Raise RefusedError if an API server would use a key that it does not accept now, or drop one that it uses.
+
+    The plan of a rollout compares all nodes. This check also covers a node that joined later, and an older CLI.
+    """
+    applied = read_applied_configuration(host)
+    if applied is None or applied.keys is None or not spec.api_server:
+        return
+    if conflict := find_own_conflict(applied.keys, describe_keys(config, bundles=spec.certificate_authorities)):
+        raise RefusedError(
+            f"{conflict}, so nothing was changed",
+            code="rollout-keys",
+            hint="rotate a key in three steps, each on all nodes: add the new key, use it, and remove the old key",
+        )
+
+
 def _describe(session: NodeSession) -> AppliedConfiguration:
     boot, previous = session.spec.boot, read_applied_configuration(session.host)
     # Only the single-file executable sets this variable. The digest cache avoids hashing the file on every run.
@@ -73,6 +105,17 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
         agents_version=get_project_version() or "",
         agents_digest=digest,
         rollout="" if previous is None else previous.rollout,
+        keys=none_on_error(VerificationError, lambda: _read_keys(session)),
+    )
+
+
+def _read_keys(session: NodeSession) -> NodeKeys:
+    """Return the keys in effect. A worker has its CA from user data, and its certificates from when it joined."""
+    names = (name for step in session.planned if isinstance(step, BootstrapCertificates) for name in step.names)
+    return describe_keys(
+        session.config,
+        bundles=session.spec.certificate_authorities,
+        certificates=[pem for pem, _key in read_certificates(session.host, names).values()],
     )
 
 

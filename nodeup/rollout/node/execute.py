@@ -28,7 +28,7 @@ from nodeup.approval import pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import decode_node_config
-from nodeup.rollout.node.applied import read_applied_configuration
+from nodeup.rollout.node.applied import read_applied_configuration, refuse_skipped_rotation_step
 from nodeup.rollout.node.etcd_gate import find_etcd_obstacle
 from nodeup.rollout.node.health import measure_baseline
 from nodeup.rollout.node.journal import read_journal
@@ -165,9 +165,10 @@ class _Executor:
                 f"{boot.instance_group} of {cluster}, so nothing was changed"
             )
             return Outcome(phase=TaskPhase.REFUSED, message=message)
+        if task.kind in {TaskKind.PREPARE, TaskKind.APPLY}:
+            # Reject the configuration before the node is drained, and before the journal is written.
+            refuse_skipped_rotation_step(self.host, decode_node_config(boot, config), config)
         if task.kind is TaskKind.APPLY:
-            # Reject an invalid configuration before the journal is written.
-            decode_node_config(boot, config)
             return self._apply(task, config, node_uid)
         if task.kind is TaskKind.REHEARSE:
             return self._rehearse(task, config)

@@ -1,0 +1,1 @@
+"""The CAs and keys that nodes share, and the order in which they may change."""

@@ -1,0 +1,84 @@
+"""Read the keys of an API server's EncryptionConfiguration. No I/O.
+
+Source: kubernetes staging/src/k8s.io/apiserver/pkg/server/options/encryptionconfig/config.go.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from agents.codec.documents import as_mapping, load_yaml
+from agents.secret import Secret
+from nodeup.spec.section import Section
+
+_T = TypeVar("_T")
+
+ENCRYPTION_SECRET = "encryptionconfig"  # noqa: S105 - the secret's name
+ALL_RESOURCES = "*.*"
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionKey:
+    """One way to store an object: a key of a provider, a KMS plugin, or no encryption."""
+
+    description: str
+    material: str = field(default="", repr=False)
+
+
+_IDENTITY = EncryptionKey("the identity provider")
+
+
+def find_encryption_file(config: Section, secrets: Mapping[str, Secret]) -> bytes | None:
+    """Return the file that a nodeup.Config gives its API server, b"" without encryption, or None if it is unknown."""
+    api_server = config.section("APIServerConfig")
+    if api_server.text("EncryptionConfigSecretHash"):
+        return secrets[ENCRYPTION_SECRET].reveal() if ENCRYPTION_SECRET in secrets else None
+    if not (path := api_server.section("KubeAPIServer").text("encryptionProviderConfig")):
+        return b""
+    return next((_decode_asset(asset) for asset in config.sections("FileAssets") if asset.text("path") == path), None)
+
+
+def parse_encryption_keys(content: bytes) -> dict[str, list[EncryptionKey]]:
+    """Return the keys that can read each resource. The first one writes it. `ALL_RESOURCES` is always present.
+
+    Raises:
+        SpecError: If the file is not a YAML mapping.
+    """
+    document = as_mapping(load_yaml(content, where=ENCRYPTION_SECRET), where=ENCRYPTION_SECRET) if content else {}
+    keys: dict[str, list[EncryptionKey]] = {}
+    for entry in Section("", document).sections("resources"):
+        for resource in entry.texts("resources"):
+            for provider in entry.sections("providers"):
+                for key in _iter_keys(provider):
+                    keys.setdefault(resource, []).append(key)
+    return {ALL_RESOURCES: [_IDENTITY], **keys}
+
+
+def get_for_resource(entries: Mapping[str, _T], resource: str) -> _T | None:
+    """Return the most specific entry for a name such as "secrets" or "deployments.apps". "*." is the core group."""
+    patterns = (resource, f"*.{resource.partition('.')[2]}", ALL_RESOURCES)
+    return next((entries[pattern] for pattern in patterns if pattern in entries), None)
+
+
+def _decode_asset(asset: Section) -> bytes | None:
+    text = asset.text("content")
+    try:
+        # kops omits the padding.
+        return base64.b64decode(f"{text}==") if asset.boolean("isBase64") else text.encode()
+    except ValueError:
+        return None
+
+
+def _iter_keys(provider: Section) -> Iterator[EncryptionKey]:
+    for kind in provider.fields:
+        settings = provider.section(kind)
+        if kind == "identity":
+            yield _IDENTITY
+        elif kind == "kms":
+            yield EncryptionKey(f"KMS provider {settings.text('name')}", settings.text("apiVersion") or "v1")
+        else:
+            for key in settings.sections("keys"):
+                yield EncryptionKey(f"{kind} key {key.text('name')}", key.text("secret"))
