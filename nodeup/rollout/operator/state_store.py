@@ -7,14 +7,17 @@ from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
+from agents.clock import SystemClock
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.kube.api import KubeApi
-from agents.stores.url import open_blob
+from agents.stores.url import open_blob, open_store
 from agents.values.versions import Version
+from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.objects.record import GroupTarget
+from nodeup.rollout.operator._metal import MetalCluster, generate_configs
 from nodeup.rollout.operator.groups import StoredGroup, resolve_max_unavailable
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
 from nodeup.spec.etcd_manifest import EtcdManifest, read_etcd_manifest
@@ -29,18 +32,23 @@ _ROLES = {
     "APIServer": Role.API_SERVER,
     "Node": Role.NODE,
 }
-#: Source: kops cmd/kops-controller/pkg/server/node_config.go and pkg/commands/toolbox_enroll.go.
+_STORE_HINT = "check --state or KOPS_STATE_STORE, and run kops update cluster --yes"
 _METAL_HINT = (
-    "on bare metal, kops generates a node's configuration on demand and does not store it; "
-    "a rollout needs it as igconfig/ROLE/GROUP/nodeupconfig.yaml in the state store"
+    "on bare metal, kops generates it only for the roles ControlPlane and Node, and only with a running cluster"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Cluster:
+    #: The cluster's directory in the state store.
+    url: str
     spec: Section
     #: The boot configuration of the cluster's nodes, without an instance group.
     boot: BootConfig
+
+    @property
+    def is_metal(self) -> bool:
+        return bool(self.spec) and self.boot.cloud is CloudProvider.METAL
 
 
 def read_groups(
@@ -49,12 +57,15 @@ def read_groups(
     names: Iterable[str],
     environment: Mapping[str, str],
     *,
-    api: KubeApi | None = None,  # noqa: ARG001
+    api: KubeApi | None = None,
 ) -> dict[str, StoredGroup]:
     """Return those of the named instance groups that exist. `url` is the cluster's directory in the state store.
 
     `kops delete instancegroup` leaves the group's nodeupconfig.yaml behind, so a group without an InstanceGroup object
     counts as deleted. A store that has none of these objects is read with default settings.
+
+    On bare metal, kops stores no configurations, so they are generated, which needs `api`. The result then lacks the
+    workers if kops-controller must be updated first.
 
     Raises:
         NotFoundError: If the store has none of the groups.
@@ -66,13 +77,27 @@ def read_groups(
         specs = specs or dict.fromkeys(names, Section("spec", {}))
         groups = pool.map(lambda name: _read_group(cluster, name, specs[name], environment), specs)
         result = {group.target.name: group for group in groups if group is not None}
+    if cluster.is_metal and result:
+        log.warning(
+            "using the files in %s/igconfig for %s: kops does not update them on bare metal, so they may lack changes "
+            "to the spec; delete them to roll out the current spec",
+            url,
+            ", ".join(result),
+        )
+    if cluster.is_metal and api is not None:
+        missing = {name: spec for name, spec in specs.items() if name not in result and spec.text("role") in _ROLES}
+        try:
+            result |= _generate_groups(cluster, missing, environment, api)
+        except AgentError as error:
+            if not result:
+                raise
+            log.warning("skipping instance group %s: %s; %s", ", ".join(missing), error, error.hint)
     if names and not result:
-        is_metal = bool(cluster.spec) and cluster.boot.cloud is CloudProvider.METAL
         raise NotFoundError(
             f"{url} has no configuration for instance group {' or '.join(names[:3])}",
-            hint=_METAL_HINT if is_metal else "check --state or KOPS_STATE_STORE, and run kops update cluster --yes",
+            hint=_METAL_HINT if cluster.is_metal else _STORE_HINT,
         )
-    return result
+    return dict(sorted(result.items()))
 
 
 def _read_cluster(url: str, name: str, environment: Mapping[str, str]) -> _Cluster:
@@ -93,7 +118,7 @@ def _read_cluster(url: str, name: str, environment: Mapping[str, str]) -> _Clust
         api_server_addresses=(),
         etcd_addresses=(),
     )
-    return _Cluster(spec=spec, boot=boot)
+    return _Cluster(url=url, spec=spec, boot=boot)
 
 
 def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mapping[str, str]) -> StoredGroup | None:
@@ -103,7 +128,28 @@ def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mappin
     boot = next((boot for boot in boots if _exists(boot.config_url, environment)), None)
     if boot is None:
         return None
-    config = load_group_config(boot, environment)
+    return _describe_group(cluster, boot, spec, load_group_config(boot, environment), environment)
+
+
+def _generate_groups(
+    cluster: _Cluster, specs: Mapping[str, Section], environment: Mapping[str, str], api: KubeApi
+) -> dict[str, StoredGroup]:
+    if not specs:
+        return {}
+    boots = {
+        name: replace(cluster.boot, instance_group=name, role=_ROLES[spec.text("role")]) for name, spec in specs.items()
+    }
+    store = open_store(cluster.url, environment=environment)
+    metal = MetalCluster(api=api, clock=SystemClock(), store=store, spec=cluster.spec, environment=environment)
+    return {
+        name: _describe_group(cluster, boots[name], specs[name], config, environment)
+        for name, config in generate_configs(metal, tuple(boots.values())).items()
+    }
+
+
+def _describe_group(
+    cluster: _Cluster, boot: BootConfig, spec: Section, config: NodeConfig, environment: Mapping[str, str]
+) -> StoredGroup:
     node = decode_node_config(boot, config, where=boot.config_url)
     if node.cluster_name != boot.cluster_name:
         raise SpecError(
@@ -114,7 +160,7 @@ def _read_group(cluster: _Cluster, name: str, spec: Section, environment: Mappin
     max_unavailable = resolve_max_unavailable(cluster.spec, spec)
     return StoredGroup(
         target=GroupTarget(
-            name=name, role=boot.role, revision=compute_revision(config), max_unavailable=max_unavailable
+            name=boot.instance_group, role=boot.role, revision=compute_revision(config), max_unavailable=max_unavailable
         ),
         config=config,
         kubernetes_version=node.kubernetes_version,
