@@ -30,12 +30,14 @@ from nodeup.rollout.node.preview_rules import (
     NodeChange,
     find_drain_reasons,
     find_notes,
+    find_reboot_reasons,
     find_replace_reasons,
     read_kubelet_root,
 )
 from nodeup.rollout.node.preview_settings import compare_settings
 from nodeup.rollout.objects.task import Preview, Task
 from nodeup.session import NodeSession, SessionOptions, open_config_source, open_session
+from nodeup.spec.flags import read_list_items
 from nodeup.spec.node import NodeSpec
 
 _MAX_RESOURCES = 200
@@ -74,7 +76,10 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         settings=compare_settings(current, session.spec, architecture=session.facts.architecture),
         resources=tuple(resources),
         restarts=tuple(sorted(set(restarts))),
-        drain_reasons=find_drain_reasons(replace(change, restarts_kubelet=KUBELET in restarts)),
+        drain_reasons=find_drain_reasons(
+            replace(change, restarts_kubelet=KUBELET in restarts, restarts_runtime="containerd.service" in restarts)
+        ),
+        reboot_reasons=find_reboot_reasons(change),
         replace_reasons=replace_reasons,
         notes=(
             *find_notes(change),
@@ -82,6 +87,8 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         ),
         kubernetes_version=str(current.kubernetes_version),
         etcd_versions=dict(_iter_etcd_versions(session.host, change.current)),
+        labels=current.kubelet.text_map("nodeLabels"),
+        taints=read_list_items(current.kubelet, "taints"),
     )
 
 

@@ -60,6 +60,18 @@ def compare_settings(current: NodeSpec, candidate: NodeSpec, *, architecture: st
     return tuple(changes)
 
 
+def list_changed_settings(current: NodeSpec, candidate: NodeSpec, architecture: str) -> list[str]:
+    """Return the paths of all changed settings. An empty list counts as unset, and a download's URL is ignored."""
+
+    def list_values(settings: Iterable[_Setting]) -> list[object]:
+        values = (setting.value for setting in settings if setting.value != [])
+        return [value.hash or value if isinstance(value, AssetSource) else value for value in values]
+
+    old, new = (_group_by_path(_iter_settings(spec, architecture)) for spec in (current, candidate))
+    paths = sorted(old.keys() | new.keys(), key=str.casefold)
+    return [path for path in paths if list_values(old.get(path, [])) != list_values(new.get(path, []))]
+
+
 def _iter_settings(spec: NodeSpec, architecture: str) -> Iterator[_Setting]:
     config = spec.config
     for leaf in iter_leaves(dict(config.with_fields(dict.fromkeys(_NAMED_LISTS)).fields)):

@@ -104,9 +104,28 @@ def root(site: Site, tmp_path: Path) -> Path:
 
 
 def test_unchanged_configuration_reports_only_the_current_versions(site: Site, root: Path) -> None:
-    assert site.preview(root, site.load()) == Preview(
+    assert replace(site.preview(root, site.load()), labels={}, taints=()) == Preview(
         kubernetes_version="1.34.0", etcd_versions={"main": "3.5.16", "events": "3.5.16"}
     )
+
+
+def test_labels_and_taints_are_those_of_the_current_configuration(site: Site, root: Path) -> None:
+    config = site.edit("  nodeLabels:\n", "  nodeLabels:\n    team: blue\n")
+    config = replace(config, content=config.content.replace(b"control-plane=:NoSchedule", b"other=:NoSchedule"))
+
+    preview = site.preview(root, config)
+
+    assert [setting.path for setting in preview.settings] == ["KubeletConfig.nodeLabels.team", "KubeletConfig.taints"]
+    assert "team" not in preview.labels
+    assert preview.labels["kops.k8s.io/instancegroup"] == GROUP
+    assert preview.taints == ("node-role.kubernetes.io/control-plane=:NoSchedule",)
+    assert (preview.drain_reasons, preview.notes) == ((), ())
+
+
+def test_reason_to_reboot_is_also_a_reason_to_drain(site: Site, root: Path) -> None:
+    preview = site.preview(root, site.edit("KubeProxy:\n", "KubeProxy:\n  proxyMode: nftables\n"))
+
+    assert preview.reboot_reasons == preview.drain_reasons == ("kube-proxy's mode changes from iptables to nftables",)
 
 
 def test_etcd_version_is_the_one_that_the_member_runs(site: Site, root: Path) -> None:
