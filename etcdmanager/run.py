@@ -3,6 +3,7 @@
     TaskGroup ─┬─ gossip           tracks which peers are reachable
                ├─ departed peers   forgets the managers that have left the cluster
                ├─ member loop      keeps the local etcd in its desired state (etcd outlives the manager)
+               ├─ settings restart restarts the local etcd for changed settings, once the cluster can spare it
                ├─ names            maintains the members' host names while no leader publishes them
                ├─ lock controller  renews or watches the leader lock
                ├─ lease exchange   on the leader: renews its leases with the other managers
@@ -59,6 +60,7 @@ from etcdmanager.leadership.elector import ElectionSetup, PeerGroup
 from etcdmanager.leadership.lease_exchange import LeaseExchange
 from etcdmanager.leadership.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate
 from etcdmanager.leadership.store_check import ConditionalWriteCheck
+from etcdmanager.member._settings_restart import SettingsRestarter
 from etcdmanager.member.departed_peers import forget_departed_peers
 from etcdmanager.member.handlers import MemberHandlers
 from etcdmanager.member.leadership import LeaderTracker
@@ -270,7 +272,11 @@ class Manager:
         replication = BackupReplication(
             setup, dependencies.backups, handlers, leading=lambda: leader.news.leading, is_led=lambda: lock.is_held
         )
+        restarter = SettingsRestarter(
+            member, handlers.describer, local_etcd, find_peer=gossip.peer, tls=credentials.current_tls
+        )
         sources = StatusSources(
+            restarter=restarter,
             deltas=deltas,
             safekeeping=replication,
             handlers=handlers,
@@ -298,6 +304,7 @@ class Manager:
                 forget_departed_peers(gossip, handlers.describer.read_member_names),
                 exchange.run(),
                 member.run(detach=False),
+                restarter.run(),
                 handlers.names.update_while_leaderless(gossip.list_healthy_peers),
                 sources.lock_keeper.run(),
                 self._create_wake_relay(gossip, lock).run(),
@@ -307,10 +314,10 @@ class Manager:
                 publisher.run(),
                 publisher.poll_certificates_and_drill(),
                 _watch_data_directory(held),
+                *([] if config.no_deltas else [deltas.run()]),
+                *replication.create_loops(),
+                *_certificate_renewal_loops(tls, gossip, authorities, member),
             ]
-            loops += [] if config.no_deltas else [deltas.run()]
-            loops += replication.create_loops()
-            loops += _certificate_renewal_loops(tls, gossip, authorities, member)
             await self._supervise(daemon, loops, publisher)
         finally:
             await exchange.resign()

@@ -5,6 +5,10 @@ Raft counts only voting members. A learner neither votes nor counts toward the q
 
 from __future__ import annotations
 
+#: Maximum lag, in raft entries, of a member that counts as caught up. The members' statuses are read a moment apart,
+#: and a busy cluster appends several thousand entries per second.
+MAX_RAFT_LAG = 5000
+
 
 def quorum_size(voters: int) -> int:
     """Return the majority of `voters`. The result for 0 voters is 1, so an empty cluster never has quorum."""

@@ -24,7 +24,7 @@ from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.member import step as steps
 from etcdmanager.member.operations.restore_journal import RestoreIntent, RestoreJournal
 from etcdmanager.member.runtime.launch import EtcdLaunchPlanner
-from etcdmanager.member.runtime.process import EtcdProcess
+from etcdmanager.member.runtime.process import EtcdProcess, EtcdRunRecord
 from etcdmanager.member.setup import EtcdRestarted, MemberSetup
 from etcdmanager.member.startup.data_dir_users import find_data_users, find_port_listeners
 from etcdmanager.member.step import (
@@ -112,6 +112,8 @@ class MemberController:
         self._housekeeping_at: datetime | None = None
         #: The cluster token of the restore for which keys and certificates were already generated.
         self._pregenerated_token = ""
+        #: The PID of the etcd whose settings were last compared, and the names of its outdated settings.
+        self._outdated: tuple[int, tuple[str, ...]] = 0, ()
         #: Lock that must be held while changing the desired state, so that handlers do not overwrite each other's
         #: changes.
         self.desire = asyncio.Lock()
@@ -177,7 +179,33 @@ class MemberController:
     def request_certificate_check(self) -> None:
         """Make the loop check etcd's certificates now instead of at the next hourly check. Called if the CAs change."""
         self._housekeeping_at = None
+        self._outdated = 0, ()
         self.wake()
+
+    async def list_outdated_settings(self, pid: int) -> tuple[str, ...]:
+        """Return the names of the settings that the etcd with this PID would get only from a restart."""
+        record, is_adopted = self.process.record, self.process.is_adopted
+        if record is not None and record.pid == pid != self._outdated[0]:
+            try:
+                names = await asyncio.to_thread(
+                    self._with_volume_check, lambda: self._compare_settings(record, is_adopted=is_adopted)
+                )
+            except AgentError as error:
+                log.debug("cannot compare the settings of the running etcd: %s", error)
+                return ()
+            self._outdated = pid, names
+        return self._outdated[1] if self._outdated[0] == pid else ()
+
+    def _compare_settings(self, record: EtcdRunRecord, *, is_adopted: bool) -> tuple[str, ...]:
+        state = self.state_file.read().state
+        if state is None or state.cluster is None or state.cluster.token != record.token:
+            return ()
+        as_started = replace(state, quarantined=record.quarantined)
+        return self._launch.list_outdated_settings(as_started, record, is_adopted=is_adopted)
+
+    async def find_start_problem(self, stored: StoredState) -> str:
+        """Return why etcd could not be started again if it were stopped, or ""."""
+        return (await asyncio.to_thread(self._launch.check_desired_settings, stored))[1]
 
     async def observe(self) -> MemberObservation:
         """Observe the disk and the etcd process, as input for deciding the next step."""

@@ -24,8 +24,7 @@ class WorkKind(Enum):
     DEFRAGMENTATION = "defragmentation"
     #: Test-restoring a backup on the member's own volume.
     DRILL = "drill"
-    #: Restarting etcd with another version or other URLs. A restart waits for other operations. It is quick, so no
-    #: operation has to wait for it.
+    #: Restarting etcd with another version, other URLs or other settings.
     RESTART = "restart"
 
 
@@ -103,6 +102,12 @@ EXCLUSIONS = (
         runs=WorkKind.DEFRAGMENTATION,
         anywhere=True,
         why="only one member may be unavailable at a time",
+    ),
+    *(
+        WorkExclusion(
+            begins=kind, runs=WorkKind.RESTART, anywhere=True, why="only one member may be unavailable at a time"
+        )
+        for kind in (WorkKind.RESTART, WorkKind.DEFRAGMENTATION)
     ),
 )
 

@@ -20,6 +20,7 @@ from etcdmanager.leader.delta_controller import DeltaController
 from etcdmanager.leader.loop import LeaderLoop
 from etcdmanager.leadership.controller import LockController
 from etcdmanager.leadership.election import Election
+from etcdmanager.member._settings_restart import SettingsRestarter
 from etcdmanager.member.handlers import MemberHandlers
 from etcdmanager.member.operations.replication import BackupReplication
 from etcdmanager.member.tls.inventory import MemberCertificate, inspect_certificates, iter_expected_certificates
@@ -58,6 +59,8 @@ class StatusSources:
     identity: ManagerIdentity
     #: Receives the measurements that the components report.
     measurements: MeasurementRelay
+    #: None if nothing restarts etcd for changed settings.
+    restarter: SettingsRestarter | None = None
 
 
 class ManagerObserver:
@@ -82,6 +85,7 @@ class ManagerObserver:
     async def observe(self) -> ObservedState:
         """Collect and return the manager's current state."""
         await self._refresh_member()
+        outdated, obstacle = await self._read_pending_restart()
         lock, leader, now = self._sources.lock, self._sources.leader, self._clock.now()
         # Track the time without a leader here, because the lock controller can block on the store for a minute.
         self._leaderless_since = None if lock.is_held else self._leaderless_since or now
@@ -108,8 +112,16 @@ class ManagerObserver:
             copies=self._sources.safekeeping.secondary_store_status,
             spool=self._sources.safekeeping.spool_status,
             backup_interval=self._config.backup_interval,
+            outdated_settings=outdated,
+            restart_obstacle=obstacle,
         )
         return self.picture
+
+    async def _read_pending_restart(self) -> tuple[tuple[str, ...], str]:
+        """Return the outdated settings of the described etcd, and what prevents its restart."""
+        if self._member is None or (restarter := self._sources.restarter) is None:
+            return (), ""
+        return await restarter.list_outdated_settings(self._member.process.pid), restarter.obstacle
 
     async def _refresh_member(self) -> None:
         """Refresh the description of the local member if it is out of date.
@@ -125,6 +137,8 @@ class ManagerObserver:
             self._member is None
             or now - self._described_at >= DESCRIBE_INTERVAL.total_seconds()
             or self._has_decision_changed()
+            # Never report a finished restart together with the health of the previous process.
+            or (self.picture is not None and self.picture.outdated_settings)
         ):
             self._member, self._described_at = await self._describe_member(), now
 

@@ -62,6 +62,9 @@ class ObservedState:
     takeover_delay: timedelta | None = None
     #: The number of additional managers that an election by majority needs.
     missing_voters: int = 0
+    #: The names of the settings for which the etcd in `member` has to restart, and what prevents that restart.
+    outdated_settings: tuple[str, ...] = ()
+    restart_obstacle: str = ""
 
     @property
     def cluster(self) -> ClusterView | None:

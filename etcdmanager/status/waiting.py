@@ -41,6 +41,7 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     hold = picture.member.hold if picture.member is not None else None
     local_reasons = (
         *([WaitingEntry(reason=f"{hold.code}: {hold.reason}", since=now, hint=hold.hint)] if hold is not None else []),
+        *_restart_wait_reasons(picture),
         *spool_wait_reasons(picture.spool),
         *lock_wait_reasons(picture.lock_news, picture.leaderless_since, now),
     )
@@ -76,6 +77,16 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
         *delta_wait_reasons(picture.deltas, now),
         *secondary_store_wait_reasons(picture.copies, now),
     )
+
+
+def _restart_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
+    """Report that the local etcd still runs with previous settings."""
+    if not picture.outdated_settings:
+        return ()
+    cause = f": {picture.restart_obstacle}" if picture.restart_obstacle else ""
+    reason = f"restart-pending: etcd has yet to restart for a change of {', '.join(picture.outdated_settings)}{cause}"
+    hint = f"wait, or restart etcd even if that interrupts the quorum: systemctl kill {picture.agent}"
+    return (WaitingEntry(reason=reason, since=picture.now, hint=hint),)
 
 
 def _election_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:

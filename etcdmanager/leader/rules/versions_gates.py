@@ -19,6 +19,7 @@ from datetime import timedelta
 from agents.values.sizes import format_size
 from agents.values.versions import Version
 from etcdmanager.etcd.features import satisfies_version
+from etcdmanager.etcd.quorum import MAX_RAFT_LAG
 from etcdmanager.leader.actions import CompareHashes, Notice, RuleResult, TakeBackup, summarize_findings
 from etcdmanager.leader.rules.backups import is_backup_of_running_cluster, rank_backup_sources
 from etcdmanager.leader.rules.versions_path import try_parse_version
@@ -27,9 +28,6 @@ from etcdmanager.leader.state.view import ObservedPeer, Running
 
 #: Maximum age of the verified backup that must exist before a member's version is changed (safety rule S5).
 MAX_VERIFIED_BACKUP_AGE = timedelta(minutes=5)
-#: Maximum lag, in raft entries, of a member that counts as caught up. The members' statuses are read a moment apart,
-#: and a busy cluster appends several thousand entries per second.
-MAX_RAFT_LAG = 5000
 #: Disk space needed in addition to the database, for two preallocated 64 MB log files and slack for a snapshot.
 EXTRA_DISK_SPACE_BYTES = 256 << 20
 #: Maximum age of a hash comparison. A comparison is reused only while the members and their versions are unchanged.

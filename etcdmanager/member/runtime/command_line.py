@@ -108,8 +108,8 @@ def compute_settings_digest(settings: EtcdSettings) -> str:
     """Compute a digest of the settings that require a restart: identity, version, URLs, quarantine and TLS mode.
 
     The digest covers the requested version, not the patch version that actually runs, and it excludes tuning variables.
-    A changed manager environment or a new image must not restart all members at once, so both take effect at the next
-    start.
+    A different digest restarts etcd immediately, whereas a changed variable has to wait until the cluster can spare the
+    member. A new patch version takes effect at the next start.
     """
     facts = {
         "name": settings.name,

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Mapping
 from dataclasses import replace
 
 from agents.errors import NotFoundError, SpecError
+from agents.pki.keypair import is_signed_by
 from agents.values.versions import Version
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
+from etcdmanager.member._restart_rules import list_changed_variables
 from etcdmanager.member.runtime.command_line import (
     EtcdCommand,
     EtcdSettings,
@@ -16,11 +20,16 @@ from etcdmanager.member.runtime.command_line import (
     compute_settings_digest,
 )
 from etcdmanager.member.runtime.dual_stack import find_ipv4_on_same_interface
+from etcdmanager.member.runtime.process import EtcdRunRecord
+from etcdmanager.member.runtime.procfs import read_environment
 from etcdmanager.member.setup import MemberSetup
 from etcdmanager.member.storage.disk import MemberDisk
 from etcdmanager.member.storage.state import ParsedMemberState, StoredState
-from etcdmanager.member.tls.certificates import CertificateIssuer, CertificatePolicy
+from etcdmanager.member.tls.certificates import CertificateIssuer, CertificatePolicy, EtcdCaSource
 from etcdmanager.peering.messages import EtcdState
+
+#: A variable in etcd's environment that tells later managers which CAs etcd has loaded. etcd ignores it.
+_CA_DIGEST_VARIABLE = "NODE_AGENTS_CA_DIGEST"
 
 
 class EtcdLaunchPlanner:
@@ -48,8 +57,46 @@ class EtcdLaunchPlanner:
         """
         binaries = self._binaries.find(state.etcd_version)
         self._disk.ensure_data_root()
+        marker = {_CA_DIGEST_VARIABLE: _compute_ca_digest(self._setup.authorities)}
         settings = self._build_settings(state, binaries.version, self.ensure_certificates(state))
-        return binaries, build_etcd_command(settings, self._setup.config.etcd_environment)
+        command = build_etcd_command(settings, self._setup.config.etcd_environment)
+        return binaries, replace(command, environment={**command.environment, **marker})
+
+    def list_outdated_settings(self, state: EtcdState, record: EtcdRunRecord, *, is_adopted: bool) -> tuple[str, ...]:
+        """Return the names of the settings that a restart of the running etcd would change.
+
+        The process's own environment is compared, so the result does not depend on which release started etcd.
+        """
+        running = read_environment(record.pid)
+        if not running or not record.version:
+            return ()
+        outdated = ("the CAs",) if self._has_outdated_cas(running, record) else ()
+        if not is_adopted:
+            # A manager reads its variables only once.
+            return outdated
+        # The first start after a restore omits the corruption checks, which is no reason for another start.
+        variants = (
+            self._build_settings(replace(state, restored=restored), Version.parse(record.version), None)
+            for restored in (False, True)
+        )
+        desired = (build_etcd_command(settings, self._setup.config.etcd_environment) for settings in variants)
+        return (*min((list_changed_variables(running, command.environment) for command in desired), key=len), *outdated)
+
+    def _has_outdated_cas(self, running: Mapping[str, str], record: EtcdRunRecord) -> bool:
+        authorities, pki = self._setup.authorities, self._setup.layout.pki_path(record.token)
+        if authorities is None:
+            return False
+        if _CA_DIGEST_VARIABLE in running:
+            return running[_CA_DIGEST_VARIABLE] != _compute_ca_digest(authorities)
+        # Releases up to 0.3.0 leave no digest. Every release writes etcd's bundles only if their content changes.
+        host, started = self._setup.host, record.started.timestamp()
+        certificates = (("peers", "me.crt", authorities.peers), ("clients", "server.crt", authorities.clients))
+        return any(
+            host.read(f"{pki}/{side}/ca.crt") != authority.bundle
+            or ((stat := host.stat(f"{pki}/{side}/ca.crt")) is not None and stat.mtime_ns // 10**9 > started)
+            or not is_signed_by(host.read(f"{pki}/{side}/{name}"), authority.signer.certificate_pem)
+            for side, name, authority in certificates
+        )
 
     def ensure_certificates(
         self, state: EtcdState, *, running: bool = False
@@ -114,7 +161,7 @@ class EtcdLaunchPlanner:
         setup, token = self._setup, state.cluster.token if state.cluster else ""
         pki = setup.layout.pki_path(token) if token else ""
         if tls is None and setup.authorities is not None:
-            # Placeholder paths suffice, because the settings digest records only whether TLS is enabled.
+            # The keys may have other paths, but neither the digest nor the comparison of variables depends on them.
             tls = (
                 EtcdTlsFiles(
                     trusted=f"{pki}/peers/ca.crt", certificate=f"{pki}/peers/me.crt", key=f"{pki}/peers/me.key"
@@ -147,3 +194,13 @@ class EtcdLaunchPlanner:
         recorded = state.cluster.find_node(self._setup.peer_id) if state.cluster else None
         configured = self._setup.node
         return replace(configured, peer_urls=recorded.peer_urls) if recorded is not None else configured
+
+
+def _compute_ca_digest(authorities: EtcdCaSource | None) -> str:
+    """Return a digest of the trusted CAs and the signing CAs.
+
+    A new signing CA also needs a restart. Until then etcd keeps its certificates, which the other members would reject
+    after the next step of the rotation.
+    """
+    cas = () if authorities is None else (authorities.peers, authorities.clients)
+    return hashlib.sha256(b"\0".join(ca.bundle + ca.signer.certificate_pem for ca in cas)).hexdigest()[:16]

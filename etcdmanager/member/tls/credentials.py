@@ -129,6 +129,6 @@ async def reload_cas_periodically(
         if is_new:
             log.info(
                 "etcd's CAs changed; certificates are now issued and verified with the new CAs, "
-                "and etcd will trust them after its next restart"
+                "and etcd restarts as soon as the cluster can spare it"
             )
             changed()
