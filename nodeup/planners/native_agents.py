@@ -19,7 +19,7 @@ from nodeup.paths import NODEUP_EXECUTABLE, TOOLBOX_EXECUTABLE
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.etcd_address import select_member_address
 from nodeup.planners.etcd_binaries import list_binary_directories, plan_etcd_binaries
-from nodeup.planners.etcd_manager_tls import pki_directory
+from nodeup.planners.etcd_manager_tls import pki_directory, plan_etcd_manager_tls
 from nodeup.planners.etcd_placeholder import build_placeholder_manifest
 from nodeup.planners.etcd_requests import plan_etcd_requests
 from nodeup.planners.etcd_static import expand_static_nodes
@@ -178,7 +178,10 @@ def _plan_etcd_manager(context: PlanContext, manifest: EtcdManifest, service: st
     }
     # The file is secret because it may contain the backup store credentials.
     yield File(path=path, content=SecretLiteral(Secret(dump_yaml(document))), mode=0o600, before_services=(service,))
-    inputs = (path, f"/etc/systemd/system/{ETCD_MANAGER_TEMPLATE}")
+    # A manager would notice changed CAs only within an hour.
+    cas = (resource.path for resource in plan_etcd_manager_tls(context) if isinstance(resource, File))
+    own_cas = (ca for ca in cas if ca.startswith(f"{pki_directory(manifest.cluster)}/"))
+    inputs = (path, f"/etc/systemd/system/{ETCD_MANAGER_TEMPLATE}", *own_cas)
     yield Unit(name=service, enabled=True, running=True, restart_on=inputs, manage_state=True, smart_restart=True)
 
 

@@ -1,4 +1,4 @@
-"""Ask etcd-manager whether each etcd cluster can spare this node's member, and which version the member runs."""
+"""Ask etcd-manager whether each etcd cluster can spare this node's member, and what the member runs with."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from agents.cli.json_output import parse_command_error, parse_result_document
+from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.protocol import CommandResult, Host
 from agents.service.status import get_status_path, read_status
@@ -16,26 +17,49 @@ from nodeup.rollout.node.health_checks import ETCD_MANAGER_PREFIX
 from nodeup.run.rollback import read_started_units
 
 _TIMEOUT = timedelta(minutes=1)
+_POLL_INTERVAL = timedelta(milliseconds=500)
 #: The code with which `etcd-manager members --safe-to-stop` reports that stopping the member would cost the quorum.
 _COSTS_QUORUM = "S4-stop-costs-quorum"
+#: The start of the wait reason with which a manager reports that its etcd runs with previous settings.
+_RESTART_PENDING = "restart-pending:"
 #: A smaller cluster can never spare a member.
 _SMALLEST_REDUNDANT_CLUSTER = 3
 
 
 def find_etcd_obstacle(host: Host) -> str:
     """Return why this node's etcd members must keep running, or "" if they may stop or the node has none."""
-    clusters = [
-        unit.removeprefix(ETCD_MANAGER_PREFIX).removesuffix(".service")
-        for unit in read_started_units(host)[0]
-        if unit.startswith(ETCD_MANAGER_PREFIX)
-    ]
     with ThreadPoolExecutor() as pool:
-        return next(filter(None, pool.map(partial(_check_cluster, host), clusters)), "")
+        return next(filter(None, pool.map(partial(_check_cluster, host), _list_clusters(host))), "")
+
+
+def find_pending_etcd_restart(host: Host) -> str:
+    """Return why one of this node's etcd members still runs with previous settings, or "" if none does."""
+    for cluster in _list_clusters(host):
+        status = none_on_error(AgentError, partial(read_status, host, get_status_path(ETCD_MANAGER_PREFIX + cluster)))
+        for entry in status.waiting if status is not None else ():
+            if entry.reason.startswith(_RESTART_PENDING):
+                return f"etcd {cluster}: {entry.reason}"
+    return ""
+
+
+def await_etcd_restarts(host: Host, clock: Clock, *, deadline: float) -> str:
+    """Wait until no member runs with previous settings, and return "". At the deadline, return the reason instead."""
+    while (pending := find_pending_etcd_restart(host)) and clock.monotonic() < deadline:
+        clock.sleep(_POLL_INTERVAL)
+    return pending
 
 
 def read_etcd_version(host: Host, cluster: str) -> str:
     """Return the version that this node's member of an etcd cluster runs, or "" if the member does not respond."""
     return str((none_on_error(AgentError, lambda: _read_member(host, cluster)) or {}).get("version") or "")
+
+
+def _list_clusters(host: Host) -> list[str]:
+    return [
+        unit.removeprefix(ETCD_MANAGER_PREFIX).removesuffix(".service")
+        for unit in read_started_units(host)[0]
+        if unit.startswith(ETCD_MANAGER_PREFIX)
+    ]
 
 
 def _read_member(host: Host, cluster: str) -> dict[str, Any]:

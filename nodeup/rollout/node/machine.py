@@ -16,7 +16,7 @@ from nodeup.engine.history import read_runs
 from nodeup.install import UNIT
 from nodeup.paths import NODEUP_EXECUTABLE
 from nodeup.resources.systemctl import query_systemctl, show_unit_properties, systemctl
-from nodeup.rollout.node.etcd_gate import find_etcd_obstacle
+from nodeup.rollout.node.etcd_gate import await_etcd_restarts, find_etcd_obstacle, find_pending_etcd_restart
 from nodeup.rollout.node.health import HealthFailure, await_health
 from nodeup.rollout.node.messages import summarize_apply_error
 from nodeup.rollout.node.own_node import OwnNode
@@ -111,8 +111,14 @@ class LocalMachine:
         raise DeadlineError(f"the machine did not reboot within {_REBOOT_TIMEOUT}", hint="systemd-inhibit --list")
 
     def await_health(self, baseline: Baseline, *, deadline: float) -> HealthFailure | None:
-        """Run the health gate."""
-        return await_health(self.host, self.clock, self.node, baseline, deadline=deadline)
+        """Run the health gate, and run it again after etcd has restarted for changed settings."""
+        while True:
+            failure = await_health(self.host, self.clock, self.node, baseline, deadline=deadline)
+            # Only the gate proves that the status comes from the restarted manager, so it has to run first.
+            if failure is not None or not find_pending_etcd_restart(self.host):
+                return failure
+            if pending := await_etcd_restarts(self.host, self.clock, deadline=deadline):
+                return HealthFailure(cause=f"timed out: {pending}")
 
     def undo_runs(self, baseline: Baseline) -> None:
         """Roll back from the run history, which needs no API server, state store or download."""

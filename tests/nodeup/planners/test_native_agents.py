@@ -78,6 +78,7 @@ def test_each_etcd_cluster_gets_unit_instance_that_restarts_on_config_change() -
     }
     instance = units["unit:etcd-manager@main.service"]
     assert "/etc/node-agents/etcd-manager-main.yaml" in instance.restart_on
+    assert "/etc/kubernetes/pki/etcd-manager-main/etcd-peers-ca.crt" in instance.restart_on
     assert instance.enabled
     assert instance.running
 
