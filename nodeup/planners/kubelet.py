@@ -144,25 +144,12 @@ def _build_cpu_manager_state_cleanup(context: PlanContext, kubelet: Section) -> 
     """
     if context.profile is Profile.KOPS or kubelet.text("rootDir", _HOME) != _HOME:
         return ()
-    policy_pattern = f'"policyName":"{kubelet.text("cpuManagerPolicy") or "none"}"'
-    return (
-        (
-            "find",
-            _HOME,
-            "-maxdepth",
-            "1",
-            "-name",
-            "cpu_manager_state",
-            "!",
-            "-exec",
-            "grep",
-            "-q",
-            policy_pattern,
-            "{}",
-            ";",
-            "-delete",
-        ),
+    # The command reads the policy from the file, because a rollback runs it after restoring another policy.
+    script = (
+        f"policy=$(sed -n 's/^cpuManagerPolicy: //p' {_CONFIG}); state={_HOME}/cpu_manager_state; "
+        """grep -qs "\\"policyName\\":\\"${policy:-none}\\"" $state || rm -f $state"""
     )
+    return (("bash", "-c", script),)
 
 
 # --- machine-specific values

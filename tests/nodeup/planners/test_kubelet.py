@@ -169,7 +169,11 @@ def test_reserving_more_than_the_machine_has_is_a_warning(kubelet: dict[str, obj
 )
 def test_cpu_manager_state_is_deleted_if_policy_changes(policy: str, written: str, stays: bool, tmp_path: Path) -> None:
     kubelet = {"cpuManagerPolicy": policy} if policy else {}
-    configuration = by_id(plan_kubelet(plan_context(kubelet=kubelet)))["file:/var/lib/kubelet/kubelet.conf"]
+    path = "/var/lib/kubelet/kubelet.conf"
+    (tmp_path / "kubelet.conf").write_text(file_text(plan_kubelet(plan_context(kubelet=kubelet)), path))
+    # A rollback restores the file, but runs the commands of the configuration that it undoes.
+    undone = plan_context(kubelet={"cpuManagerPolicy": written})
+    configuration = by_id(plan_kubelet(undone))[f"file:{path}"]
     assert isinstance(configuration, File)
     state = tmp_path / "cpu_manager_state"
     state.write_text(f'{{"policyName":"{written}","defaultCpuSet":"0-1","checksum":1}}')
