@@ -32,7 +32,7 @@ from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.mount import BindMount, FormattedVolume
 from nodeup.resources.package import AptSource, Package, PackageSet
-from nodeup.resources.revert import FileRevert, UnitRevert
+from nodeup.resources.revert import REGISTRY_CONFIG_DIRECTORY, FileRevert, UnitRevert
 from nodeup.resources.unit import Unit
 from nodeup.resources.user import User
 
@@ -238,9 +238,37 @@ def _units_after_other_units(step: Step, step_index: _StepIndex) -> Iterator[str
 
 def _container_restarts_after_files(step: Step, step_index: _StepIndex) -> Iterator[str]:  # noqa: ARG001
     if isinstance(step, ContainerRestarts):
-        yield from (f"{kind}:{path}" for reader in step.readers for path in reader.files for kind in ("file", "former"))
+        # The manifest shows whether kubelet is about to replace the container anyway.
+        paths = (path for reader in step.readers for path in (*reader.files, reader.manifest))
+        yield from (f"{kind}:{path}" for path in paths for kind in ("file", "former"))
         # kubelet must be running, because it restarts the stopped containers.
         yield "unit:kubelet.service"
+
+
+def _manifests_after_their_files(step: Step, step_index: _StepIndex) -> Iterator[str]:
+    """Write a manifest after the files that its pod reads at startup, because kubelet starts the pod immediately."""
+    match step:
+        case File() if step.path.startswith(f"{MANIFESTS}/"):
+            for other in step_index.by_id.values():
+                if isinstance(other, ContainerRestarts):
+                    readers = (reader for reader in other.readers if reader.manifest == step.path)
+                    yield from (f"file:{path}" for reader in readers for path in reader.files)
+        case FileRevert() if step.path.startswith(f"{MANIFESTS}/") and step.version is not None:
+            # The restored manifest has not been read, so its pod may need any restored file.
+            for other in step_index.by_id.values():
+                if isinstance(other, FileRevert) and other.version and not other.path.startswith(f"{MANIFESTS}/"):
+                    yield other.id
+
+
+def _after_registry_cleanup(step: Step, step_index: _StepIndex) -> Iterator[str]:
+    """Remove a registry's files before adding others, because the removal also deletes the emptied directory."""
+    is_addition = isinstance(step, File | Directory) or (isinstance(step, FileRevert) and step.version is not None)
+    if is_addition and f":{REGISTRY_CONFIG_DIRECTORY}/" in step.id:
+        yield from (
+            other.id
+            for other in step_index.by_id.values()
+            if isinstance(other, FileRevert) and other.removes_registry_file
+        )
 
 
 def _kubelet_after_loaded_images(step: Step, step_index: _StepIndex) -> Iterator[str]:
@@ -362,6 +390,8 @@ ORDERING_RULES: tuple[tuple[str, Callable[[Step, _StepIndex], Iterator[str]]], .
     ("units start after their files are written", _units_after_their_files),
     ("required by the unit start order", _units_after_other_units),
     ("containers read their files at startup", _container_restarts_after_files),
+    ("the pod reads the file at startup", _manifests_after_their_files),
+    ("obsolete registry files are removed first", _after_registry_cleanup),
     ("kubelet starts after images are loaded", _kubelet_after_loaded_images),
     ("kubelet connects to the API server through protokube", _kubelet_after_api_load_balancer),
     ("images are stored in containerd", _images_after_containerd),

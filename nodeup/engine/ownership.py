@@ -25,7 +25,7 @@ from nodeup.resources.command_link import CommandLink
 from nodeup.resources.file import File, Symlink
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.protocol import RunContext
-from nodeup.resources.revert import FileRevert, SavedVersion, UnitRevert, read_signature
+from nodeup.resources.revert import REGISTRY_CONFIG_DIRECTORY, FileRevert, SavedVersion, UnitRevert, read_signature
 from nodeup.resources.unit import Unit
 
 log = logging.getLogger(__name__)
@@ -33,7 +33,13 @@ log = logging.getLogger(__name__)
 OWNERSHIP_MANIFEST_PATH = f"{STATE_DIRECTORY}/owned.json"
 #: A planned file in these directories is always treated as managed by nodeup. Anywhere else, a file that already had
 #: the desired content before nodeup ever wrote it is assumed to belong to another program.
-_MANAGED_DIRECTORIES = ("/etc/kubernetes/", "/etc/node-agents/", "/etc/srv/kubernetes/", "/srv/kubernetes/")
+_MANAGED_DIRECTORIES = (
+    f"{REGISTRY_CONFIG_DIRECTORY}/",
+    "/etc/kubernetes/",
+    "/etc/node-agents/",
+    "/etc/srv/kubernetes/",
+    "/srv/kubernetes/",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ from nodeup.data import read_data_file
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.kernel_modules import MODULES_FILE
 from nodeup.planners.parts import literal_content
+from nodeup.resources._kernel_parameters import LOAD_SYSCTLS
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 from nodeup.spec.boot import CloudProvider
@@ -59,7 +60,7 @@ def plan_sysctls(context: PlanContext) -> Iterator[AnyResource]:
     yield File(
         path="/etc/sysctl.d/99-k8s-general.conf",
         content=literal_content(text),
-        on_change=(("sysctl", "--system"),),
+        on_change=(LOAD_SYSCTLS,),
         # Parameters such as net.bridge.* exist only after their module is loaded. Upstream loads the modules before
         # planning.
         after_files=() if context.profile is Profile.KOPS else (MODULES_FILE,),

@@ -4,6 +4,9 @@ kubelet recreates a static pod if its manifest changes, but not if a mounted fil
 restart is derived from state and not from an event. If a run crashes between writing a file and restarting the
 container, the next run finds the outdated container.
 
+If the manifest has changed too, the container is left to kubelet. Stopping and removing a container that kubelet is
+already stopping can fail, or delay the new pod.
+
 `nodeup.certificates.consumers` and `nodeup.planners.read_once` list the affected containers.
 """
 
@@ -18,6 +21,7 @@ from typing import TYPE_CHECKING
 from agents.errors import DeadlineError, TransientError
 from agents.host.protocol import Host
 from nodeup.cri.container import RunningContainer
+from nodeup.paths import MANIFESTS
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.readiness import GrpcSocket, find_readiness_endpoint
 
@@ -31,6 +35,9 @@ _GRACE = timedelta(seconds=30)
 #: Maximum wait for kubelet to restart a stopped container. kubelet polls every second and does not need to pull the
 #: image.
 _RESTART_TIMEOUT = timedelta(minutes=1)
+#: kubelet keeps a pod if a changed manifest means the same. It reads manifests every 20 s, and a pod may take 30 s to
+#: stop, so a container that still runs after this time is not going to be replaced.
+_REPLACEMENT_TIMEOUT = timedelta(seconds=90)
 #: The id of the `ContainerRestarts` step, of which a plan has only one.
 CONTAINER_RESTARTS_ID = "readers:certificates"
 
@@ -43,6 +50,11 @@ class ReadOnceContainer:
     pod: str
     container: str
     files: tuple[str, ...]
+
+    @property
+    def manifest(self) -> str:
+        """The path at which kops puts the pod's manifest. There is no such file unless the pod is a static pod."""
+        return f"{MANIFESTS}/{self.pod}.manifest"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +91,7 @@ class ContainerRestarts:
         Raises:
             DeadlineError: If kubelet does not restart a container in time.
         """
+        self._wait_for_replacements(host, context)
         for old in self.find_outdated(host, list_running_containers(host), context):
             log.info(
                 "restarting container %s of pod %s: a file that it reads only at startup has changed",
@@ -87,6 +100,21 @@ class ContainerRestarts:
             )
             _stop_container(host, old)
             _wait_for_restart(host, context, old)
+
+    def _wait_for_replacements(self, host: Host, context: RunContext) -> None:
+        """Wait until kubelet has stopped the outdated containers whose manifests have also changed."""
+        manifests = replace(self, readers=tuple(replace(reader, files=(reader.manifest,)) for reader in self.readers))
+
+        def check_stopped() -> str:
+            outdated = self.find_outdated(host, list_running_containers(host), context)
+            return ", ".join(f"{old.pod} is still running" for old in manifests.find_outdated(host, outdated, context))
+
+        context.wait(
+            check_stopped,
+            reason="kubelet to replace the pods whose manifests have changed",
+            hint="journalctl -u kubelet",
+            limit=_REPLACEMENT_TIMEOUT,
+        )
 
     def find_outdated(
         self, host: Host, containers: tuple[RunningContainer, ...], context: RunContext
@@ -144,9 +172,15 @@ def connect_to_runtime(host: Host) -> ContainerRuntimeClient | None:
 
 def _stop_container(host: Host, old: RunningContainer) -> None:
     runtime = connect_to_runtime(host)
-    if runtime is not None:
-        with runtime:
+    if runtime is None:
+        return
+    with runtime:
+        try:
             runtime.stop_and_remove_container(old.id, grace=_GRACE)
+        except TransientError:
+            # kubelet also stops and removes containers, for example after a failed liveness probe.
+            if any(candidate.id == old.id for candidate in runtime.list_running_containers()):
+                raise
 
 
 def _wait_for_restart(host: Host, context: RunContext, old: RunningContainer) -> None:

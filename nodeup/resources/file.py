@@ -10,6 +10,7 @@ from datetime import timedelta
 
 from agents.errors import NotFoundError, RefusedError, SpecError, TransientError
 from agents.host.protocol import FileKind, FileStat, Host
+from nodeup.resources._kernel_parameters import LOAD_SYSCTLS, save_and_restore_parameters
 from nodeup.resources.content import ActualContent, Content, FromAsset, FromResource, LiteralContent, SecretLiteral
 from nodeup.resources.protocol import RunContext
 
@@ -263,6 +264,8 @@ def run_on_change(
         if argv == DAEMON_RELOAD and context is not None:
             context.reload_units(host)
             continue
+        if argv == LOAD_SYSCTLS:
+            save_and_restore_parameters(host, path)
         result = host.run(argv, timeout=ON_CHANGE_DEADLINE)
         if not result.ok and argv[0] in _BEST_EFFORT_COMMANDS:
             log.warning(

@@ -14,6 +14,7 @@ from datetime import timedelta
 
 from agents.errors import NotFoundError, TransientError, VerificationError
 from agents.host.protocol import FileKind, FileStat, Host
+from agents.host.reading import list_names_if_exists
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.resources.file import run_on_change
 from nodeup.resources.protocol import RunContext
@@ -25,6 +26,8 @@ log = logging.getLogger(__name__)
 #: The directory of saved file contents. Each file is named after its SHA-256 and has mode 0600, regardless of the
 #: original's mode.
 SAVED_VERSIONS_DIRECTORY = f"{STATE_DIRECTORY}/versions"
+#: The directory in which containerd finds a subdirectory for each registry.
+REGISTRY_CONFIG_DIRECTORY = "/etc/containerd/certs.d"
 _STOPPED_STATES = frozenset({"inactive", "failed", "", None})
 #: The check lists the cloud volumes of each etcd cluster, which takes at most 30 seconds per cluster.
 _TAKEOVER_CHECK_TIMEOUT = timedelta(minutes=3)
@@ -81,7 +84,7 @@ class FileRevert:
         """
         stat = host.stat(self.path)
         found = self._describe_difference(stat, host, context)
-        if not found and self.on_change and context.is_pending(self.id):
+        if not found and self._has_follow_up and context.is_pending(self.id):
             found = "its on-change commands did not finish"
         return replace(self, found=found)
 
@@ -94,14 +97,25 @@ class FileRevert:
         """
         if self.takeover_check:
             self._run_takeover_check(host)
-        if self.on_change:
+        if self._has_follow_up:
             context.begin(self.id, f"{len(self.on_change)} command(s) after a change of {self.path}")
         stat = host.stat(self.path)
         if self._describe_difference(stat, host, context):
             self._restore_or_remove(stat, host)
+        if self.removes_registry_file:
+            _remove_empty_registry_directory(host, self.path.rpartition("/")[0])
         run_on_change(self.on_change, self.path, host, context)
-        if self.on_change:
+        if self._has_follow_up:
             context.end(self.id)
+
+    @property
+    def removes_registry_file(self) -> bool:
+        """True if the step removes a file from containerd's directory for a registry."""
+        return self.version is None and self.path.startswith(f"{REGISTRY_CONFIG_DIRECTORY}/")
+
+    @property
+    def _has_follow_up(self) -> bool:
+        return bool(self.on_change) or self.removes_registry_file
 
     def _run_takeover_check(self, host: Host) -> None:
         result = host.run(self.takeover_check, timeout=_TAKEOVER_CHECK_TIMEOUT)
@@ -273,6 +287,17 @@ def verify_saved_content(host: Host, version: SavedVersion) -> str:
             f"cannot restore the saved file {path}: it is corrupt (checksum mismatch)", code="kept-version-damaged"
         )
     return path
+
+
+def _remove_empty_registry_directory(host: Host, directory: str) -> None:
+    """Remove a registry's directory if it is empty.
+
+    containerd uses the mirrors of "*" only for a registry that has no directory. Source: its HostDirFromRoot.
+    """
+    stat = host.stat(directory)
+    is_registry = directory != REGISTRY_CONFIG_DIRECTORY and stat is not None and stat.kind is FileKind.DIRECTORY
+    if is_registry and not list_names_if_exists(host, directory):
+        host.remove(directory)
 
 
 def _can_be_disabled(properties: Mapping[str, str]) -> bool:

@@ -10,10 +10,13 @@ import pytest
 
 from agents.errors import DeadlineError
 from agents.host.rooted import RootedHost
+from nodeup.engine.graph import build_graph
 from nodeup.resources.container_restart import ContainerRestarts, ReadOnceContainer
+from nodeup.resources.revert import FileRevert, SavedVersion
 from tests.fakes.clock import FakeClock
 from tests.fakes.cri_runtime import FakeRuntime
 from tests.fakes.run_context import run_context
+from tests.support.simulated_machine import make_file_resource
 
 CERTIFICATE = "/etc/kubernetes/kops-controller/kops-controller.crt"
 STEP = ContainerRestarts(
@@ -116,3 +119,43 @@ def test_restart_timeout_error_suggests_checking_kubelet_journal(host: RootedHos
         STEP.apply(host, run_context(host, clock=clock_with_uptime(timedelta(days=400))), None)
 
     assert "journalctl -u kubelet" in raised.value.hint
+
+
+API_SERVER = ReadOnceContainer(pod="kube-apiserver", container="kube-apiserver", files=(CERTIFICATE,))
+
+
+@pytest.mark.parametrize(
+    ("is_replaced", "commands"),
+    [(True, []), (False, ["stop old within 30 s", "remove old"])],
+    ids=["kubelet replaces the pod", "the new manifest means the same"],
+)
+def test_container_whose_manifest_changed_too_is_stopped_only_if_kubelet_keeps_it(
+    host: RootedHost, runtime: FakeRuntime, is_replaced: bool, commands: list[str]
+) -> None:
+    class KubeletClock(FakeClock):
+        def sleep(self, duration: timedelta) -> None:
+            super().sleep(duration)
+            if is_replaced and self.now() >= NOW + timedelta(seconds=30):
+                runtime.containers.pop("old", None)
+
+    write_certificate(host, NOW)
+    host.write(API_SERVER.manifest, b"kind: Pod")
+    os.utime(host.local_path(API_SERVER.manifest), (NOW.timestamp(), NOW.timestamp()))
+    runtime.add("old", pod="kube-apiserver-node", container="kube-apiserver", began=NOW - timedelta(hours=1))
+    clock = KubeletClock(NOW - timedelta(days=1))
+    clock.advance(timedelta(days=1))
+    step, context = ContainerRestarts(readers=(API_SERVER,)), run_context(host, clock=clock)
+
+    step.apply(host, context, None)
+
+    assert runtime.told == commands
+    assert step.read(host, context) == step
+
+
+def test_file_then_manifest_then_restart_is_the_order_in_applies_and_rollbacks() -> None:
+    step, paths = ContainerRestarts(readers=(API_SERVER,)), (API_SERVER.manifest, CERTIFICATE)
+    applied = build_graph([make_file_resource(path) for path in paths], (), (step,))
+    undone = build_graph((), (), (step, *(FileRevert(path=path, version=SavedVersion()) for path in paths)))
+
+    for graph, kind in ((applied, "file"), (undone, "former")):
+        assert [item.id for item in graph.steps] == [f"{kind}:{CERTIFICATE}", f"{kind}:{API_SERVER.manifest}", step.id]
