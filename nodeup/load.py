@@ -6,7 +6,7 @@
 
 `kops update cluster` replaces the stored configuration, but a running machine keeps its user data. The machine then
 uses the copy that its last apply saved, or else the earlier version of the object in a versioned bucket. Every source
-must match the hash in user data. The only exception is a configuration that a rollout delivered (`nodeup.approval`).
+must match the hash in user data. `nodeup.approval` decides whether user data applies at all.
 """
 
 from __future__ import annotations
@@ -147,8 +147,8 @@ def load_node_config(
     if boot.config_hash and compute_config_hash(content) != boot.config_hash:
         if saved is not None:
             log.warning(
-                "%s has changed; this machine keeps its saved configuration until it is updated (nodeup rollout) "
-                "or replaced",
+                "%s has changed; this machine keeps its saved configuration until it is updated (nodeup rollout, "
+                "or nodeup apply --accept-stored-config) or replaced",
                 boot.config_url,
             )
             verify_config_hash(saved.content, boot)
@@ -161,16 +161,15 @@ def load_node_config(
     return spec, _build_copy(content, spec)
 
 
-def load_group_config(boot: BootConfig, environment: Mapping[str, str]) -> NodeConfig:
+def load_group_config(
+    boot: BootConfig, environment: Mapping[str, str], *, open_blobs: OpenBlobs | None = None
+) -> NodeConfig:
     """Return the configuration that the state store has now for the instance group in `boot`, without private keys.
 
     `boot.config_base` must be the cluster's directory in the state store, and the hash in `boot` is ignored. For a
     group of workers, the result has only what kops-controller would serve.
     """
-
-    def open_reader(url: str) -> BlobReader:
-        return open_store(url, environment=environment)
-
+    open_reader = open_blobs or (lambda url: open_store(url, environment=environment))
     content = _read_blob_with(boot.config_url, open_reader)
     if boot.role is not Role.NODE:
         return _build_copy(content, _load_from_store(boot, content, open_reader))

@@ -22,7 +22,7 @@ from agents.host.local import LocalHost
 from agents.host.protocol import Host
 from agents.host.rooted import RootedHost
 from agents.service.status import WaitingEntry
-from nodeup.approval import ConfigSource, find_approval, load_approved_spec
+from nodeup.approval import ConfigSource, load_chosen_config
 from nodeup.assets.architecture_check import make_architecture_check
 from nodeup.assets.cache import CACHE_DIRECTORY, AssetCache
 from nodeup.assets.proxies import with_default_proxy
@@ -32,7 +32,6 @@ from nodeup.bootstrap.approved import Approval
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.retry_loop import BootstrapDependencies
-from nodeup.bootstrap.state import try_read_config_copy
 from nodeup.bootstrap.tokens import IdentitySources, create_authenticator
 from nodeup.bootstrap.worker import WorkerBootstrap
 from nodeup.bundle.installed import InstalledBundle, open_installed_bundle
@@ -56,7 +55,7 @@ from nodeup.facts.sources import (
     read_cached_facts,
     read_facts_file,
 )
-from nodeup.load import FIX_SPEC_HINT, add_default_hint, load_boot_config, load_node_config
+from nodeup.load import FIX_SPEC_HINT, add_default_hint, load_boot_config
 from nodeup.planners import build_plan_context, plan
 from nodeup.planners.capacity import find_swap_problems
 from nodeup.planners.context import PlanContext, Profile
@@ -147,7 +146,7 @@ class NodeSession:
     kernel_modules: tuple[str, ...] = ()
     #: The configuration that `spec` was built from, without private keys.
     config: NodeConfig = _NO_CONFIG
-    #: The rollout's approval of `config`, or None if user data selected it or it is a candidate.
+    #: The approval of `config`, or None if user data selected it or it is a candidate.
     approval: Approval | None = None
 
 
@@ -180,7 +179,7 @@ def open_session(
             options, cache=seeded.cache, ask_network=options.ask_network and source.boot.config_server is not None
         )
     worker = create_bootstrap_client(host, source.boot, options, clock, on_wait)
-    loaded = _load_config(host, source, worker, options.candidate)
+    loaded = load_chosen_config(host, source, worker, candidate=options.candidate)
     spec = loaded.spec
     if spec.unknown_fields:
         log.warning(
@@ -265,35 +264,6 @@ def _open_config_source(host: Host, options: SessionOptions) -> tuple[InstalledB
         environment=options.environment,
         open_bundle=None if seeded is None else seeded.open_state(options.environment).open,
     )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _LoadedConfig:
-    spec: NodeSpec
-    config: NodeConfig
-    needs_saving: bool = False
-    approval: Approval | None = None
-
-
-def _load_config(
-    host: Host, source: ConfigSource, worker: WorkerBootstrap, candidate: NodeConfig | None
-) -> _LoadedConfig:
-    """Load the candidate, or else the configuration from a rollout, or else the one that user data selects."""
-    if candidate is not None:
-        return _LoadedConfig(spec=load_approved_spec(source, candidate), config=candidate)
-    if (approval := find_approval(host, source)) is not None:
-        worker.renew_aging_certificates()
-        spec = load_approved_spec(source, approval.config)
-        return _LoadedConfig(spec=spec, config=approval.config, approval=approval)
-    boot, has_bundle = source.boot, source.open_bundle is not None
-    saved = None if has_bundle else try_read_config_copy(host, boot)
-    spec, config = load_node_config(
-        boot, source.environment, from_controller=worker.get_node_config, open_blobs=source.open_bundle, saved=saved
-    )
-    # A worker has already saved kops-controller's response. A node without a hash in user data (on bare metal) always
-    # uses the state store's current configuration.
-    needs_copy = bool(boot.config_hash) and boot.config_server is None and not has_bundle
-    return _LoadedConfig(spec=spec, config=config, needs_saving=needs_copy and config != saved)
 
 
 def _report_plan_warnings(

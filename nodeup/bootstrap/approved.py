@@ -1,8 +1,8 @@
-"""The configurations that a rollout delivered to this machine. They take precedence over user data.
+"""The configurations that a rollout or root has approved for this machine. They take precedence over user data.
 
 Only root can read these files:
 
-    rollout/approved.json    the configuration that passed the health gate of a rollout
+    rollout/approved.json    the configuration that passed the health gate of a rollout, or that root accepted
     rollout/trial.json       the configuration that a rollout is trying, which is valid for a single boot
 
 The files are separate from the saved copy in `nodeup.bootstrap.state`, which always matches user data, so that an
@@ -81,6 +81,6 @@ def read_approval(host: Host, path: str) -> Approval | None:
         raise VerificationError(
             f"{path} is corrupt, so the configuration that a rollout approved for this machine is unknown",
             code="approved-config",
-            hint="delete the file to return to the configuration in user data, then run `nodeup rollout` again",
+            hint="run `nodeup apply --accept-stored-config`, or delete the file to return to user data",
         ) from None
     return Approval(origin=document.origin, config=document.to_config(), task=document.task, boot_id=document.boot_id)

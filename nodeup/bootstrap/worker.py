@@ -93,6 +93,26 @@ class WorkerBootstrap:
         log.warning("continuing with this machine's saved copy of the configuration")
         return copy
 
+    def request_current_config(self) -> NodeConfig:
+        """Ask kops-controller once for the group's configuration. It is not saved, and not checked against user data.
+
+        Raises:
+            ConflictError: If this machine's Node is Ready.
+        """
+        request = BootstrapRequest(include_node_config=True)
+        outcome = self._send_with_retries(request, None, patience=timedelta(), final=tuple(BootstrapFailureReason))
+        if isinstance(outcome, BootstrapFailure):
+            if outcome.reason is BootstrapFailureReason.JOINED:
+                raise ConflictError(
+                    "kops-controller sends no configuration to a node that is Ready",
+                    code="bootstrap-joined",
+                    hint="run `nodeup rollout`, or drain the node and stop kubelet for a minute",
+                )
+            self._raise_for_failure(outcome, "configuration")
+        if outcome.node_config is None:
+            raise TransientError("kops-controller returned no configuration", code="bootstrap-no-config")
+        return outcome.node_config
+
     def renew_aging_certificates(self) -> None:
         """Try once to renew aging certificates, as `get_node_config` does, but without requesting a configuration."""
         if self.means is None or self.boot.config_server is None or (wanted := state.read_request(self.host)) is None:

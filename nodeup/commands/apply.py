@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
-from agents.errors import AccessError, AgentError, DeadlineError
+from agents.errors import AccessError, AgentError, DeadlineError, SpecError
 from agents.exit_codes import ExitCode
 from nodeup.commands.options import add_plan_options, build_session_options
 from nodeup.commands.result import show_result
@@ -61,6 +61,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="remove the block on further applies that `nodeup rollback --hold` set, then apply",
     )
     parser.add_argument(
+        "--accept-stored-config",
+        action="store_true",
+        help=(
+            "apply the configuration that the state store has now, instead of the approved one or the one in user "
+            "data, and keep it at later boots; there is no health check and no comparison with other nodes"
+        ),
+    )
+    parser.add_argument(
         "--retries",
         type=int,
         default=0,
@@ -75,6 +83,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Apply the plan, with retries. After SIGTERM or Ctrl-C, running steps finish but no new step starts."""
     from agents.clock import SystemClock
     from agents.service.signals import stop_on_signals
+    from nodeup.commands._stored_config import accept_stored_config
     from nodeup.run.attempt import create_recorder
     from nodeup.run.cpu_priority import lower_priority_if_configured
     from nodeup.run.hold import lift_hold, refuse_if_hold_file_exists
@@ -84,14 +93,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from nodeup.status.progress import CONSOLE, ProgressReporter
 
     options = build_session_options(arguments)
-    if options.root is None and os.geteuid() != 0:
-        raise AccessError(
-            "nodeup apply changes the machine and needs root",
-            hint="run it as root, or write the files to a directory with `nodeup render --out DIR`",
-        )
+    _check_usage(arguments, options)
     host, clock = open_host(options), SystemClock()
-    stopping = stop_on_signals()
-    is_unit = _is_started_by_systemd(options)
+    stopping, is_unit = stop_on_signals(), _is_started_by_systemd(options)
     progress = ProgressReporter(host, clock, console=CONSOLE if is_unit else None)
     with nullcontext() if vars(arguments).get("trial") else hold_apply_lock(host, clock) as lock:
         if arguments.lift_hold:
@@ -101,6 +105,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             _remove_old_versions()
         if is_unit:
             lower_priority_if_configured(host)
+        if vars(arguments).get("accept_stored_config"):
+            accept_stored_config(host, clock, options)
         recorder = create_recorder(host, clock, "apply")
         try:
             with _time_limit(arguments.max_time, stopping) as is_expired:
@@ -116,6 +122,20 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             raise
     show_result(arguments, result)
     return ExitCode.OK
+
+
+def _check_usage(arguments: argparse.Namespace, options: SessionOptions) -> None:
+    if options.root is None and os.geteuid() != 0:
+        raise AccessError(
+            "nodeup apply changes the machine and needs root",
+            hint="run it as root, or write the files to a directory with `nodeup render --out DIR`",
+        )
+    if vars(arguments).get("accept_stored_config") and (arguments.only or arguments.rollback_on_failure):
+        raise SpecError(
+            "--accept-stored-config cannot be combined with --only or --rollback-on-failure",
+            code="usage",
+            hint="the next boot would apply the whole accepted configuration anyway",
+        )
 
 
 def _is_started_by_systemd(options: SessionOptions) -> bool:
@@ -198,13 +218,19 @@ def _apply_with_retries(
 
 
 def _make_completion_recorder(options: SessionOptions) -> Callable[[NodeSession], None]:
-    """Return the function that publishes the applied configuration. Only a real machine takes part in rollouts."""
+    """Return the function that publishes the applied configuration, and warns if it is not the state store's."""
+    from nodeup.commands._stored_config import warn_about_ignored_store
     from nodeup.planners.context import Profile
     from nodeup.rollout.node.applied import record_complete_apply
 
-    return (
-        record_complete_apply if options.root is None and options.profile is Profile.NATIVE else lambda _session: None
-    )
+    def record(session: NodeSession) -> None:
+        # Only a real machine takes part in rollouts.
+        if options.root is None and options.profile is Profile.NATIVE:
+            record_complete_apply(session)
+        # A boot must not wait for the store.
+        warn_about_ignored_store(session, options, reads_store=not _is_started_by_systemd(options))
+
+    return record
 
 
 def _make_step_selector(only: str) -> Callable[[NodeSession], StepGraph] | None:

@@ -48,7 +48,10 @@ def check_config_hash(view: NodeView) -> Iterator[DiagnosedProblem]:
         yield warning_problem(
             "the configuration in the state store has changed; this machine keeps working with its saved copy",
             evidence=evidence,
-            fix="apply it in place with `nodeup rollout`, or replace this machine (kops rolling-update cluster --yes)",
+            fix=(
+                "apply it in place with `nodeup rollout`, or with `nodeup apply --accept-stored-config` if the cluster "
+                "is down, or replace this machine (kops rolling-update cluster --yes)"
+            ),
         )
         return
     yield critical_problem(

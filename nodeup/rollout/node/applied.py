@@ -15,18 +15,20 @@ from agents.kube.node_annotations import (
     APPLIED_CONFIGURATION_FILE,
     APPLIED_CONFIGURATION_KIND,
     LAST_TRIAL_FILE,
-    TASK_JOURNAL_FILE,
     AppliedConfiguration,
     NodeKeys,
 )
 from agents.project_version import get_project_version
-from nodeup.bootstrap.approved import APPROVED_FILE, ROLLOUT_DIRECTORY
+from nodeup.approval import discard_ended_approval
+from nodeup.bootstrap.approved import ROLLOUT_DIRECTORY
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import compute_config_hash, read_certificates
 from nodeup.load import restrict_to_role
 from nodeup.resources.certificate import BootstrapCertificates
 from nodeup.rollout.keys.conflicts import find_own_conflict
 from nodeup.rollout.keys.fingerprints import describe_keys
+from nodeup.rollout.node.journal import read_journal
+from nodeup.rollout.node.trial_steps import TrialPhase
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.session import NodeSession
 from nodeup.spec.node import NodeSpec
@@ -45,10 +47,8 @@ def record_complete_apply(session: NodeSession) -> None:
             applied = _describe(session)
             _write_if_changed(host, LAST_TRIAL_FILE, applied)
             _write_if_changed(host, TRIAL_APPLIED_FILE, applied)
-        elif host.stat(TASK_JOURNAL_FILE) is None:
-            if approval is None:
-                # User data has changed. The old approval must not apply again if the change is reverted.
-                host.remove(APPROVED_FILE)
+        elif not has_running_task(host):
+            discard_ended_approval(host, approval)
             _write_if_changed(host, APPLIED_CONFIGURATION_FILE, _describe(session))
     except AgentError as error:
         log.warning("cannot record the applied configuration: %s", error)
@@ -57,8 +57,14 @@ def record_complete_apply(session: NodeSession) -> None:
 def record_renewal(session: NodeSession) -> None:
     """Update the published keys of a worker, whose renewed certificates may have another issuer."""
     host, applied = session.host, read_applied_configuration(session.host)
-    if applied is not None and not session.spec.api_server and host.stat(TASK_JOURNAL_FILE) is None:
+    if applied is not None and not session.spec.api_server and not has_running_task(host):
         _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, keys=_read_keys(session)))
+
+
+def has_running_task(host: Host) -> bool:
+    """Return True if a task may still change the node. A task that only waits to report its outcome does not."""
+    journal = none_on_error(SpecError, lambda: read_journal(host))
+    return journal is not None and journal.phase is not TrialPhase.REPORTING
 
 
 def publish_trial(host: Host, *, rollout: str) -> None:

@@ -156,7 +156,8 @@ class _Executor:
         return task, config
 
     def _perform(self, task: Task, config: NodeConfig, node_uid: str) -> Journal | Outcome | Preview:
-        boot = open_config_source(self.host, self.options).boot
+        source = open_config_source(self.host, self.options)
+        boot = source.boot
         # Old releases of kops do not write the cluster's name into user data.
         cluster = boot.cluster_name or task.cluster
         if (task.cluster, task.instance_group) != (cluster, boot.instance_group):
@@ -170,6 +171,9 @@ class _Executor:
             refuse_skipped_rotation_step(self.host, decode_node_config(boot, config), config)
         if task.kind is TaskKind.APPLY:
             return self._apply(task, config, node_uid)
+        if task.kind is not TaskKind.PREVIEW:
+            # The rollout may stop before this node's trial, and the node must not boot into the change then.
+            pin_saved_config(self.host, source, config)
         if task.kind is TaskKind.REHEARSE:
             return self._rehearse(task, config)
         from nodeup.rollout.node.preview import preview_task
