@@ -185,6 +185,22 @@ def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: C
     assert machine.starts == []
 
 
+def test_keys_are_reported_although_the_previous_release_published_the_upgrade(cluster: Cluster) -> None:
+    machine = cluster.add_node("upgraded")
+    keys = annotations.NodeKeys(keysets={"kubernetes-ca": annotations.KeyUse(uses=("a",), accepts=("a", "b"))})
+    tried = dump_versioned_json(annotations.APPLIED_CONFIGURATION_KIND, replace(APPLIED, keys=keys))
+    machine.host.write(annotations.LAST_TRIAL_FILE, tried)
+
+    def reports(expected: annotations.AppliedConfiguration) -> bool:
+        return annotations.parse_applied_configuration(cluster.get_node("upgraded")) == expected
+
+    with running_components(machine, "upgraded"):
+        write_applied(machine, replace(APPLIED, rollout="r1"))
+        wait_until(lambda: reports(replace(APPLIED, rollout="r1", keys=keys)))
+        write_applied(machine, replace(APPLIED, revision="other"))
+        wait_until(lambda: reports(replace(APPLIED, revision="other")))
+
+
 def test_task_starts_on_a_node_that_got_its_kubeconfig_and_registered_after_protokube_started(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
