@@ -202,8 +202,8 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "doctor": "problems were found",
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",
-        "rollout": "a part of the request was left out, another rollout is unfinished, or this one was paused or aborted",
+        "rollout": "something was left out, another rollout is unfinished, or this one was paused or aborted",
         "rollout status": "the rollout is not complete",
-        "rollout resume": "a part of the request was left out, or the rollout was paused or aborted",
+        "rollout resume": "something was left out, or the rollout was paused or aborted",
     }
 )

@@ -31,13 +31,12 @@ from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TI
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
 from nodeup.rollout.operator.agents_release import resolve_agents_release
-from nodeup.rollout.operator.groups import StoredGroup, compute_plan_digest
-from nodeup.rollout.operator.plan import RolloutPlan, build_plan, find_refusal, format_rollout_id
+from nodeup.rollout.operator.groups import compute_plan_digest
+from nodeup.rollout.operator.plan import RolloutPlan, find_refusal, format_rollout_id
 from nodeup.rollout.operator.plan_text import format_plan
-from nodeup.rollout.operator.previews import collect_previews
 from nodeup.rollout.operator.record import can_be_replaced, start_rollout
-from nodeup.rollout.operator.selection import find_cohorts, find_skipped_nodes, resolve_cluster_name, select_group_names
-from nodeup.rollout.operator.state_store import read_groups
+from nodeup.rollout.operator.selection import resolve_cluster_name
+from nodeup.rollout.operator.survey import Survey, label_nodes, make_plan, survey_cluster
 
 _DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
 #: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
@@ -62,7 +61,7 @@ class _Proposal:
     plan: RolloutPlan
     #: The cluster's directory in the state store.
     source: str
-    groups: Mapping[str, StoredGroup]
+    survey: Survey
     digest: str
 
 
@@ -75,12 +74,13 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
             return _show_unfinished(arguments, api, clock, previous.rollout)
         last = None if previous is None else previous.rollout
         proposal = _make_proposal(arguments, api, clock, last)
-        if (
-            code := _confirm(arguments, proposal, stopped=last if last and not last.phase.is_final else None)
-        ) is not None:
-            return code
-        started = start_rollout(api, clock, proposal.plan.rollout, proposal.groups, replaces=previous)
-        return follow_to_end(arguments, api, clock, started)
+        rollout = proposal.plan.rollout
+        code = _confirm(arguments, proposal, stopped=last if last and not last.phase.is_final else None)
+        if code is None:
+            label_nodes(api, proposal.survey, rollout)
+            started = start_rollout(api, clock, rollout, proposal.survey.groups, replaces=previous)
+            code = follow_to_end(arguments, api, clock, started)
+    return ExitCode.FINDING if code is ExitCode.OK and rollout.left_out else code
 
 
 def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
@@ -99,12 +99,13 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
     cluster = resolve_cluster_name(arguments.cluster or os.environ.get("KOPS_CLUSTER_NAME", ""), nodes)
     # Reject --yes without --cluster before any node is asked.
     get_confirmation_mode(arguments, cluster)
-    selected = select_group_names(arguments.instance_group, nodes)
     environment = read_unit_environment(LocalHost(), os.environ)
     source = _locate_cluster(arguments.state, cluster, environment)
-    groups = read_groups(source, cluster, selected, environment)
+    survey = survey_cluster(
+        api, nodes, source=source, cluster=cluster, requested=arguments.instance_group, environment=environment
+    )
     agents = resolve_agents_release(arguments.agents, environment) if arguments.agents else None
-    digest = compute_plan_digest(groups.values(), agents)
+    digest = compute_plan_digest(survey.groups.values(), agents)
     if arguments.revision and arguments.revision != digest:
         raise RefusedError(
             f"the state store, the agents' release or the selected groups have changed since the plan with revision "
@@ -116,7 +117,7 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
         id=format_rollout_id(clock.now(), "plan"),
         cluster=cluster,
         started=clock.now(),
-        groups=tuple(group.target for group in groups.values()),
+        groups=tuple(group.target for group in survey.groups.values()),
         agents=agents,
         reboot=arguments.reboot,
         health_timeout=_parse_timeout(arguments.health_timeout, "--health-timeout", DEFAULT_HEALTH_TIMEOUT),
@@ -128,15 +129,15 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():
-        previews = collect_previews(api, clock, draft, groups, find_cohorts(draft, nodes), timeout=timeout)
-    plan = build_plan(draft, groups, nodes, previews, find_skipped_nodes(draft, nodes, selected))
-    return _Proposal(plan=plan, source=source, groups=groups, digest=digest)
+        plan = make_plan(api, clock, draft, survey, timeout=timeout)
+    return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
 
 
 def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rollout | None) -> ExitCode | None:
     """Show the plan, and return an exit code unless the operator approves it."""
     plan, refusal = proposal.plan, find_refusal(proposal.plan)
-    text = format_plan(plan, source=proposal.source, stopped=stopped)
+    is_partial = proposal.survey.selected != proposal.survey.nodes
+    text = format_plan(plan, source=proposal.source, stopped=stopped, is_partial=is_partial)
     document = {"cluster": plan.rollout.cluster, "revision": proposal.digest, **encode(plan)}
     command = CommandPlan(
         kind="RolloutPlan",

@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from agents.codec.documents import as_mapping, load_yaml
 from agents.values.versions import Version
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.rollout.objects.record import GroupTarget
@@ -43,10 +44,38 @@ def resolve_max_unavailable(cluster: Section, group: Section) -> str:
     return next(filter(None, values), "1")
 
 
+def may_drain(group: StoredGroup) -> bool:
+    """Return False if rollingUpdate.drainAndTerminate is false. The group's spec overrides the cluster's."""
+    values = (spec.section("rollingUpdate").boolean("drainAndTerminate") for spec in (group.spec, group.cluster_spec))
+    return next((value for value in values if value is not None), True)
+
+
+def is_managed_by_karpenter(group: StoredGroup) -> bool:
+    """Return True if Karpenter creates and replaces the group's machines."""
+    return group.spec.text("manager") == "Karpenter"
+
+
+def has_autoscaler(group: StoredGroup) -> bool:
+    """Return True if the group's cluster has an addon that adds nodes for pending pods."""
+    return any(group.cluster_spec.section(name).boolean("enabled") for name in ("clusterAutoscaler", "karpenter"))
+
+
+def parse_settings(group: StoredGroup) -> Section:
+    """Return the content of the group's nodeupconfig.yaml."""
+    where = f"the configuration of {group.target.name}"
+    return Section("", as_mapping(load_yaml(group.config.content, where=where) or {}, where=where))
+
+
 def compute_plan_digest(groups: Iterable[StoredGroup], agents: AgentsRelease | None) -> str:
     """Return the digest of everything that a rollout takes from the state store and from the agents' release."""
     targets = sorted(
-        (group.target.name, group.target.role.value, group.target.revision, group.target.max_unavailable)
+        (
+            group.target.name,
+            group.target.role.value,
+            group.target.revision,
+            group.target.max_unavailable,
+            may_drain(group),
+        )
         for group in groups
     )
     content = json.dumps([targets, dict(agents.digests) if agents else None], sort_keys=True)

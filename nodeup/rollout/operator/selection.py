@@ -8,8 +8,9 @@ from dataclasses import dataclass
 
 from agents.errors import NotFoundError, RefusedError, SpecError
 from nodeup.rollout.objects.nodes import GROUP_LABEL, ClusterNode, is_up_to_date
-from nodeup.rollout.objects.record import Rollout
+from nodeup.rollout.objects.record import GroupTarget, Rollout
 
+NOT_READY_FIX = "run nodeup doctor on the node; if it recovers too late for this rollout, run nodeup rollout again"
 #: The name becomes part of a URL in the state store, and may come from a node's annotation.
 _CLUSTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
@@ -69,7 +70,7 @@ def resolve_cluster_name(given: str, nodes: Sequence[ClusterNode]) -> str:
 def select_group_names(requested: Collection[str], nodes: Sequence[ClusterNode]) -> frozenset[str]:
     """Return the requested instance groups, or all groups that have nodes. Raise NotFoundError for an unknown one."""
     known = frozenset(node.group for node in nodes if node.group)
-    if unknown := sorted(set(requested) - known):
+    if unknown := sorted(set(requested) - set(map(_guess_group, nodes))):
         raise NotFoundError(
             f"no node belongs to instance group {unknown[0]}",
             hint=f"the groups with nodes are: {', '.join(sorted(known)) or 'none'}",
@@ -77,32 +78,44 @@ def select_group_names(requested: Collection[str], nodes: Sequence[ClusterNode])
     return frozenset(requested) or known
 
 
+def select_nodes(requested: Collection[str], nodes: Sequence[ClusterNode]) -> tuple[ClusterNode, ...]:
+    """Return the nodes that may belong to the requested groups, or all nodes if no group is requested."""
+    return tuple(node for node in nodes if not requested or _guess_group(node) in {"", *requested})
+
+
 def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode]) -> tuple[Cohort, ...]:
-    """Return the nodes that a rollout would update."""
+    """Return the nodes that a rollout would update.
+
+    A NotReady worker is a cohort of its own, because only its own preview shows whether it still performs tasks.
+    """
     groups = {group.name: group for group in rollout.groups}
-    members: dict[tuple[str, str], list[ClusterNode]] = {}
+    members: dict[tuple[str, str, bool, str], list[ClusterNode]] = {}
     for node in sorted(nodes, key=lambda node: (not node.is_ready, bool(node.task), node.is_cordoned, node.name)):
         group = groups.get(node.group)
-        if group and node.applied and _is_available(node) and not is_up_to_date(node, group, rollout):
-            members.setdefault((node.group, node.applied.revision), []).append(node)
+        if group and node.applied and _is_available(node, group) and not is_up_to_date(node, group, rollout):
+            alone = "" if node.is_ready or node.is_control_plane else node.name
+            members.setdefault((node.group, node.applied.revision, node.needs_addon_update, alone), []).append(node)
     return tuple(
         Cohort(group=group, revision=revision, nodes=tuple(found))
-        for (group, revision), found in sorted(members.items())
+        for (group, revision, *_), found in sorted(members.items())
     )
 
 
 def find_skipped_nodes(
-    rollout: Rollout, nodes: Sequence[ClusterNode], selected: Collection[str]
+    rollout: Rollout, nodes: Sequence[ClusterNode], selected: Collection[str], *, karpenter: Collection[str] = ()
 ) -> tuple[SkippedNodes, ...]:
-    """Return the nodes that cannot be updated, among those of the `selected` groups and those without a group."""
+    """Return the nodes that cannot be updated, among those of the `selected` groups and those without a group.
+
+    `karpenter` names the groups that Karpenter manages.
+    """
     names: dict[tuple[str, str], list[str]] = {}
     for node in nodes:
-        if (not node.group or node.group in selected) and (cause := _explain_skip(rollout, node)):
+        if (not node.group or node.group in selected) and (cause := _explain_skip(rollout, node, karpenter)):
             names.setdefault(cause, []).append(node.name)
     return tuple(SkippedNodes(nodes=tuple(found), reason=reason, fix=fix) for (reason, fix), found in names.items())
 
 
-def _explain_skip(rollout: Rollout, node: ClusterNode) -> tuple[str, str] | None:
+def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str]) -> tuple[str, str] | None:
     """Return the reason and the fix, or None if the node is not skipped."""
     if node.applied is None:
         return (
@@ -112,7 +125,10 @@ def _explain_skip(rollout: Rollout, node: ClusterNode) -> tuple[str, str] | None
     if not node.group:
         return (
             f"the Node has no label {GROUP_LABEL}; it claims to be in {node.applied.instance_group}",
-            f"if that is correct, run: kubectl label node NODE {GROUP_LABEL}=GROUP",
+            (
+                f"if that is correct, run kubectl label node NODE {GROUP_LABEL}=GROUP; "
+                "for future machines, add that label to nodeLabels in the instance group"
+            ),
         )
     group = next((group for group in rollout.groups if group.name == node.group), None)
     if group is None:
@@ -120,14 +136,26 @@ def _explain_skip(rollout: Rollout, node: ClusterNode) -> tuple[str, str] | None
             f"the state store has no configuration for instance group {node.group}",
             "run kops update cluster --yes, or remove the node if its group was deleted",
         )
-    if not _is_available(node) and not is_up_to_date(node, group, rollout):
+    if is_up_to_date(node, group, rollout):
+        return None
+    if node.group in karpenter:
         return (
-            "the node is not Ready",
-            "run nodeup doctor on the node; if it recovers too late for this rollout, run nodeup rollout again",
+            f"Karpenter manages instance group {node.group}, and replaces its nodes when their user data changes",
+            "wait for Karpenter, or delete the node's NodeClaim",
         )
-    return None
+    return None if _is_available(node, group) else ("the node is not Ready", NOT_READY_FIX)
 
 
-def _is_available(node: ClusterNode) -> bool:
-    """Return True if the coordinator starts on this node. A NotReady control-plane node is even updated first."""
-    return node.is_ready or node.is_control_plane
+def _guess_group(node: ClusterNode) -> str:
+    """Return the node's group, or else the one that it claims. A claim only decides which nodes the plan lists."""
+    return node.group or (node.applied.instance_group if node.applied else "")
+
+
+def _is_available(node: ClusterNode, group: GroupTarget) -> bool:
+    """Return True if the coordinator starts on this node.
+
+    A NotReady control-plane node is even updated first. So is a NotReady worker that an earlier rollout may have
+    broken.
+    """
+    may_be_broken = node.applied is not None and bool(node.applied.rollout) and node.applied.revision != group.revision
+    return node.is_ready or node.is_control_plane or may_be_broken

@@ -62,16 +62,19 @@ class SimulatedNodes:
         self._api = api
         #: The kind of each task that was answered, with its node.
         self.tasks: list[tuple[TaskKind, str]] = []
+        #: The response to every task. None stands for `PREVIEW`.
+        self.preview: Preview | None = None
         #: The node and kind of the tasks that get no answer, and of those that fail.
         self.ignored: set[tuple[TaskKind, str]] = set()
         self.failing: set[tuple[TaskKind, str]] = set()
 
-    def add(self, name: str, group: str, revision: str, *, version: str = "1.34.0") -> None:
-        """Create a Ready Node that reports `revision`."""
+    def add(self, name: str, group: str, revision: str, *, version: str = "1.34.0", is_labeled: bool = True) -> None:
+        """Create a Ready Node that reports `revision`. kops 1.25 to 1.35 do not label Nodes with their group."""
         applied = AppliedConfiguration(
             cluster=CLUSTER, instance_group=group, revision=revision, config_hash="", agents_version="0.4.0"
         )
-        labels = {GROUP_LABEL: group} | ({CONTROL_PLANE_LABEL: ""} if group.startswith("control-plane") else {})
+        labels = {GROUP_LABEL: group} if is_labeled else {}
+        labels |= {CONTROL_PLANE_LABEL: ""} if group.startswith("control-plane") else {}
         reported = {annotations.CONFIGURATION_ANNOTATION: format_annotation(applied)}
         status = {"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"kubeletVersion": f"v{version}"}}
         metadata = {"name": name, "labels": labels, "annotations": reported}
@@ -93,7 +96,8 @@ class SimulatedNodes:
 
     def _answer(self, api: KubeApi, node: Document, task: Task) -> None:
         self.tasks.append((task.kind, task.node))
-        status, result = TaskStatus(task=task.id, phase=TaskPhase.SUCCEEDED), TaskResult(task=task.id, preview=PREVIEW)
+        status = TaskStatus(task=task.id, phase=TaskPhase.SUCCEEDED)
+        result = TaskResult(task=task.id, preview=self.preview or PREVIEW)
         reported = {}
         if (task.kind, task.node) in self.failing:
             phase = TaskPhase.ROLLED_BACK if task.kind is TaskKind.APPLY else TaskPhase.FAILED

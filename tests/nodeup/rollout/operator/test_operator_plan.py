@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -18,7 +19,13 @@ from nodeup.rollout.operator.groups import StoredGroup, compute_plan_digest
 from nodeup.rollout.operator.machines import find_machine_differences, record_machine_settings
 from nodeup.rollout.operator.plan import CohortPreview, RolloutPlan, build_plan, find_refusal
 from nodeup.rollout.operator.plan_text import format_plan
-from nodeup.rollout.operator.selection import find_cohorts, find_skipped_nodes, resolve_cluster_name, select_group_names
+from nodeup.rollout.operator.selection import (
+    find_cohorts,
+    find_skipped_nodes,
+    resolve_cluster_name,
+    select_group_names,
+    select_nodes,
+)
 from nodeup.spec.boot import Role
 from nodeup.spec.section import Section
 
@@ -44,6 +51,14 @@ def make_node(name: str, revision: str = "old", *, cluster: str = "demo", **fiel
     return replace(node, **fields)
 
 
+def make_config(**sections: object) -> NodeConfig:
+    return NodeConfig(content=json.dumps(sections).encode())
+
+
+def with_applied(node: ClusterNode, **fields: str) -> ClusterNode:
+    return replace(node, applied=replace(node.applied, **fields))
+
+
 def make_group(name: str, version: str = "1.33.4", max_unavailable: str = "1", **fields: object) -> StoredGroup:
     role = Role.CONTROL_PLANE if name == "cp" else Role.NODE
     group = StoredGroup(
@@ -56,8 +71,13 @@ def make_group(name: str, version: str = "1.33.4", max_unavailable: str = "1", *
 
 
 def make_plan(
-    groups: list[StoredGroup], nodes: list[ClusterNode], previews: dict[str, Preview] | None = None, **options: object
+    groups: list[StoredGroup],
+    nodes: list[ClusterNode],
+    previews: dict[str, Preview | None] | None = None,
+    **options: object,
 ) -> RolloutPlan:
+    """`previews` has the response of a node or of a whole group. None stands for no response."""
+    previews = previews or {}
     targets = tuple(group.target for group in groups)
     draft = replace(Rollout(id="1", cluster="demo", started=NOW, groups=targets, needs_rehearsal=True), **options)
     cohorts = [
@@ -66,7 +86,7 @@ def make_plan(
             revision=cohort.revision,
             nodes=tuple(node.name for node in cohort.nodes),
             previewed_on=cohort.nodes[0].name,
-            preview=(previews or {}).get(cohort.group, LOG_LEVEL),
+            preview=previews.get(cohort.nodes[0].name, previews.get(cohort.group, LOG_LEVEL)),
         )
         for cohort in find_cohorts(draft, nodes)
     ]
@@ -122,6 +142,13 @@ Skipped nodes:
 """)
     for expected in ("kubectl label node", "web-3: the node is not Ready", "web-4: the node's agents do not report"):
         assert expected in text
+    assert [line.split(":")[0] for line in plan.rollout.left_out] == [
+        "instance group db needs new machines",
+        "gone-1",
+        "metal-1",
+        "web-3",
+        "web-4",
+    ]
     assert "will still report the instances" in text.split("\n\n")[-1]
 
 
@@ -160,6 +187,91 @@ def test_workers_cannot_overtake_a_control_plane_that_is_left_out_or_not_selecte
 def test_plan_asks_for_a_second_pass_if_kops_holds_the_workers_back() -> None:
     plan = make_plan([make_group("cp", "1.34.0"), make_group("web")], [make_node("cp-1"), make_node("web-1", "new")])
     assert "still has an older Kubernetes version for web." in format_plan(plan, source="")
+    assert plan.rollout.left_out == ("web: the Kubernetes upgrade needs a second pass",)
+
+
+def test_workers_that_kops_holds_back_are_not_called_up_to_date() -> None:
+    workers = make_group("web", cluster_spec=Section("spec", {"kubernetesVersion": "1.34.0"}))
+    plan = make_plan([workers], [make_node("web-1", "new")])
+    assert plan.rollout.left_out
+    assert "up to date" not in format_plan(plan, source="")
+
+
+def test_left_out_lines_are_bounded() -> None:
+    nodes = [make_node(f"gone{number}{'x' * 500}-1") for number in range(100)]
+    lines = make_plan([], nodes).rollout.left_out
+    assert (len(lines), lines[-1]) == (21, "and 80 more")
+    assert max(map(len, lines)) <= 400
+
+
+def test_nodes_that_claim_another_group_are_not_selected() -> None:
+    nodes = [
+        make_node("web-1", group=""),
+        make_node("db-1", group=""),
+        make_node("db-2"),
+        make_node("x-1", group="", applied=None),
+    ]
+    assert select_group_names(["web"], nodes) == {"web"}
+    assert [node.name for node in select_nodes(["web"], nodes)] == ["web-1", "x-1"]
+
+
+@pytest.mark.parametrize(
+    ("preview", "taints", "options", "is_included"),
+    [
+        (LOG_LEVEL, ["a:NoSchedule"], {}, True),
+        (LOG_LEVEL, ["a:NoExecute"], {}, False),
+        (LOG_LEVEL, [], {"reboot": True}, False),
+        (Preview(drain_reasons=("runc changes",)), [], {}, False),
+        (Preview(reboot_reasons=("kube-proxy's mode changes",)), [], {}, False),
+    ],
+)
+def test_group_that_must_not_be_drained_is_left_out_if_it_needs_a_drain(
+    preview: Preview, taints: list[str], options: dict[str, bool], is_included: bool
+) -> None:
+    never, always = (Section("spec", {"rollingUpdate": {"drainAndTerminate": value}}) for value in (False, True))
+    common = {"cluster_spec": never, "config": make_config(KubeletConfig={"taints": taints})}
+    groups = [make_group("db", **common), make_group("web", spec=always, **common)]
+
+    plan = make_plan(groups, [make_node("db-1"), make_node("web-1")], {"db": preview, "web": preview}, **options)
+
+    expected = {"web": True} | ({"db": False} if is_included else {})
+    assert {group.name: group.may_drain for group in plan.rollout.groups} == expected
+    assert bool(plan.rollout.left_out) is ("drainAndTerminate" in format_plan(plan, source="")) is not is_included
+
+
+def test_not_ready_worker_that_a_rollout_changed_is_included_if_it_responds() -> None:
+    broken = [with_applied(make_node(name, is_ready=False), rollout="0") for name in ("web-1", "web-2")]
+
+    plan = make_plan([make_group("web")], [*broken, make_node("web-3", is_ready=False)], {"web-1": None})
+
+    assert find_refusal(plan) is None
+    assert [cohort.nodes for cohort in plan.groups[0].cohorts] == [("web-2",)]
+    assert [skipped.nodes for skipped in plan.skipped] == [("web-3",), ("web-1",)]
+
+
+def test_old_coordinator_is_refused_unless_the_agents_are_upgraded() -> None:
+    groups, nodes = [make_group("cp")], [with_applied(make_node("cp-1"), agents_version="0.3.0")]
+    upgrade = make_plan(groups, nodes, agents=AMD64)
+
+    assert find_refusal(make_plan(groups, nodes)).code == "rollout-old-agents"
+    assert find_refusal(upgrade) is None
+    assert "The agents on cp-1 are older than 0.4.0." in format_plan(upgrade, source="")
+
+
+def test_new_kube_proxy_of_the_first_pass_needs_the_new_control_plane() -> None:
+    proxy = {"image": "registry.example.com:5000/kube-proxy:v1.34.0@sha256:ab"}
+    workers, nodes = make_group("web", config=make_config(KubeProxy=proxy)), [make_node("cp-1"), make_node("web-1")]
+    disabled = make_group("web", config=make_config(KubeProxy=proxy | {"enabled": False}))
+
+    assert "kube-proxy of instance group web would run 1.34.0" in str(find_refusal(make_plan([workers], nodes)))
+    assert make_plan([make_group("cp", "1.34.0"), workers], nodes).violations == ()
+    assert make_plan([disabled], nodes).violations == ()
+
+
+def test_pinned_image_of_the_api_server_counts_instead_of_the_kubernetes_version() -> None:
+    config = make_config(APIServerConfig={"KubeAPIServer": {"image": "registry.k8s.io/kube-apiserver:v1.33.4"}})
+    (violation,) = make_plan([make_group("cp", "1.34.0", config=config)], [make_node("cp-1")]).violations
+    assert "kubelet of instance group cp would run 1.34.0 with API server 1.33.4" in violation
 
 
 def test_node_that_joins_during_a_reboot_is_updated_only_if_its_configuration_differs() -> None:

@@ -23,9 +23,11 @@ from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import TASK_ANNOTATION, get_annotation
 from nodeup import cli
+from nodeup.rollout.objects.nodes import GROUP_LABEL
 from nodeup.rollout.objects.secrets import SECRETS_PATH
 from nodeup.rollout.objects.store import read_rollout
-from nodeup.rollout.objects.task import TaskKind
+from nodeup.rollout.objects.task import Preview, TaskKind
+from nodeup.rollout.operator._scheduling import parse_node_marks
 from nodeup.rollout.operator.state_store import read_groups
 from tests.nodeup.rollout.operator.simulated_cluster import (
     CLUSTER,
@@ -147,8 +149,65 @@ def test_approval_is_refused_for_a_changed_store_another_cluster_or_a_skipped_mi
         (YES, "rollout-versions"),
     ):
         code, _, errors = cluster.run("--json", *arguments)
-        assert (code, json.loads(errors)["code"]) == (ExitCode.REFUSED, error)
+        assert (code, json.loads(errors[errors.index("{") :])["code"]) == (ExitCode.REFUSED, error)
     assert cluster.list_leftovers() == []
+
+
+def test_unprocessed_edit_and_skipped_nodes_are_findings_unless_they_are_not_selected(cluster: Cluster) -> None:
+    cluster.nodes.add("worker-3", WORKERS, "old", is_labeled=False)
+    code, output, _ = cluster.run(*YES)
+    assert (code, "nodeLabels" in output, "up to date" in output) == (ExitCode.FINDING, True, False)
+    code, output, _ = cluster.run(*YES, "--instance-group", CONTROL_PLANE)
+    assert (code, "selected groups are up to date" in output) == (ExitCode.OK, True)
+
+    edit_section(cluster.store / "config", "metadata", generation=7)
+    code, output, _ = cluster.run(*YES, "--instance-group", CONTROL_PLANE)
+    assert (code, "kops update cluster --yes has not run" in output) == (ExitCode.FINDING, True)
+
+
+def test_group_of_karpenter_is_skipped_without_a_preview(cluster: Cluster) -> None:
+    edit_section(cluster.store / "instancegroup" / WORKERS, "spec", manager="Karpenter")
+    cluster.set_log_level(WORKERS, 4)
+    code, output, _ = cluster.run(*YES)
+    assert (code, "Karpenter manages" in output, cluster.nodes.tasks) == (ExitCode.FINDING, True, [])
+
+
+def test_group_label_is_written_on_approval_and_not_by_a_plan(cluster: Cluster) -> None:
+    name = f"{WORKERS}-x7k2"
+    edit_section(cluster.store / "cluster-completed.spec", "spec", cloudProvider="gce")
+    cluster.nodes.add(name, WORKERS, "old", is_labeled=False)
+
+    assert cluster.run("--plan")[0] == ExitCode.OK
+    assert parse_node_marks(cluster.api.get(f"{NODES}/{name}")).labels == {}
+
+    cluster.coordinator.set()
+    code, output, errors = cluster.run(*YES)
+    assert (code, f"{name}: updated" in output) == (ExitCode.OK, True), errors
+    assert GROUP_LABEL in parse_node_marks(cluster.api.get(f"{NODES}/{name}")).own_labels
+
+
+def test_budget_that_can_never_be_met_is_refused_until_it_is_ignored(cluster: Cluster) -> None:
+    budgets, pods = "/apis/policy/v1/namespaces/default/poddisruptionbudgets", "/api/v1/namespaces/default/pods"
+    cluster.api.create("/api/v1/namespaces/default/serviceaccounts", {"metadata": {"name": "default"}})
+    cluster.api.create(budgets, {"metadata": {"name": "db"}, "spec": {"minAvailable": 1, "selector": {}}})
+    spec = {"nodeName": "worker-2", "containers": [{"name": "db", "image": "db"}]}
+    cluster.api.create(pods, {"metadata": {"name": "db"}, "spec": spec})
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.api.patch(f"{pods}/db/status", {"status": status})
+    try:
+        cluster.set_log_level(WORKERS, 4)
+        assert cluster.run("--plan")[0] == ExitCode.OK
+
+        cluster.nodes.preview = Preview(reboot_reasons=("kube-proxy's mode changes",))
+        code, output, errors = cluster.run(*YES)
+        assert (code, "--ignore-budget default/db" in errors) == (ExitCode.REFUSED, True)
+        assert "reboot:   kube-proxy's mode changes" in output
+
+        code, output, _ = cluster.run("--ignore-budget", "default/db", "--soak", "2 min")
+        assert (code, "--soak '2 min' --ignore-budget default/db\n" in output) == (ExitCode.OK, True)
+    finally:
+        cluster.api.delete(f"{pods}/db", immediately=True)
+        cluster.api.delete(budgets)
 
 
 def test_stopped_rollout_shows_its_cause_and_is_resumed_or_replaced_by_a_new_plan(cluster: Cluster) -> None:

@@ -1,0 +1,140 @@
+"""Read what the plan of a rollout depends on from the state store and the cluster, and record its approval."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from agents.clock import Clock
+from agents.codec.documents import as_mapping, load_yaml
+from agents.errors import NotFoundError, none_on_error
+from agents.kube.api import KubeApi
+from agents.stores.url import open_blob
+from nodeup.load import PARALLEL_READS
+from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain
+from nodeup.rollout.objects.nodes import ClusterNode
+from nodeup.rollout.objects.record import Rollout
+from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems
+from nodeup.rollout.operator._membership import find_missing_groups, write_group_labels
+from nodeup.rollout.operator._node_metadata import apply_node_metadata
+from nodeup.rollout.operator._scheduling import NodeMarks, parse_node_marks
+from nodeup.rollout.operator._spec_edits import find_edited_fields, is_cluster_edited
+from nodeup.rollout.operator.groups import StoredGroup, has_autoscaler, is_managed_by_karpenter
+from nodeup.rollout.operator.plan import CohortPreview, RolloutPlan, build_plan
+from nodeup.rollout.operator.previews import collect_previews
+from nodeup.rollout.operator.selection import find_cohorts, find_skipped_nodes, select_group_names, select_nodes
+from nodeup.rollout.operator.state_store import read_groups
+from nodeup.spec.section import Section
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """The selected instance groups and the cluster's Nodes."""
+
+    #: The selected groups that the state store has.
+    groups: Mapping[str, StoredGroup]
+    #: All Nodes, and those that the operator selected.
+    nodes: tuple[ClusterNode, ...]
+    selected: tuple[ClusterNode, ...]
+    #: The Nodes whose group is known although they lack the label.
+    unlabeled: tuple[ClusterNode, ...]
+    #: The specs that were edited after the last `kops update cluster`.
+    edited_specs: tuple[str, ...]
+
+
+def survey_cluster(
+    api: KubeApi,
+    nodes: Sequence[ClusterNode],
+    *,
+    source: str,
+    cluster: str,
+    requested: Collection[str],
+    environment: Mapping[str, str],
+) -> Survey:
+    """Read the `requested` groups, or all if it is empty. `source` is the cluster's directory in the state store."""
+    edited, completed = (_read_object(f"{source}/{key}", environment) for key in ("config", "cluster-completed.spec"))
+    found = find_missing_groups(cluster, (completed or edited).section("spec"), nodes, environment)
+    nodes = tuple(replace(node, group=found.get(node.name, node.group)) for node in nodes)
+    groups = read_groups(source, cluster, select_group_names(requested, nodes), environment, api=api)
+    return Survey(
+        groups=groups,
+        nodes=nodes,
+        selected=select_nodes(requested, nodes),
+        unlabeled=tuple(node for node in nodes if node.name in found),
+        edited_specs=(
+            *(("the cluster spec",) if is_cluster_edited(edited, completed) else ()),
+            *_find_edited_groups(source, groups, environment),
+        ),
+    )
+
+
+def make_plan(api: KubeApi, clock: Clock, draft: Rollout, survey: Survey, *, timeout: timedelta) -> RolloutPlan:
+    """Ask the nodes for previews, and return the plan. `timeout` is the time that a node has to respond."""
+    karpenter = {name for name, group in survey.groups.items() if is_managed_by_karpenter(group)}
+    cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter])
+    marked = {node.name for node in survey.selected if node.needs_addon_update}
+    previews = [
+        _add_addons(api, preview, marked)
+        for preview in collect_previews(api, clock, draft, survey.groups, cohorts, timeout=timeout)
+    ]
+    skipped = find_skipped_nodes(draft, survey.selected, {node.group for node in survey.selected}, karpenter=karpenter)
+    marks = {item["metadata"]["name"]: parse_node_marks(item) for item in api.iter_objects("/api/v1/nodes")}
+    plan = build_plan(draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs)
+    return replace(plan, budgets=_check_budgets(api, plan, survey, marks))
+
+
+def label_nodes(api: KubeApi, survey: Survey, rollout: Rollout) -> None:
+    """Give the nodes of an approved rollout the group label, if they lack it."""
+    included = {group.name for group in rollout.groups}
+    write_group_labels(api, [node for node in survey.unlabeled if node.group in included])
+
+
+def _find_edited_groups(
+    source: str, groups: Mapping[str, StoredGroup], environment: Mapping[str, str]
+) -> Iterator[str]:
+    with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="groups") as pool:
+        objects = list(pool.map(lambda name: _read_object(f"{source}/instancegroup/{name}", environment), groups))
+    for (name, group), document in zip(groups.items(), objects, strict=True):
+        if fields := find_edited_fields(group, generation=document.section("metadata").number("generation") or 0):
+            yield f"instance group {name} ({', '.join(fields)})"
+
+
+def _add_addons(api: KubeApi, cohort: CohortPreview, marked: Collection[str]) -> CohortPreview:
+    """Add the outdated addons of one node, which stands for the cohort. Either all its nodes are marked, or none."""
+    if cohort.previewed_on not in marked:
+        return cohort
+    pods = find_outdated_pods(api, cohort.previewed_on)
+    names = tuple(sorted({pod.daemon_set for pod in pods}))
+    reasons = (f"the pods of {', '.join(names)} are replaced",) if needs_drain(pods) else ()
+    return replace(cohort, addons=names, other_drain_reasons=reasons)
+
+
+def _check_budgets(
+    api: KubeApi, plan: RolloutPlan, survey: Survey, marks: Mapping[str, NodeMarks]
+) -> tuple[BudgetProblem, ...]:
+    cohorts = [(group, cohort) for group in plan.groups if group.is_included for cohort in group.cohorts]
+    drained = frozenset(name for _, cohort in cohorts if cohort.drain_reasons for name in cohort.nodes)
+    if not drained or not (budgets := list(api.iter_objects("/apis/policy/v1/poddisruptionbudgets"))):
+        return ()
+    changed = {
+        name: apply_node_metadata(marks[name], group.target.node_metadata)
+        for group, cohort in cohorts
+        for name in cohort.nodes
+        if name in marks
+    }
+    drains = Drains(
+        drained=drained,
+        nodes=survey.nodes,
+        marks={**marks, **changed},
+        can_add_nodes=any(map(has_autoscaler, survey.groups.values())),
+    )
+    return find_budget_problems(budgets, api.iter_objects("/api/v1/pods"), drains, plan.rollout.ignored_budgets)
+
+
+def _read_object(url: str, environment: Mapping[str, str]) -> Section:
+    """Return a kops API object, or an empty section if it does not exist."""
+    store, key = open_blob(url, environment=environment)
+    content = none_on_error(NotFoundError, lambda: store.read(key))
+    return Section("", {} if content is None else as_mapping(load_yaml(content, where=url), where=url))
