@@ -9,11 +9,12 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from agents.codec.documents import dump_yaml
+from agents.stores.url import open_store
 from tests.kubernetes import kops_files
 from tests.kubernetes.assets import containerd_version, kubernetes_version, unpack_debian_packages
 from tests.kubernetes.images import save
@@ -135,15 +136,42 @@ class KopsSite:
             f"--kubernetes-version={version}",
         )
         self.kops("create", "cluster", *create, f"--name={CLUSTER}")
+
+        def fit(spec: dict[str, Any]) -> None:
+            spec["masterPublicName"] = api
+            fit_spec(spec, self._web)
+
+        self.update_cluster(fit)
+        for listed in json.loads(self.kops("get", "assets", CLUSTER, "--output=json"))["images"]:
+            self._push(listed["canonical"])
+
+    def update_cluster(self, edit: Callable[[dict[str, Any]], object]) -> None:
+        """Change the cluster's spec, and run `kops update cluster`."""
         cluster = json.loads(self.kops("get", "cluster", CLUSTER, "--output=json"))
-        cluster["spec"]["masterPublicName"] = api
-        fit_spec(cluster["spec"], self._web)
+        edit(cluster["spec"])
         document = self._bed.directory / "cluster.yaml"
         document.write_text(dump_yaml(cluster))
         self.kops("replace", f"--filename={document}")
         self.kops("update", "cluster", CLUSTER, "--yes", "--admin")
-        for listed in json.loads(self.kops("get", "assets", CLUSTER, "--output=json"))["images"]:
-            self._push(listed["canonical"])
+
+    def rollout(self, *words: str) -> tuple[int, str]:
+        """Run `nodeup rollout` where kops runs, but without an SSH agent. Return its exit code and output."""
+        environment = {name: value for name, value in self._settings.items() if name != "SSH_AUTH_SOCK"}
+        environment |= {"PYTHONPATH": str(ROOT), "PATH": f"{self._kops.parent}:{environment['PATH']}"}
+        with self._bed.network.entered():
+            done = subprocess.run(
+                [sys.executable, "-m", "nodeup.cli", "rollout", *words],
+                env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+                check=False, timeout=900,
+            )  # fmt: skip
+        print(f"\n$ nodeup rollout {' '.join(words)}\n{done.stdout}", flush=True)
+        return done.returncode, done.stdout
+
+    def read_state_store(self) -> dict[str, str]:
+        """Return the objects in the cluster's directory, by key."""
+        with self._bed.network.entered():
+            store = open_store(f"{self._settings['KOPS_STATE_STORE']}/{CLUSTER}", environment=self._settings)
+            return {entry.key: store.read(entry.key).decode() for entry in store.list()}
 
     def enroll(self, machine: Machine, group: str) -> None:
         """Enroll a running machine as a node with `kops toolbox enroll`, over SSH."""

@@ -1,4 +1,4 @@
-"""Run kops' bare-metal end-to-end test with the node agents at its base URL.
+"""Run kops' bare-metal end-to-end test with the node agents at its base URL, then roll out changes.
 
 The rest of kops is real, and so is Kubernetes. KOPS names the kops binary, and KOPS_PROGRAMS the binaries of its images
 (docs/design/testing.md). The machines are plain Debian until `kops toolbox enroll` runs.
@@ -6,18 +6,24 @@ The rest of kops is real, and so is Kubernetes. KOPS names the kops binary, and 
 
 from __future__ import annotations
 
+import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from nodeup.bootstrap.state import CONFIG_COPY
 from tests.kubernetes.control_plane import collect_diagnostics
 from tests.kubernetes.kops_site import CLUSTER, KopsSite
 from tests.kubernetes.programs import kops_programs
+from tests.kubernetes.rollout_checks import read_arguments
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.machines.test_control_plane_boot import nodeup
+from tests.nodeup.rollout.operator.recorded_metal import write_recording
 
 KOPS = os.environ.get("KOPS", "")
 pytestmark = [
@@ -32,9 +38,10 @@ pytestmark = [
 #: The objects that a bare-metal operator adds before enrolling workers: the Host resource type, and kops-controller's
 #: permission to read it.
 HOSTS = Path(__file__).with_name("kops_hosts.yaml")
+APPROVE = ("--yes", "--cluster", CLUSTER, "--soak", "2s")
 
 
-def test_real_kops_enrolls_bare_metal_machines_and_validates_cluster(executable: Path) -> None:
+def test_real_kops_enrolls_bare_metal_machines_and_rollouts_update_them(executable: Path) -> None:
     with Bed("kops") as bed:
         site = KopsSite(bed, Path(KOPS), executable)
         first, *workers = machines = [
@@ -49,13 +56,71 @@ def test_real_kops_enrolls_bare_metal_machines_and_validates_cluster(executable:
             for machine in machines:
                 wait_for_node(first, machine.name)
             output = site.kops("validate", "cluster", CLUSTER, "--wait=10m")
+            print(output, first.run("kubectl get nodes,pods --all-namespaces -o wide").stdout)
+            assert f"Your cluster {CLUSTER} is ready" in output
+            assert_up_to_date(site, machines)
+            if os.environ.get("GOLDEN") == "write":
+                record(site, machines)
+            roll_out_kubelet_setting(site, machines)
+            roll_out_addon_and_etcd_setting(site, machines)
         except (AssertionError, HarnessError):
             print(*(collect_diagnostics(machine) for machine in machines), sep="\n")
             raise
-        print(output, first.run("kubectl get nodes,pods --all-namespaces -o wide").stdout)
-        assert f"Your cluster {CLUSTER} is ready" in output
-        for machine in machines:
-            nodeup(machine, "verify")
+
+
+def roll_out_kubelet_setting(site: KopsSite, machines: Sequence[Machine]) -> None:
+    site.update_cluster(lambda spec: spec["kubelet"].update(logLevel=3))
+
+    code, output = site.rollout(*APPROVE)
+
+    assert code == 0, output
+    for machine in machines:
+        assert "--v=3" in read_arguments(machine, "kubelet")
+    assert_up_to_date(site, machines)
+
+
+def roll_out_addon_and_etcd_setting(site: KopsSite, machines: Sequence[Machine]) -> None:
+    """Change what `kops toolbox enroll` copied to the control plane besides the configuration."""
+
+    def edit(spec: dict[str, Any]) -> None:
+        spec["kubeDNS"] = {"provider": "CoreDNS", "memoryLimit": "180Mi"}
+        spec["etcdClusters"][0]["manager"]["env"] = [{"name": "ETCD_SNAPSHOT_COUNT", "value": "12345"}]
+
+    site.update_cluster(edit)
+
+    code, output = site.rollout(*APPROVE)
+
+    assert code == 0, output
+    assert "memory: 180Mi" in machines[0].run("kubectl --namespace kube-system get deployment coredns -o yaml").stdout
+    assert "12345" in machines[0].run("for pid in $(pgrep -x etcd); do cat /proc/$pid/environ; done").stdout
+    assert_up_to_date(site, machines)
+
+
+def assert_up_to_date(site: KopsSite, machines: Sequence[Machine]) -> None:
+    """Check that a rollout has nothing to do and leaves no Host behind, and that the machines have not drifted."""
+    code, output = site.rollout(*APPROVE)
+    assert (code, "All nodes are up to date." in output) == (0, True), output
+    hosts = machines[0].run("kubectl --namespace kops-system get hosts --output name").stdout.split()
+    assert hosts == [f"host.kops.k8s.io/{worker.name}" for worker in machines[1:]]
+    for machine in machines:
+        nodeup(machine, "verify")
+
+
+def record(site: KopsSite, machines: Sequence[Machine]) -> None:
+    """Save what kops has produced, for the tests that run without it."""
+    first = machines[0]
+    uploads = first.run("find /etc/kubernetes/kops/config -type f").stdout.split()
+    objects = (
+        "/api/v1/namespaces/kube-system",
+        "/apis/apps/v1/namespaces/kube-system/daemonsets/kops-controller",
+        *(f"/api/v1/nodes/{machine.name}" for machine in machines),
+    )
+    write_recording(
+        store=site.read_state_store(),
+        uploads={path: first.read(path) for path in uploads},
+        worker=json.loads(machines[1].read(CONFIG_COPY))["copy"]["nodeupConfig"],
+        objects={path: json.loads(first.run(f"kubectl get --raw {path}").stdout) for path in objects},
+    )
 
 
 def make_control_plane(site: KopsSite, machine: Machine) -> None:
