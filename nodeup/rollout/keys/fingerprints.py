@@ -11,8 +11,9 @@ from collections.abc import Mapping, Sequence
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError, none_on_error
 from agents.kube.node_annotations import KeyUse, NodeKeys
-from agents.pki.keypair import is_signed_by, load_certificate
+from agents.pki.keypair import is_signed_by
 from agents.pki.keyset import Keyset
+from agents.pki.public_key import export_certificate_key_der
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.rollout.keys.encryption import ALL_RESOURCES, EncryptionKey, find_encryption_file, parse_encryption_keys
 from nodeup.spec.section import Section
@@ -58,9 +59,7 @@ def describe_keys(
 
 def fingerprint_certificate(pem: bytes) -> str:
     """Return the fingerprint of a certificate's public key."""
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
-    return _digest(load_certificate(pem).public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
+    return _digest(export_certificate_key_der(pem))
 
 
 def _find_signer(config: NodeConfig, document: Section, name: str) -> tuple[str, ...]:
