@@ -23,7 +23,7 @@ _MAX_LISTED_NODES = 3
 _KEY_SETTINGS = re.compile(r"KeypairIDs\..+|secrets\[encryptionconfig\]|.*\.encryptionProviderConfig", re.IGNORECASE)
 _REPLACE_WORKERS = (
     "replace these workers with kops rolling-update cluster --instance-group-roles=node --yes "
-    "(on bare metal, enroll them again)"
+    "(on bare metal, drain them, run nodeup reset and enroll them again)"
 )
 _UPGRADE_AGENTS = "upgrade their agents before you change keys (nodeup rollout --agents), or use kops rolling-update"
 
