@@ -9,11 +9,14 @@ while not progress.is_complete:
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
 
 from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.kube.api import ApiServerUnreachableError, KubeApi
-from agents.kube.pods import DrainProgress, Pod, select_pods_to_evict
+from agents.kube.pods import DrainProgress, Pod, plan_drain_pass, select_pods_to_evict
+from agents.kube.selectors import matches_selector
 
 
 def set_unschedulable(api: KubeApi, node: str, value: bool, *, uid: str = "") -> None:  # noqa: FBT001
@@ -27,18 +30,37 @@ def list_pods_to_evict(api: KubeApi, node: str) -> tuple[Pod, ...]:
     return select_pods_to_evict(api.iter_objects("/api/v1/pods", fields=f"spec.nodeName={node}"))
 
 
-def evict_pods(api: KubeApi, node: str, *, previous: DrainProgress | None = None) -> DrainProgress:
+def evict_pods(
+    api: KubeApi, node: str, *, previous: DrainProgress | None = None, ignored_budgets: Collection[str] = ()
+) -> DrainProgress:
     """Request the eviction of the node's pods once, and return the pods that remain. This does not wait.
 
-    Pass the result of the previous pass as `previous`. Pods that arrived after the first pass are then ignored, as in
-    `kubectl drain`. Otherwise, a pod that tolerates the cordon could be recreated on the node and evicted forever.
+    Pass the result of the previous pass as `previous`. A pod whose eviction is refused is deleted instead if all of its
+    disruption budgets are in `ignored_budgets`, as "namespace/name".
     """
-    pods = list_pods_to_evict(api, node)
-    if previous is not None:
-        uids = {pod.uid for pod in previous.remaining}
-        pods = tuple(pod for pod in pods if pod.uid in uids)
-    after = (pod if pod.is_terminating else _evict_pod(api, pod) for pod in pods)
-    return DrainProgress(remaining=tuple(pod for pod in after if pod is not None))
+    planned = plan_drain_pass(api.iter_objects("/api/v1/pods", fields=f"spec.nodeName={node}"), previous)
+    after = (pod if pod.is_terminating else _remove_pod(api, pod, ignored_budgets) for pod in planned.remaining)
+    return replace(planned, remaining=tuple(pod for pod in after if pod is not None))
+
+
+def _remove_pod(api: KubeApi, pod: Pod, ignored_budgets: Collection[str]) -> Pod | None:
+    after = _evict_pod(api, pod)
+    if after is None or after.is_terminating or not _has_only_ignored_budgets(api, pod, ignored_budgets):
+        return after
+    with suppress(NotFoundError):
+        api.delete(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}", uid=pod.uid)
+    return replace(pod, is_terminating=True)
+
+
+def _has_only_ignored_budgets(api: KubeApi, pod: Pod, ignored: Collection[str]) -> bool:
+    if not any(name.startswith(f"{pod.namespace}/") for name in ignored):
+        return False
+    budgets = [
+        f"{pod.namespace}/{budget['metadata']['name']}"
+        for budget in api.iter_objects(f"/apis/policy/v1/namespaces/{pod.namespace}/poddisruptionbudgets")
+        if matches_selector(budget["spec"].get("selector"), pod.labels)
+    ]
+    return bool(budgets) and all(name in ignored for name in budgets)
 
 
 def _evict_pod(api: KubeApi, pod: Pod) -> Pod | None:

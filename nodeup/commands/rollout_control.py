@@ -38,11 +38,12 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
                     rollout = _follow(arguments, clock, stored)
                 else:
                     print_status(arguments, api, clock, rollout)
-                return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE else ExitCode.FINDING
+                return _choose_exit_code(rollout)
             case "pause":
                 print_status(arguments, api, clock, update_rollout(api, clock, transitions.pause).rollout)
             case "resume":
-                return follow_to_end(arguments, api, clock, update_rollout(api, clock, transitions.resume))
+                resume = transitions.force_resume if getattr(arguments, "force", False) else transitions.resume
+                return follow_to_end(arguments, api, clock, update_rollout(api, clock, resume))
             case _ if arguments.force:
                 print_status(arguments, api, clock, force_abort(api, clock))
             case _ if arguments.detach:
@@ -60,7 +61,7 @@ def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, sto
     """
     if arguments.detach:
         print_status(arguments, api, clock, stored.rollout)
-        return ExitCode.OK
+        return ExitCode.FINDING if stored.rollout.left_out else ExitCode.OK
     rollout = _follow(arguments, clock, stored)
     if rollout.phase is RolloutPhase.STOPPED and rollout.failure is not None:
         raise AgentError(
@@ -68,13 +69,17 @@ def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, sto
             code="rollout-stopped",
             hint="fix the spec and run nodeup rollout again, or retry with nodeup rollout resume",
         )
-    return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE else ExitCode.FINDING
+    return _choose_exit_code(rollout)
 
 
 def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> None:
     """Print the status of a rollout."""
     groups = summarize_groups(rollout, list_nodes(api))
     _print_status(arguments, clock, rollout, groups, is_coordinated=has_coordinator(api, clock, rollout))
+
+
+def _choose_exit_code(rollout: Rollout) -> ExitCode:
+    return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE and not rollout.left_out else ExitCode.FINDING
 
 
 def _verify_cluster_name(arguments: argparse.Namespace, rollout: Rollout) -> None:

@@ -23,6 +23,7 @@ from nodeup.removal.etcd_manager import EtcdManager
 from nodeup.removal.observe import NODES_PATH, list_node_requests
 from nodeup.removal.plan import Removal, find_refusal, is_same_removal
 from nodeup.rollout.objects.delivery import withdraw_task
+from nodeup.rollout.objects.drains import find_drain_obstacle
 from nodeup.rollout.objects.nodes import HOSTS_PATH, ClusterNode, parse_node
 from nodeup.rollout.objects.secrets import delete_if_exists
 
@@ -70,11 +71,7 @@ def execute_removal(
 
 
 def _drain(api: KubeApi, clock: Clock, planned: ClusterNode, timeout: timedelta) -> None:
-    """Cordon the node and evict its pods, for as long as the node is Ready.
-
-    Pods on a node that is not Ready never terminate. Kubernetes already counts them as unavailable, so deleting them
-    with the Node uses no further disruption budget.
-    """
+    """Cordon the node and evict its pods."""
     deadline, reporter = clock.monotonic() + timeout.total_seconds(), StepReporter()
     progress: DrainProgress | None = None
     while (node := _read_same_node(api, planned)) is not None:
@@ -82,19 +79,17 @@ def _drain(api: KubeApi, clock: Clock, planned: ClusterNode, timeout: timedelta)
         if not node.is_cordoned:
             set_unschedulable(api, node.name, True, uid=node.uid)
             log.info("cordoned node %s", node.name)
-        if not node.is_ready:
-            break
         progress = evict_pods(api, node.name, previous=progress)
-        if progress.is_complete:
+        if not (obstacle := find_drain_obstacle(progress, node, clock.now())):
             log.info("drained node %s", node.name)
             break
         if clock.monotonic() >= deadline:
             raise DeadlineError(
-                f"the drain of node {node.name} timed out after {format_go_duration(timeout)}: {progress.message}",
+                f"the drain of node {node.name} timed out after {format_go_duration(timeout)}: {obstacle}",
                 code="drain-timeout",
                 hint=f"the node stays cordoned: run the command again, or undo it with kubectl uncordon {node.name}",
             )
-        reporter.show(progress.message)
+        reporter.show(obstacle)
         clock.sleep(_DRAIN_INTERVAL)
     reporter.show("")
 

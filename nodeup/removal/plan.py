@@ -142,7 +142,7 @@ def _describe_drain(node: ClusterNode, pods: tuple[Pod, ...]) -> str:
     text = (
         f"evict {len(pods)} pod(s), honoring their disruption budgets"
         if node.is_ready
-        else f"skip the drain, because the node is not Ready: Kubernetes deletes its {len(pods)} pod(s) with the Node"
+        else f"evict {len(pods)} pod(s), honoring their disruption budgets until the node has been NotReady for 5m"
     )
     unmanaged = ", ".join(str(pod) for pod in pods if not pod.has_controller)
     return f"{text}; no controller recreates {unmanaged}" if unmanaged else text

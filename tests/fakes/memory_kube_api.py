@@ -18,7 +18,7 @@ from tests.fakes.kube_api import merge_patch
 
 NODES = "/api/v1/nodes"
 PODS = "/api/v1/pods"
-_COLLECTIONS = ("nodes", "pods", "secrets", "roles", "rolebindings", "leases", "hosts")
+_COLLECTIONS = ("nodes", "pods", "secrets", "roles", "rolebindings", "leases", "hosts", "daemonsets")
 
 
 class Crash(BaseException):
@@ -135,9 +135,10 @@ class MemoryKubeApi:
             patched = merge_patch(existing, document)
             return existing if patched == existing else self.cluster.store(collection, "MODIFIED", patched)
 
-    def delete(self, path: str) -> None:
+    def delete(self, path: str, *, uid: str = "") -> None:
         with self.cluster.changed:
             collection, existing = self._find("delete", path)
+            _check_preconditions(existing, {"metadata": {"uid": uid} if uid else {}})
             self.cluster.store(collection, "DELETED", existing)
 
     def _find(self, verb: str, path: str) -> tuple[str, Document]:

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from agents.errors import ConflictError
+from nodeup.rollout.coordinator._pod_index import parse_pod
 from nodeup.rollout.coordinator.node_cache import list_nodes
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.reconciler import Reconciler
@@ -17,6 +18,9 @@ from nodeup.rollout.objects.store import StoredRollout, read_rollout, write_roll
 from tests.fakes.clock import FakeClock
 from tests.fakes.memory_kube_api import NODES, PODS, Crash, MemoryCluster, MemoryKubeApi
 from tests.fakes.rollout_nodes import START, SimulatedAgents, build_node, build_rollout, set_ready, start_rollout
+
+#: More than the shortest drain takes, in rounds of one second.
+_IDLE_ROUNDS = 7
 
 
 class SimulatedCoordinator:
@@ -32,12 +36,17 @@ class SimulatedCoordinator:
         if self._reconciler is None or not self._reconciler.try_adopt(stored):
             nodes = NodeIndex(stored.rollout, list_nodes(self._api))
             self._reconciler = Reconciler(self._api, self._clock, stored, nodes)
+            for name, pod in self._cluster.collections[PODS].items():
+                self._reconciler.pods.update(name, parse_pod(pod))
             self._position = len(self._cluster.events)
         if sees_nodes:
             for collection, kind, document in self._cluster.events[self._position :]:
                 if collection == NODES:
                     node = None if kind == "DELETED" else parse_node(document, {})
                     self._reconciler.nodes.update(document["metadata"]["name"], node)
+                elif collection == PODS:
+                    pod = None if kind == "DELETED" else parse_pod(document)
+                    self._reconciler.pods.update(document["metadata"]["name"], pod)
             self._position = len(self._cluster.events)
         self._api.crash_after = crash_after
         try:
@@ -80,6 +89,24 @@ class Simulation:
         pod = {"metadata": {"namespace": "default", "name": f"pod-on-{name}"}, "spec": {"nodeName": name}}
         self.cluster.store(PODS, "ADDED", pod)
 
+    def put_pod(self, name: str, node: str, owner: str, *, is_ready: bool = True, is_critical: bool = False) -> None:
+        """Create or update a pod in the namespace "default". `owner` is its controller, such as "DaemonSet/cni"."""
+        kind, owner_name = owner.split("/")
+        metadata = {
+            "namespace": "default",
+            "name": name,
+            "uid": name,
+            "ownerReferences": [{"kind": kind, "name": owner_name, "uid": owner, "controller": True}],
+        }
+        spec = {"nodeName": node} | ({"priorityClassName": "system-node-critical"} if is_critical else {})
+        status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
+        self.cluster.store(PODS, "MODIFIED", {"metadata": metadata, "spec": spec, "status": status})
+
+    def set_condition(self, name: str, condition: str) -> None:
+        """Give a Ready node an abnormal condition."""
+        conditions = [{"type": kind, "status": "True"} for kind in ("Ready", condition)]
+        self.api.patch(f"{NODES}/{name}/status", {"status": {"conditions": conditions}})
+
     def set_ready(self, name: str, *, is_ready: bool) -> None:
         set_ready(self.api, name, self.clock.now(), is_ready=is_ready)
 
@@ -101,7 +128,7 @@ class Simulation:
                     self.agents.work(document)
             self.clock.advance(timedelta(seconds=1))
             idle_rounds = idle_rounds + 1 if len(self.cluster.events) == before else 0
-            if idle_rounds == 3:
+            if idle_rounds == _IDLE_ROUNDS:
                 return self.rollout
         raise AssertionError(f"the rollout does not settle: {self.rollout}")
 

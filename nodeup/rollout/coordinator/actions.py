@@ -5,10 +5,13 @@ Every action is idempotent, so a new coordinator simply performs them all again.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from agents.kube.node_annotations import TaskPhase
 from nodeup.rollout.coordinator.node_index import NodeIndex
-from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout
+from nodeup.rollout.coordinator.steps import get_task_status
+from nodeup.rollout.objects.nodes import has_configuration, needs_requested_reboot
+from nodeup.rollout.objects.record import ActiveNode, NodeMetadata, NodeStep, Rollout
 from nodeup.rollout.objects.task import Task, TaskKind
 
 _TASK_KINDS = {
@@ -28,20 +31,28 @@ class Deliver:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain:
-    """Request the eviction of a node's pods once."""
+    """Take a node out of service, and request the eviction of its pods once."""
 
     node: ActiveNode
     needs_cordon: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Release:
-    """Withdraw a node's task, and uncordon the node if the rollout cordoned it."""
+class UpdateAddons:
+    """Take one step in replacing a node's outdated addon pods."""
 
     node: ActiveNode
 
 
-NodeAction = Deliver | Drain | Release
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Release:
+    """Withdraw a node's task, give it its labels and taints, and put it back into service unless it is unhealthy."""
+
+    node: ActiveNode
+    metadata: NodeMetadata = field(default_factory=NodeMetadata)
+
+
+NodeAction = Deliver | Drain | UpdateAddons | Release
 
 
 def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
@@ -49,7 +60,7 @@ def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
     actions: list[NodeAction] = []
     for active in rollout.active:
         if active.step is NodeStep.FINISHING:
-            actions.append(Release(node=active))
+            actions.append(Release(node=active, metadata=_select_metadata(rollout, active, nodes)))
         elif (node := nodes.find(active.name, active.uid)) is None:
             continue
         elif active.step is NodeStep.DRAINING:
@@ -57,7 +68,17 @@ def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
         # The annotation is the last write of a delivery, so an interrupted delivery is repeated.
         elif node.task != active.task:
             actions.append(Deliver(node=active, task=_build_task(rollout, active, nodes)))
+        elif (
+            active.updates_addons and (status := get_task_status(active, node)) and status.phase is TaskPhase.SUCCEEDED
+        ):
+            actions.append(UpdateAddons(node=active))
     return tuple(actions)
+
+
+def _select_metadata(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> NodeMetadata:
+    """Return the group's labels and taints for a node that has committed the configuration which they come from."""
+    node, group = nodes.find(active.name, active.uid), nodes.groups[active.group].target
+    return group.node_metadata if node is not None and has_configuration(node, group, rollout) else NodeMetadata()
 
 
 def _build_task(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> Task:
@@ -70,6 +91,6 @@ def _build_task(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> Task:
         revision=nodes.groups[active.group].target.revision,
         rollout=rollout.id,
         agents=rollout.agents,
-        reboot=rollout.reboot,
+        reboot=active.reboots or needs_requested_reboot(nodes[active.name], rollout),
         health_timeout=rollout.health_timeout,
     )

@@ -3,29 +3,31 @@
 These rules hold for every record that a coordinator writes:
 
 1. No node is changed before the rehearsal has passed.
-2. All active nodes belong to one instance group. Control planes come first, then API servers, then workers.
-3. At most one control-plane node is active. It is disrupted only while all other control-plane nodes are Ready.
-4. Until a node of a group has succeeded, at most one node of that group is active.
-5. The active nodes and the NotReady nodes of a group together stay within its maxUnavailable. There is one exception:
-   if all NotReady nodes are lost (see `_is_lost`), one node may be active, so that a dead machine cannot block the
-   rollout. `kops rolling-update` fails validation in that case, but it can replace the machine, and a rollout cannot.
+2. The active nodes are one batch of one instance group, and the next batch starts only when they have all finished.
+   Control planes come first, then unavailable nodes that the rollout may repair, then API servers, then workers.
+3. At most one control-plane node is active. It is disrupted only while all other control-plane nodes are Ready, unless
+   it needs a repair itself.
+4. Until a node of a group has succeeded and soaked, at most one node of that group is active.
+5. The active nodes and the unavailable nodes of a group together stay within its maxUnavailable. There is one
+   exception: if all unavailable nodes are lost (see `_is_lost`), one node may be active, so that a dead machine cannot
+   block the rollout. `kops rolling-update` fails validation in that case, but it can replace the machine.
+
+The health gate (`_gate.py`) applies in addition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from itertools import islice
+from datetime import datetime
 
 from agents.values.names import format_names
+from nodeup.rollout.coordinator._gate import list_disrupted, was_changed
 from nodeup.rollout.coordinator.node_index import GroupNodes, NodeIndex
-from nodeup.rollout.objects.nodes import ClusterNode
-from nodeup.rollout.objects.record import NodeStep, Rollout
+from nodeup.rollout.objects.nodes import LOST_AFTER, ClusterNode
+from nodeup.rollout.objects.record import Rollout
 from nodeup.spec.boot import Role
 
-#: Kubernetes' default toleration of a NotReady node. After this time, the node's pods are recreated elsewhere.
-LOST_AFTER = timedelta(minutes=5)
 #: Limits the size of the record, which lists every active node and is written after every step.
 MAX_ACTIVE_NODES = 100
 
@@ -39,6 +41,8 @@ class Admission:
     message: str = ""
     #: True if no node is left to update.
     is_finished: bool = False
+    #: If the rollout is finished, one line for each kind of node that it could not update.
+    skipped: tuple[str, ...] = ()
 
 
 def compute_max_unavailable(setting: str, group_size: int) -> int:
@@ -65,21 +69,38 @@ def choose_rehearsal_node(nodes: NodeIndex) -> ClusterNode | None:
 
 def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Admission:
     """Return the nodes that may start in a running rollout whose rehearsal has passed."""
-    if outdated := [node for node in nodes.control_planes.values() if nodes.needs_update(node)]:
-        # A NotReady node goes first, because it is the only one that the cluster can spare.
-        node = min(outdated, key=lambda node: (node.is_ready, node.name))
-        message = _check_other_control_planes(node, nodes)
-        return Admission(nodes=() if message or rollout.active else (node,), message=message)
-    for group in nodes.groups.values():
-        recovering = [
-            node for node in group.not_ready.values() if nodes.needs_update(node) and not _is_lost(node, rollout, now)
-        ]
-        if group.outdated or recovering:
-            return _admit_from_group(rollout, nodes, group, now)
     if rollout.active:
         return Admission()
-    lost = [node for group in nodes.groups.values() for node in group.not_ready.values() if nodes.needs_update(node)]
-    return Admission(is_finished=True, message=f"skipped {_format_nodes(lost)}: not Ready" if lost else "")
+    control_planes = (node for node in nodes.control_planes.values() if node.uid not in rollout.failed_repairs)
+    if outdated := [node for node in control_planes if nodes.needs_update(node)]:
+        # A NotReady node goes first, because it is the only one that the cluster can spare.
+        node = min(outdated, key=lambda node: (node.is_ready, node.name))
+        message = _check_other_control_planes(rollout, nodes, node)
+        return Admission(nodes=() if message else (node,), message=message)
+    for group in nodes.groups.values():
+        if broken := sorted(name for name, node in group.not_ready.items() if needs_repair(rollout, nodes, node, now)):
+            size = min(_count_budget(group), _count_batch_limit(rollout, group))
+            return Admission(nodes=tuple(nodes[name] for name in broken[:size]))
+    for group in nodes.groups.values():
+        waiting = (node for node in group.not_ready.values() if not _is_lost(node, rollout, now))
+        if group.outdated or any(map(nodes.needs_update, waiting)):
+            slots, message = _count_slots(rollout, group, set(), now)
+            admitted = tuple(nodes[name] for name in group.outdated[:slots])
+            return Admission(nodes=admitted, message="" if admitted else message)
+    return Admission(is_finished=True, skipped=tuple(_describe_skipped(rollout, nodes)))
+
+
+def needs_repair(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now: datetime) -> bool:
+    """Return True if a node is unavailable, and its outdated configuration may be the cause.
+
+    That is how an undo reaches the nodes that a change broke. A node that fails for a moment does not count.
+    """
+    if node.is_available or node.applied is None or node.uid in rollout.failed_repairs or node.is_scaling_down:
+        return False
+    is_outdated = node.group in nodes.groups and node.applied.revision != nodes.groups[node.group].target.revision
+    is_lasting = node.name in rollout.health.unavailable_nodes or _is_lost(node, rollout, now)
+    # A NotReady node that no rollout has ever changed is more likely a dead machine.
+    return is_outdated and is_lasting and (node.is_ready or bool(node.applied.rollout))
 
 
 def check_disruption(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now: datetime) -> str:
@@ -88,60 +109,64 @@ def check_disruption(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now:
     Other nodes may have failed since the node was admitted, because downloads and drains can take minutes.
     """
     if node.name in nodes.control_planes:
-        return _check_other_control_planes(node, nodes)
-    disrupted = {item.name for item in rollout.active if item.step is not NodeStep.PREPARING}
-    # A node that is already drained or NotReady does not become any less available.
-    if (group := nodes.groups.get(node.group)) is None or node.name in disrupted or not node.is_ready:
+        return _check_other_control_planes(rollout, nodes, node)
+    disrupted = list_disrupted(rollout)
+    # A node that is already drained or unavailable does not become any less available.
+    if (group := nodes.groups.get(node.group)) is None or node.name in disrupted or not node.is_available:
         return ""
     slots, message = _count_slots(rollout, group, disrupted, now)
     return "" if len(disrupted) < slots else message or "waiting for other nodes of the group to finish"
 
 
-def _check_other_control_planes(node: ClusterNode, nodes: NodeIndex) -> str:
+def _check_other_control_planes(rollout: Rollout, nodes: NodeIndex, node: ClusterNode) -> str:
+    # A change may have made several kubelets NotReady. The node itself checks that etcd can spare its members.
+    if not node.is_ready and needs_repair(rollout, nodes, node, rollout.started):
+        return ""
     others = [other for other in nodes.control_planes.values() if not other.is_ready and other.name != node.name]
     return _format_wait(others, "control-plane ") if others else ""
 
 
-def _admit_from_group(rollout: Rollout, nodes: NodeIndex, group: GroupNodes, now: datetime) -> Admission:
-    if any(item.group != group.target.name for item in rollout.active):
-        return Admission()
-    if broken := [node for node in nodes.control_planes.values() if not node.is_ready and _was_updated(node, rollout)]:
-        return Admission(message=_format_wait(broken, "control-plane "))
-    active = {item.name for item in rollout.active}
-    slots, message = _count_slots(rollout, group, active, now)
-    names = islice((name for name in group.outdated if name not in active), max(0, slots - len(active)))
-    return Admission(
-        nodes=tuple(nodes[name] for name in names), message=message if not (slots and group.outdated) else ""
-    )
-
-
 def _count_slots(rollout: Rollout, group: GroupNodes, active: set[str], now: datetime) -> tuple[int, str]:
-    """Return how many nodes of a group may be active, and a message that names the NotReady nodes in the way."""
-    target = group.target
-    is_worker_group = target.role not in {Role.CONTROL_PLANE, Role.API_SERVER}
-    budget = compute_max_unavailable(target.max_unavailable, group.size) if is_worker_group else 1
+    """Return how many nodes of a group may be active, and a message that names the unavailable nodes in the way."""
     unavailable = [node for node in group.not_ready.values() if node.name not in active]
     blocking = [node for node in unavailable if not _is_lost(node, rollout, now)]
-    slots = max(budget - len(unavailable), 0 if blocking else 1)
-    limit = MAX_ACTIVE_NODES if target.name in rollout.passed_canaries else 1
-    return min(slots, limit), _format_wait(blocking) if blocking else ""
+    slots = max(_count_budget(group) - len(unavailable), 0 if blocking else 1)
+    return min(slots, _count_batch_limit(rollout, group)), _format_wait(blocking) if blocking else ""
+
+
+def _count_budget(group: GroupNodes) -> int:
+    is_worker_group = group.target.role not in {Role.CONTROL_PLANE, Role.API_SERVER}
+    return compute_max_unavailable(group.target.max_unavailable, group.size) if is_worker_group else 1
+
+
+def _count_batch_limit(rollout: Rollout, group: GroupNodes) -> int:
+    return MAX_ACTIVE_NODES if group.target.name in rollout.passed_canaries else 1
 
 
 def _is_lost(node: ClusterNode, rollout: Rollout, now: datetime) -> bool:
-    """Return True if a NotReady node has been down for so long that the rollout no longer waits for it.
+    """Return True if a node has been unavailable for so long that the rollout no longer waits for it.
 
-    A node that this rollout updated is never lost. Otherwise, a configuration that breaks nodes after their health
-    check would take down the whole group, one node at a time.
+    A node that this rollout changed is lost only if the operator has accepted its problems. Otherwise, a configuration
+    that breaks nodes after their health check would take down the whole group, one node at a time.
     """
-    since = node.not_ready_since or rollout.started
-    return now - since >= LOST_AFTER and not _was_updated(node, rollout)
+    if was_changed(node, rollout):
+        return not node.is_available and node.name in rollout.health.unavailable_nodes
+    return not node.is_available and now - (node.not_ready_since or rollout.started) >= LOST_AFTER
 
 
-def _was_updated(node: ClusterNode, rollout: Rollout) -> bool:
-    return node.applied is not None and node.applied.rollout == rollout.id
+def _describe_skipped(rollout: Rollout, nodes: NodeIndex) -> Iterator[str]:
+    groups = nodes.groups.values()
+    if lost := [node for group in groups for node in group.not_ready.values() if nodes.needs_update(node)]:
+        yield f"{_format_nodes(lost)}: not Ready or without a network"
+    # A machine that joins now boots with the new configuration, and may not have reported it yet.
+    silent = (node for group in groups for node in group.unsupported.values())
+    if unsupported := [node for node in silent if not node.was_created_after(rollout.started)]:
+        yield f"{_format_nodes(unsupported)}: the agents do not report a configuration"
 
 
-def _format_wait(nodes: Iterable[ClusterNode], kind: str = "") -> str:
+def _format_wait(nodes: Sequence[ClusterNode], kind: str = "") -> str:
+    if all(node.is_scaling_down for node in nodes):
+        return f"waiting for the autoscaler to remove {_format_nodes(nodes)}"
     return f"waiting for {kind}{_format_nodes(nodes)} to become Ready or to be removed"
 
 

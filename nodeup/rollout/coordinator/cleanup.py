@@ -1,28 +1,43 @@
-"""Remove what a rollout put into the cluster, with or without a coordinator."""
+"""Take Nodes out of service, and remove what a rollout put into the cluster, with or without a coordinator."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
 from agents.clock import Clock
 from agents.errors import ConflictError, NotFoundError
-from agents.kube.api import KubeApi
-from agents.kube.drain import set_unschedulable
+from agents.kube.api import Document, KubeApi
 from nodeup.rollout.coordinator.transitions import abort
 from nodeup.rollout.objects.delivery import withdraw_task
-from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
+from nodeup.rollout.objects.marks import build_drain_patch, build_release_patch
+from nodeup.rollout.objects.record import NodeMetadata, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.store import delete_configurations, read_rollout, write_rollout
 
 _ATTEMPTS = 20
 
 
-def release_node(api: KubeApi, name: str, *, uid: str, uncordon: bool) -> None:
-    """Withdraw a node's task, and uncordon the node if requested. The Node may have been deleted or replaced."""
+def take_out_of_service(api: KubeApi, name: str, *, uid: str) -> None:
+    """Cordon a node, take it out of load balancers, and protect it from the cluster autoscaler."""
+    _patch_node(api, name, uid, build_drain_patch)
+
+
+def release_node(
+    api: KubeApi,
+    name: str,
+    *,
+    uid: str,
+    uncordon: bool,
+    stays_cordoned: bool = False,
+    metadata: NodeMetadata | None = None,
+) -> None:
+    """Withdraw a node's task, and undo `take_out_of_service`. The Node may have been deleted or replaced."""
     withdraw_task(api, name, node_uid=uid)
-    with suppress(NotFoundError):
-        if uncordon and api.get(f"/api/v1/nodes/{name}")["metadata"]["uid"] == uid:
-            set_unschedulable(api, name, value=False, uid=uid)
+    cordon = True if stays_cordoned else False if uncordon else None
+    _patch_node(
+        api, name, uid, lambda node: build_release_patch(node, cordon=cordon, metadata=metadata or NodeMetadata())
+    )
 
 
 def force_abort(api: KubeApi, clock: Clock) -> Rollout:
@@ -51,7 +66,21 @@ def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
     finishing = tuple(replace(node, step=NodeStep.FINISHING, task="") for node in rollout.active)
     stored = write_rollout(api, replace(rollout, active=finishing), replaces=stored)
     for node in rollout.active:
-        release_node(api, node.name, uid=node.uid, uncordon=node.cordoned)
+        release_node(api, node.name, uid=node.uid, uncordon=node.cordoned, stays_cordoned=node.stays_cordoned)
     delete_configurations(api, rollout_id=rollout.id)
     aborted = replace(rollout, phase=RolloutPhase.ABORTED, active=(), message="", finished=clock.now())
     return write_rollout(api, aborted, replaces=stored).rollout
+
+
+def _patch_node(api: KubeApi, name: str, uid: str, build_patch: Callable[[Document], Document]) -> None:
+    """Patch a Node unless it was deleted or replaced. Try again if its kubelet or a controller changed it first."""
+
+    def attempt() -> None:
+        with suppress(NotFoundError):
+            if (node := api.get(f"/api/v1/nodes/{name}"))["metadata"]["uid"] == uid:
+                api.patch(f"/api/v1/nodes/{name}", build_patch(node))
+
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(ConflictError):
+            return attempt()
+    return attempt()

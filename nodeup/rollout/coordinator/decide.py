@@ -6,21 +6,37 @@ The record therefore names every node that may have been touched, whenever a coo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import assert_never
 
+from nodeup.rollout.coordinator._baseline import record_change, record_drain, refresh_baseline, start_batch
+from nodeup.rollout.coordinator._gate import Cluster, Problem, find_new_problems, find_problems, list_disrupted
+from nodeup.rollout.coordinator._record_edits import (
+    enter_step,
+    record_failure,
+    replace_node,
+    set_message,
+    shorten,
+    start_node,
+)
+from nodeup.rollout.coordinator._soak import GateObservation, decide_closed_gate, decide_soak, describe_wait
 from nodeup.rollout.coordinator.admission import admit_nodes, check_disruption, choose_rehearsal_node
 from nodeup.rollout.coordinator.node_index import NodeIndex
-from nodeup.rollout.coordinator.steps import Advance, Cancel, Fail, StepObservation, StepOutcome, Wait, decide_step
-from nodeup.rollout.objects.nodes import ClusterNode
-from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutFailure, RolloutPhase
+from nodeup.rollout.coordinator.steps import (
+    Advance,
+    Cancel,
+    Fail,
+    StepObservation,
+    StepOutcome,
+    Wait,
+    decide_step,
+    needs_reboot,
+)
+from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
+from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.spec.boot import Role
-
-#: Limits for text that comes from nodes, so that the record always fits into its Secret.
-_MAX_LINE_LENGTH = 500
-_MAX_LINES = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,24 +46,70 @@ class Observations:
     #: By the UID of the Node.
     steps: Mapping[str, StepObservation] = field(default_factory=dict)
     is_cleaned_up: bool = False
+    gate: GateObservation = field(default_factory=GateObservation)
 
 
 def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime) -> Rollout:
     """Return the next record, which equals `rollout` if there is nothing to record."""
-    for active in rollout.active:
-        rollout = _advance_node(rollout, active, nodes, seen.steps.get(active.uid, StepObservation()), now)
+    if not rollout.needs_coordinator:
+        return rollout
+    cluster = Cluster(nodes=nodes, pods=seen.gate.pods, replicas=seen.gate.replicas)
+    rollout = replace(rollout, health=refresh_baseline(rollout, cluster, now))
+    had_active_nodes = bool(rollout.active)
+    # A failure must be known before any other node of the batch takes its next step.
+    for active in sorted(rollout.active, key=lambda active: active.step is not NodeStep.APPLYING):
+        rollout = _advance_node(rollout, active, cluster, seen.steps.get(active.uid, StepObservation()), now)
     if rollout.phase is RolloutPhase.ABORTING:
         return rollout if rollout.active else _end(rollout, RolloutPhase.ABORTED, seen, now)
-    if rollout.phase is not RolloutPhase.RUNNING:
+    if rollout.phase is RolloutPhase.STOPPED or (rollout.phase is RolloutPhase.PAUSED and not rollout.active):
         return rollout
     if rollout.is_cleaning_up:
         return _end(rollout, RolloutPhase.COMPLETE, seen, now)
+    # The gate's timers start again after every step, so they say nothing about a batch that has only just ended.
+    gate = seen.gate if had_active_nodes == bool(rollout.active) else GateObservation()
+    return _pass_gate(rollout, cluster, gate, now)
+
+
+def _pass_gate(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
+    if problems := find_problems(rollout, cluster):
+        return _wait_at_gate(rollout, problems, gate)
+    if rollout.active:
+        return replace(rollout, message="")
     if rollout.needs_rehearsal:
-        return _start_rehearsal(rollout, nodes, now)
-    admission = admit_nodes(rollout, nodes, now)
+        return _start_rehearsal(rollout, cluster.nodes, now)
+    return _continue(rollout, cluster.nodes, gate, now)
+
+
+def _wait_at_gate(rollout: Rollout, problems: Sequence[Problem], gate: GateObservation) -> Rollout:
+    # The steps of disrupted nodes have their own timeouts.
+    if any(node.step is NodeStep.APPLYING for node in rollout.active) and not problems[0].is_permanent:
+        return rollout
+    return _wait_or_stop(rollout, decide_closed_gate(rollout, problems, gate), node=problems[0].node)
+
+
+def _continue(rollout: Rollout, nodes: NodeIndex, gate: GateObservation, now: datetime) -> Rollout:
+    """Soak, start the next batch or finish. The gate is open, and no node is active."""
+    health, admission = rollout.health, admit_nodes(rollout, nodes, now)
+    if health.unsoaked_node and (admission.is_finished or health.unsoaked_group not in rollout.passed_canaries):
+        if (outcome := decide_soak(rollout, gate)) is not None:
+            return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
+        rollout = replace(
+            rollout,
+            passed_canaries=tuple(dict.fromkeys((*rollout.passed_canaries, health.unsoaked_group))),
+            health=replace(health, unsoaked_node="", unsoaked_group=""),
+        )
+        admission = admit_nodes(rollout, nodes, now)
+    if admission.skipped:
+        return _wait_or_stop(rollout, Fail(f"cannot update {'; '.join(admission.skipped)}"))
     for node in admission.nodes:
-        rollout = _start_node(rollout, node, NodeStep.PREPARING, now)
+        rollout = start_node(rollout, node, NodeStep.PREPARING, now)
     return replace(rollout, message=admission.message, is_cleaning_up=admission.is_finished)
+
+
+def _wait_or_stop(rollout: Rollout, outcome: Wait | Fail, *, node: str = "") -> Rollout:
+    if isinstance(outcome, Wait):
+        return replace(rollout, message=outcome.message)
+    return record_failure(replace(rollout, passed_canaries=()), node, NodeStep.FINISHING, outcome)
 
 
 def _end(rollout: Rollout, phase: RolloutPhase, seen: Observations, now: datetime) -> Rollout:
@@ -58,105 +120,118 @@ def _end(rollout: Rollout, phase: RolloutPhase, seen: Observations, now: datetim
 
 
 def _start_rehearsal(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Rollout:
-    if rollout.active:
-        return rollout
     if not any(group.role is Role.CONTROL_PLANE for group in rollout.groups):
         report = ("skipped, because the rollout includes no control-plane group",)
         return replace(rollout, needs_rehearsal=False, rehearsal_report=report)
     if (node := choose_rehearsal_node(nodes)) is None:
         return replace(rollout, message="waiting for a Ready control-plane node that can run the rehearsal")
-    return _start_node(replace(rollout, message=""), node, NodeStep.REHEARSING, now)
-
-
-def _start_node(rollout: Rollout, node: ClusterNode, step: NodeStep, now: datetime) -> Rollout:
-    active = ActiveNode(name=node.name, uid=node.uid, group=node.group, step=step, since=now)
-    return _enter_step(replace(rollout, active=(*rollout.active, active)), active, step, now)
+    return start_node(replace(rollout, message=""), node, NodeStep.REHEARSING, now)
 
 
 def _advance_node(
-    rollout: Rollout, active: ActiveNode, nodes: NodeIndex, seen: StepObservation, now: datetime
+    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
 ) -> Rollout:
     if active.step is NodeStep.FINISHING:
         if seen.is_released:
             return replace(rollout, active=tuple(item for item in rollout.active if item.uid != active.uid))
-        return _set_message(rollout, active, seen.error)
-    if (node := nodes.find(active.name, active.uid)) is None:
-        return _enter_step(rollout, active, NodeStep.FINISHING, now)
-    outcome = decide_step(
-        rollout,
-        active,
-        node,
-        seen,
-        is_updated=node.applied is not None and not nodes.needs_update(node),
-        check_disruption=lambda: check_disruption(rollout, nodes, node, now),
-    )
-    is_draining = outcome == Advance(NodeStep.DRAINING) or active.step is NodeStep.DRAINING
-    if is_draining and not (active.cordoned or node.is_cordoned):
-        # The cordon is recorded before it is set, so that any later coordinator lifts it.
+        return set_message(rollout, active, seen.error)
+    if (node := cluster.nodes.find(active.name, active.uid)) is None:
+        return enter_step(rollout, active, NodeStep.FINISHING, now)
+    if active.step is NodeStep.DRAINING and not (active.cordoned or node.is_cordoned):
         active = replace(active, cordoned=True)
-        rollout = _replace_node(rollout, active)
-    return _record_outcome(rollout, active, outcome, seen, now)
+        rollout = replace_node(rollout, active)
+    return _record_outcome(rollout, active, cluster, seen, now)
 
 
 def _record_outcome(
-    rollout: Rollout, active: ActiveNode, outcome: StepOutcome, seen: StepObservation, now: datetime
+    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
 ) -> Rollout:
-    match outcome:
+    node = cluster.nodes[active.name]
+    match outcome := _decide_outcome(rollout, active, cluster, seen, now):
         case Wait(message):
-            return _set_message(rollout, active, message)
+            return set_message(rollout, active, message)
+        case Advance(NodeStep.FINISHING):
+            return _finish_node(rollout, active, node, seen, now)
         case Advance(step):
-            return _enter_step(_record_success(rollout, active, seen), active, step, now)
+            if active.step is NodeStep.PREPARING:
+                rollout = replace(rollout, health=start_batch(rollout, cluster))
+                reboots, updates_addons = needs_reboot(rollout, node, seen), seen.outdated_addons is not None
+                active = replace(active, reboots=reboots, updates_addons=updates_addons)
+            return _disrupt_node(rollout, active, step, cluster, now)
         case Fail():
-            return _enter_step(_record_failure(rollout, active, outcome), active, NodeStep.FINISHING, now)
+            return _fail_node(rollout, active, node, outcome, now)
         case Cancel():
-            return _enter_step(rollout, active, NodeStep.FINISHING, now)
+            return enter_step(rollout, active, NodeStep.FINISHING, now)
         case _:
             assert_never(outcome)
 
 
-def _record_success(rollout: Rollout, active: ActiveNode, seen: StepObservation) -> Rollout:
-    if active.step is NodeStep.REHEARSING:
-        report = () if seen.result is None else _shorten(seen.result.details)
-        return replace(rollout, needs_rehearsal=False, rehearsal_report=report)
-    if active.step is NodeStep.APPLYING and rollout.failure is None and active.group not in rollout.passed_canaries:
-        return replace(rollout, passed_canaries=(*rollout.passed_canaries, active.group))
-    return rollout
+def _decide_outcome(
+    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
+) -> StepOutcome:
+    nodes, node = cluster.nodes, cluster.nodes[active.name]
 
+    def check_gate_and_budget() -> str:
+        if problems := find_problems(rollout, cluster):
+            return describe_wait(problems)
+        return check_disruption(rollout, nodes, node, now)
 
-def _record_failure(rollout: Rollout, active: ActiveNode, outcome: Fail) -> Rollout:
-    """Stop the rollout. The first failure is kept, and the group needs a new canary after a resume."""
-    failure = RolloutFailure(
-        node=active.name,
-        step=active.step,
-        message=outcome.message[: 2 * _MAX_LINE_LENGTH],
-        details=_shorten(outcome.details),
-    )
-    return replace(
+    if active.step is NodeStep.DRAINING:
+        # If a node of an earlier batch has failed late, the cluster needs this node's capacity back.
+        disrupted = list_disrupted(rollout)
+        if any(problem.node not in disrupted for problem in find_problems(rollout, cluster)):
+            return Cancel()
+    return decide_step(
         rollout,
-        phase=rollout.phase if rollout.phase is RolloutPhase.ABORTING else RolloutPhase.STOPPED,
-        failure=rollout.failure or failure,
-        passed_canaries=tuple(name for name in rollout.passed_canaries if name != active.group),
-        message="",
+        active,
+        node,
+        seen,
+        is_updated=has_configuration(node, nodes.groups[active.group].target, rollout),
+        check_disruption=check_gate_and_budget,
+        problems=find_new_problems(rollout, node, cluster.pods) if active.step is NodeStep.APPLYING else (),
+        now=now,
     )
 
 
-def _enter_step(rollout: Rollout, active: ActiveNode, step: NodeStep, now: datetime) -> Rollout:
-    task = ""
-    if step not in {NodeStep.DRAINING, NodeStep.FINISHING}:
-        rollout = replace(rollout, task_count=rollout.task_count + 1)
-        task = f"{rollout.id}-{rollout.task_count}"
-    return _replace_node(rollout, replace(active, step=step, since=now, task=task, message=""))
+def _disrupt_node(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
+    """Enter Draining or Applying, and record what the gate must compare the cluster with afterwards."""
+    node = cluster.nodes[active.name]
+    if step is NodeStep.APPLYING:
+        health = record_change(rollout.health, node, cluster.nodes.groups[active.group].target, cluster.pods)
+        return enter_step(replace(rollout, health=health), active, step, now)
+    # The cordon is recorded before it is set, so that any later coordinator lifts it.
+    active = replace(active, cordoned=not node.is_cordoned)
+    return enter_step(replace(rollout, health=record_drain(rollout.health, node, cluster)), active, step, now)
 
 
-def _set_message(rollout: Rollout, active: ActiveNode, message: str) -> Rollout:
-    message = message[:_MAX_LINE_LENGTH]
-    return rollout if message == active.message else _replace_node(rollout, replace(active, message=message))
+def _finish_node(
+    rollout: Rollout, active: ActiveNode, node: ClusterNode, seen: StepObservation, now: datetime
+) -> Rollout:
+    if active.step is NodeStep.REHEARSING:
+        report = () if seen.result is None else shorten(seen.result.details)
+        rollout = replace(rollout, needs_rehearsal=False, rehearsal_report=report)
+    else:
+        # The node is healthy, so the cordon that an earlier failure left on it is lifted too.
+        active = replace(active, cordoned=active.cordoned or node.is_cordoned_by_rollout)
+        if rollout.failure is None:
+            health = replace(rollout.health, unsoaked_node=active.name, unsoaked_group=active.group)
+            rollout = replace(rollout, health=health)
+    return enter_step(rollout, active, NodeStep.FINISHING, now)
 
 
-def _replace_node(rollout: Rollout, active: ActiveNode) -> Rollout:
-    return replace(rollout, active=tuple(active if item.uid == active.uid else item for item in rollout.active))
-
-
-def _shorten(lines: tuple[str, ...]) -> tuple[str, ...]:
-    omitted = (f"({len(lines) - _MAX_LINES} more lines)",) if len(lines) > _MAX_LINES else ()
-    return (*(line[:_MAX_LINE_LENGTH] for line in lines[:_MAX_LINES]), *omitted)
+def _fail_node(rollout: Rollout, active: ActiveNode, node: ClusterNode, outcome: Fail, now: datetime) -> Rollout:
+    """Stop the rollout. The group needs a new canary after a resume."""
+    if not node.is_ready and node.name in rollout.health.unavailable_nodes:
+        rollout = replace(rollout, failed_repairs=(*rollout.failed_repairs, node.uid))
+        # The node was down before and has not been changed, so its failure says nothing about the configuration.
+        if active.step is NodeStep.PREPARING:
+            return enter_step(rollout, active, NodeStep.FINISHING, now)
+    if outcome.is_unhealthy or (active.step is NodeStep.APPLYING and not node.is_available):
+        advice = f"the node stays cordoned until a rollout updates it, or until: kubectl uncordon {node.name}"
+        active, outcome = replace(active, stays_cordoned=True), replace(outcome, details=(advice, *outcome.details))
+    rollout = replace(
+        rollout,
+        passed_canaries=tuple(name for name in rollout.passed_canaries if name != active.group),
+        health=replace(rollout.health, unsoaked_node="", unsoaked_group=""),
+    )
+    return enter_step(record_failure(rollout, active.name, active.step, outcome), active, NodeStep.FINISHING, now)

@@ -1,21 +1,25 @@
 """The coordinator's control loop, which runs on every control-plane node while a rollout needs it.
 
-Only the leader lists and watches the Nodes. The standbys watch the record and wait for the Lease.
+Only the leader lists and watches the Nodes and the pods. The standbys watch the record and wait for the Lease.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.clock import Clock
-from agents.errors import AgentError, ConflictError
+from agents.errors import AgentError, ConflictError, none_on_error
+from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import ROLLOUT_SECRET
+from nodeup.rollout.coordinator._pod_cache import PodCache
+from nodeup.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT
 from nodeup.rollout.coordinator.leadership import Leadership
-from nodeup.rollout.coordinator.node_cache import RETRY_INTERVAL, WATCH_TIMEOUT, NodeCache
+from nodeup.rollout.coordinator.node_cache import NodeCache
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.reconciler import Reconciler
 from nodeup.rollout.coordinator.restores import pause_after_restore, was_restored
@@ -27,10 +31,39 @@ log = logging.getLogger(__name__)
 
 #: Interval for checking timeouts and `stopping`. Events wake the loop at once, and an idle pass sends no request.
 _TICK = timedelta(milliseconds=250)
+_CREDENTIALS_INTERVAL = timedelta(seconds=2)
 
 
-def run_coordinator(api: KubeApi, clock: Clock, *, node_name: str, stopping: threading.Event) -> None:
-    """Coordinate the cluster's rollout until it needs no coordinator, or until `stopping` is set.
+def run_with_current_credentials(
+    read_access: Callable[[], KubeAccess], clock: Clock, *, node_name: str, stopping: threading.Event
+) -> None:
+    """Run the coordinator, and connect again whenever its credentials change, such as after a rollout of a new CA."""
+    while True:
+        access, has_changed, due = read_access(), False, 0.0
+
+        def is_outdated(access: KubeAccess = access) -> bool:
+            nonlocal has_changed, due
+            if clock.monotonic() >= due:
+                due = clock.monotonic() + _CREDENTIALS_INTERVAL.total_seconds()
+                has_changed = none_on_error(AgentError, read_access) not in (None, access)
+            return has_changed
+
+        with KubeApi(access) as api:
+            run_coordinator(api, clock, node_name=node_name, stopping=stopping, is_outdated=is_outdated)
+        if not has_changed:
+            return
+        log.info("connecting again, because the credentials have changed")
+
+
+def run_coordinator(
+    api: KubeApi,
+    clock: Clock,
+    *,
+    node_name: str,
+    stopping: threading.Event,
+    is_outdated: Callable[[], bool] = lambda: False,
+) -> None:
+    """Coordinate the cluster's rollout until it needs no coordinator, `stopping` is set or `api` is outdated.
 
     Failed requests are retried without limit, because the local API server restarts during a rollout.
     """
@@ -40,7 +73,7 @@ def run_coordinator(api: KubeApi, clock: Clock, *, node_name: str, stopping: thr
     last_error = ""
     watch.start()
     try:
-        while not stopping.is_set():
+        while not (stopping.is_set() or is_outdated()):
             wake.clear()
             try:
                 if not coordinator.run_pass():
@@ -94,11 +127,16 @@ class _Term:
 
     number: int
     reconciler: Reconciler
-    cache: NodeCache
+    nodes: NodeCache
+    pods: PodCache
+
+    @property
+    def is_current(self) -> bool:
+        return self.nodes.is_current and self.pods.is_current
 
 
 class _Coordinator:
-    """Connects the Lease, the record and the Node cache to a Reconciler."""
+    """Connects the Lease, the record and the caches to a Reconciler."""
 
     def __init__(self, api: KubeApi, clock: Clock, node_name: str, watch: _RecordWatch, wake: threading.Event) -> None:
         self._api, self._clock, self._node_name, self._watch, self._wake = api, clock, node_name, watch, wake
@@ -112,7 +150,7 @@ class _Coordinator:
 
     def run_pass(self) -> bool:
         """Do the work that is due. Return False if the rollout needs no coordinator."""
-        if self._term is not None and not self._term.cache.is_current:
+        if self._term is not None and not self._term.is_current:
             self._term.reconciler.restart_timeouts()
         number = self._leadership.get_term()
         if number != (None if self._term is None else self._term.number):
@@ -126,8 +164,8 @@ class _Coordinator:
             return True
         if self._term is None or not self._term.reconciler.try_adopt(stored):
             self._start_term(number, stored)
-        elif self._term.cache.is_current:
-            if was_restored(stored.version, self._term.cache.listed_version):
+        elif self._term.is_current:
+            if was_restored(stored.version, self._term.nodes.listed_version):
                 self._pause_after_restore(stored)
             else:
                 self._reconcile(self._term)
@@ -153,17 +191,21 @@ class _Coordinator:
         """List the Nodes after the record was read, so that they are at least as recent as the record."""
         self._end_term()
         reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout))
-        self._term = _Term(number, reconciler, NodeCache(self._api, on_change=self._wake.set))
-        self._term.cache.start()
+        self._term = _Term(number, reconciler, NodeCache(self._api, on_change=self._wake.set), PodCache(self._api))
+        self._term.nodes.start()
+        self._term.pods.start()
 
     def _end_term(self) -> None:
         if self._term is not None:
-            self._term.cache.close()
+            self._term.nodes.close()
+            self._term.pods.close()
             self._term = None
 
     def _reconcile(self, term: _Term) -> None:
-        for name, node in term.cache.take_changes().items():
+        for name, node in term.nodes.take_changes().items():
             term.reconciler.nodes.update(name, node)
+        for key, pod in term.pods.take_changes().items():
+            term.reconciler.pods.update(key, pod)
         # After an error, it is unknown whether the record was written.
         self._stored = None
         try:

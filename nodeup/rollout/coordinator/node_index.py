@@ -18,10 +18,13 @@ class GroupNodes:
 
     target: GroupTarget
     size: int = 0
-    #: The sorted names of the Ready nodes that need the rollout. The fixed order makes a resumed rollout retry the
-    #: canary that failed, instead of trying the configuration on a second node.
+    #: The sorted names of the available nodes that need the rollout. The fixed order makes a resumed rollout retry
+    #: the canary that failed, instead of trying the configuration on a second node.
     outdated: list[str] = field(default_factory=list)
+    #: The nodes that are not Ready, have no network or are being scaled down.
     not_ready: dict[str, ClusterNode] = field(default_factory=dict)
+    #: The nodes whose agents do not support rollouts.
+    unsupported: dict[str, ClusterNode] = field(default_factory=dict)
 
 
 class NodeIndex:
@@ -34,6 +37,8 @@ class NodeIndex:
         self.groups = {target.name: GroupNodes(target=target) for target in order_groups(rollout.groups)}
         #: All control-plane nodes, including those whose group is not part of the rollout.
         self.control_planes: dict[str, ClusterNode] = {}
+        #: All nodes that have an abnormal condition.
+        self.unhealthy: dict[str, ClusterNode] = {}
         for node in nodes:
             self.update(node.name, node)
 
@@ -42,6 +47,10 @@ class NodeIndex:
 
     def __getitem__(self, name: str) -> ClusterNode:
         return self._nodes[name]
+
+    def get(self, name: str) -> ClusterNode | None:
+        """Return a Node, or None if there is none with this name."""
+        return self._nodes.get(name)
 
     def find(self, name: str, uid: str) -> ClusterNode | None:
         """Return a Node, or None if it was deleted or replaced by another Node with the same name."""
@@ -65,20 +74,24 @@ class NodeIndex:
         group = self.groups.get(node.group)
         if node.is_control_plane or (group is not None and group.target.role is Role.CONTROL_PLANE):
             self.control_planes[node.name] = node
+        if node.problems:
+            self.unhealthy[node.name] = node
         if group is None:
             return
         group.size += 1
-        if not node.is_ready:
+        if node.applied is None:
+            group.unsupported[node.name] = node
+        if not node.is_available or node.is_scaling_down:
             group.not_ready[node.name] = node
         elif self.needs_update(node):
             insort(group.outdated, node.name)
 
     def _remove(self, node: ClusterNode) -> None:
         self.control_planes.pop(node.name, None)
+        self.unhealthy.pop(node.name, None)
         if (group := self.groups.get(node.group)) is None:
             return
         group.size -= 1
-        if not node.is_ready:
-            del group.not_ready[node.name]
-        elif self.needs_update(node):
+        group.unsupported.pop(node.name, None)
+        if group.not_ready.pop(node.name, None) is None and self.needs_update(node):
             del group.outdated[bisect_left(group.outdated, node.name)]

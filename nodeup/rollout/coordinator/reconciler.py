@@ -12,16 +12,20 @@ from typing import assert_never
 from agents.clock import Clock
 from agents.errors import AgentError, VerificationError, none_on_error
 from agents.kube.api import ApiServerUnreachableError, KubeApi
-from agents.kube.drain import evict_pods, set_unschedulable
+from agents.kube.drain import evict_pods
 from agents.kube.node_annotations import TaskPhase
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.rollout.coordinator.actions import Deliver, Drain, NodeAction, Release, list_actions
-from nodeup.rollout.coordinator.cleanup import release_node
+from nodeup.rollout.coordinator._addon_update import mark_outdated_nodes, update_addons
+from nodeup.rollout.coordinator._gate_monitor import GateMonitor
+from nodeup.rollout.coordinator._pod_index import PodIndex
+from nodeup.rollout.coordinator.actions import Deliver, Drain, NodeAction, Release, UpdateAddons, list_actions
+from nodeup.rollout.coordinator.cleanup import release_node, take_out_of_service
 from nodeup.rollout.coordinator.decide import Observations, decide
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.steps import StepObservation, get_task_status
+from nodeup.rollout.objects.addons import AddonPod, find_outdated_pods
 from nodeup.rollout.objects.delivery import deliver_task, read_result, withdraw_task
-from nodeup.rollout.objects.record import ActiveNode, Rollout
+from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.store import StoredRollout, delete_configurations, read_configuration, write_rollout
 from nodeup.rollout.objects.task import TaskResult
 
@@ -32,6 +36,7 @@ _POLL_INTERVAL = timedelta(seconds=1)
 _EVICTION_RETRY_INTERVAL = timedelta(seconds=5)
 #: A delivery is repeated after this time if the Node still does not show it.
 _REDELIVERY_INTERVAL = timedelta(seconds=30)
+_ADDONS_INTERVAL = timedelta(seconds=5)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -43,21 +48,24 @@ class _Step:
     phase: TaskPhase | None = None
     seen: StepObservation = field(default_factory=StepObservation)
     act_at: float = -math.inf
+    replaced_addons: set[str] = field(default_factory=set)
 
 
 class Reconciler:
     """Moves one rollout forward. Everything that it remembers can be rebuilt from the cluster.
 
     `nodes` must be at least as recent as the Nodes from which `stored` was decided. Otherwise, a finished node could
-    look outdated and be updated again.
+    look outdated and be updated again. The caller keeps `nodes` and `pods` current.
     """
 
     def __init__(self, api: KubeApi, clock: Clock, stored: StoredRollout, nodes: NodeIndex) -> None:
-        self.stored, self.nodes = stored, nodes
+        self.stored, self.nodes, self.pods = stored, nodes, PodIndex()
         self._api, self._clock = api, clock
+        self._gate = GateMonitor(api, clock, nodes, self.pods)
         self._steps: dict[str, _Step] = {}
         self._configurations: dict[str, NodeConfig] = {}
         self._is_cleaned_up = False
+        self._addons_due = -math.inf
 
     def reconcile(self, *, may_act: Callable[[], bool] = lambda: True) -> bool:
         """Run one pass, and return True if it did anything, so that another pass should follow at once.
@@ -68,6 +76,7 @@ class Reconciler:
             ConflictError: If another writer changed the record. No action was performed.
         """
         previous = self.stored
+        self._check_addons()
         rollout = decide(previous.rollout, self.nodes, self._observe(), self._clock.now())
         if rollout != previous.rollout:
             self.stored = write_rollout(self._api, rollout, replaces=previous)
@@ -100,8 +109,19 @@ class Reconciler:
 
     def restart_timeouts(self) -> None:
         """Start all timeouts again. The time in which the coordinator cannot see a node must not count against it."""
+        self._gate.restart()
         for step in self._steps.values():
             step.since = self._clock.monotonic()
+
+    def _check_addons(self) -> None:
+        """Look for outdated addons at the start, and between batches if a control-plane node may have applied some."""
+        rollout, now = self.stored.rollout, self._clock.monotonic()
+        is_idle = rollout.phase is RolloutPhase.RUNNING and not (rollout.active or rollout.is_cleaning_up)
+        if now >= self._addons_due and (
+            self._addons_due == -math.inf or (is_idle and rollout.health.follows_control_plane)
+        ):
+            mark_outdated_nodes(self._api, self.nodes)
+            self._addons_due = now + _ADDONS_INTERVAL.total_seconds()
 
     def _track_steps(self) -> None:
         known, self._steps = self._steps, {}
@@ -118,10 +138,16 @@ class Reconciler:
             status = get_task_status(step.node, self.nodes.find(step.node.name, uid))
             if status is not None and status.phase is not step.phase:
                 if status.phase.is_final:
-                    step.seen = replace(step.seen, result=self._read_result(step.node))
+                    result, addons = self._read_result(step.node), self._find_outdated_addons(step.node)
+                    step.seen, step.act_at = replace(step.seen, result=result, outdated_addons=addons), -math.inf
                 step.phase, step.since = status.phase, now
             observed[uid] = replace(step.seen, waited=timedelta(seconds=now - step.since))
-        return Observations(steps=observed, is_cleaned_up=self._is_cleaned_up)
+        gate = self._gate.observe(self.stored.rollout)
+        return Observations(steps=observed, is_cleaned_up=self._is_cleaned_up, gate=gate)
+
+    def _find_outdated_addons(self, node: ActiveNode) -> tuple[AddonPod, ...] | None:
+        is_due = node.step is NodeStep.PREPARING and self.nodes[node.name].needs_addon_update
+        return find_outdated_pods(self._api, node.name) if is_due else None
 
     def _read_result(self, node: ActiveNode) -> TaskResult | None:
         return none_on_error(VerificationError, lambda: read_result(self._api, node.task, node_uid=node.uid))
@@ -147,15 +173,26 @@ class Reconciler:
                 deliver_task(self._api, action.task, self._get_configuration(action.task.revision), node_uid=node.uid)
                 return _REDELIVERY_INTERVAL
             case Drain():
-                if action.needs_cordon:
-                    set_unschedulable(self._api, node.name, value=True, uid=node.uid)
-                drain = evict_pods(self._api, node.name, previous=step.seen.drain)
+                if action.needs_cordon or step.seen.drain is None:
+                    take_out_of_service(self._api, node.name, uid=node.uid)
+                ignored = self.stored.rollout.ignored_budgets
+                drain = evict_pods(self._api, node.name, previous=step.seen.drain, ignored_budgets=ignored)
                 step.seen = replace(step.seen, drain=drain)
-                if drain.is_complete:
-                    return None
                 return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL
+            case UpdateAddons():
+                awaited = update_addons(self._api, node.name, replaced=step.replaced_addons)
+                step.seen = replace(step.seen, awaited_addon=awaited)
+                step.replaced_addons.add(awaited)
+                return _POLL_INTERVAL if awaited else None
             case Release():
-                release_node(self._api, node.name, uid=node.uid, uncordon=node.cordoned)
+                release_node(
+                    self._api,
+                    node.name,
+                    uid=node.uid,
+                    uncordon=node.cordoned,
+                    stays_cordoned=node.stays_cordoned,
+                    metadata=action.metadata,
+                )
                 step.seen = replace(step.seen, is_released=True)
                 return None
             case _:
@@ -167,8 +204,11 @@ class Reconciler:
         return self._configurations[revision]
 
     def _clean_up(self) -> None:
-        rollout_id = self.stored.rollout.id
+        rollout_id, is_complete = self.stored.rollout.id, self.stored.rollout.phase is not RolloutPhase.ABORTING
         for node in self.nodes:
+            # A node that recovered only after its step had failed still has its cordon.
+            if is_complete and node.is_cordoned_by_rollout and node.applied and node.applied.rollout == rollout_id:
+                release_node(self._api, node.name, uid=node.uid, uncordon=node.is_available)
             # A coordinator that lost its Lease during a request can leave a task that the record does not list.
             if node.task.startswith(f"{rollout_id}-"):
                 withdraw_task(self._api, node.name, node_uid=node.uid)
@@ -182,7 +222,7 @@ def _log_changes(old: Rollout, new: Rollout) -> None:
         if steps.get(node.uid) is not node.step:
             log.info("node %s entered step %s", node.name, node.step.value)
     if new.failure is not None and new.failure != old.failure:
-        log.error("node %s failed in step %s: %s", new.failure.node, new.failure.step.value, new.failure.message)
+        log.error("rollout %s failed at node %s: %s", new.id, new.failure.node or "(none)", new.failure.message)
     if new.message and new.message != old.message:
         log.info("rollout %s: %s", new.id, new.message)
     if new.phase is not old.phase:

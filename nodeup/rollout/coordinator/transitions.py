@@ -1,6 +1,6 @@
-"""The changes that an operator can make to a rollout: pause, resume and abort. No I/O.
+"""The changes that an operator can make to a rollout: pause, resume, abort and replace. No I/O.
 
-Each function returns the rollout unchanged if it is already in the requested state.
+A transition returns the rollout unchanged if it is already in the requested state.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from agents.errors import RefusedError
-from nodeup.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.rollout.objects.record import HealthRecord, Rollout, RolloutPhase
 
 
 def pause(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001 - all transitions have the same signature
@@ -21,7 +21,33 @@ def pause(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001 - all tra
 def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
     """Continue a paused rollout, or retry the node that stopped it. Raise RefusedError if the rollout is ending."""
     _require_resumable(rollout, "resume")
-    return replace(rollout, phase=RolloutPhase.RUNNING, failure=None)
+    if rollout.phase is RolloutPhase.RUNNING:
+        return rollout
+    return replace(rollout, phase=RolloutPhase.RUNNING, failure=None, health=replace(rollout.health, is_resumed=True))
+
+
+def force_resume(rollout: Rollout, now: datetime) -> Rollout:
+    """Resume, and make the health gate excuse the problems that the cluster has now."""
+    rollout = resume(rollout, now)
+    return replace(rollout, health=replace(rollout.health, accepts_problems=True))
+
+
+def succeed(previous: Rollout, rollout: Rollout) -> Rollout:
+    """Return a new rollout that answers for the nodes to which an unfinished one gave the same configuration.
+
+    Otherwise, the damage would count as an older problem, and each new attempt would break one more canary.
+    """
+    revisions, earlier = {group.name: group.revision for group in rollout.groups}, previous.health
+    kept = {
+        name: node
+        for name, node in earlier.changed.items()
+        if revisions.get(node.group, node.revision) == node.revision
+    }
+    if previous.phase is RolloutPhase.COMPLETE or not kept:
+        return rollout
+    return replace(
+        rollout, health=replace(earlier, is_resumed=True) if kept == earlier.changed else HealthRecord(changed=kept)
+    )
 
 
 def abort(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from agents.kube.node_annotations import (
@@ -15,6 +15,7 @@ from agents.kube.node_annotations import (
     parse_applied_configuration,
     parse_task_status,
 )
+from nodeup.rollout.objects.marks import is_cordoned_by_rollout
 from nodeup.rollout.objects.record import GroupTarget, Rollout
 
 #: kops-controller sets this label from the instance's cloud tags. NodeRestriction stops a kubelet from setting it.
@@ -26,6 +27,13 @@ _API_SERVER_LABEL = "node-role.kubernetes.io/api-server"
 NEEDS_UPDATE_ANNOTATION = "kops.k8s.io/needs-update"
 #: The Host objects that `kops toolbox enroll` creates for bare-metal workers. They are named after their nodes.
 HOSTS_PATH = "/apis/kops.k8s.io/v1alpha2/namespaces/kops-system/hosts"
+#: Kubernetes' default toleration of a NotReady node. After this time, the node's pods are recreated elsewhere.
+LOST_AFTER = timedelta(minutes=5)
+#: The problems with which `kops validate cluster` does not count a node as ready (pkg/validation/node_conditions.go).
+UNAVAILABLE_PROBLEMS = frozenset({"NotReady", "NetworkUnavailable"})
+_ABNORMAL_CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure")
+#: The taints with which the cluster autoscaler and Karpenter start to remove a node.
+_SCALE_DOWN_TAINTS = frozenset({"ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +65,33 @@ class ClusterNode:
     task_status: TaskStatus | None = None
     #: True if kops has marked the Node, because it changed an addon whose pods are not replaced automatically.
     needs_addon_update: bool = False
+    #: The types of the abnormal conditions besides Ready, such as "DiskPressure".
+    conditions: tuple[str, ...] = ()
+    #: True if the cordon comes from a rollout. A node that stays unhealthy keeps it after the rollout.
+    is_cordoned_by_rollout: bool = False
+    #: True if an autoscaler has started to drain the node in order to delete it.
+    is_scaling_down: bool = False
+    #: The number of attachable volumes that the kubelet has not unmounted yet.
+    volumes_in_use: int = 0
+
+    @property
+    def problems(self) -> tuple[str, ...]:
+        """All abnormal conditions, including "NotReady"."""
+        return self.conditions if self.is_ready else ("NotReady", *self.conditions)
+
+    @property
+    def is_available(self) -> bool:
+        """True if the node is Ready and has a network."""
+        return UNAVAILABLE_PROBLEMS.isdisjoint(self.problems)
+
+    @property
+    def is_being_removed(self) -> bool:
+        """True if an autoscaler, a termination handler or an operator has taken the node out of service."""
+        return self.is_scaling_down or (self.is_cordoned and not self.is_cordoned_by_rollout)
+
+    def was_created_after(self, time: datetime) -> bool:
+        """Return True if the Node registered after `time`."""
+        return bool(self.created) and datetime.fromisoformat(self.created) > time
 
 
 def parse_host_groups(hosts: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -79,6 +114,8 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         ready.get("status") == "True",
         ready.get("lastTransitionTime") or metadata.get("creationTimestamp"),
     )
+    true_conditions = {item["type"] for item in status.get("conditions") or () if item["status"] == "True"}
+    taints = {taint["key"] for taint in (node.get("spec") or {}).get("taints") or ()}
     return ClusterNode(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -97,20 +134,33 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         task=get_annotation(node, TASK_ANNOTATION),
         task_status=parse_task_status(node),
         needs_addon_update=NEEDS_UPDATE_ANNOTATION in (metadata.get("annotations") or {}),
+        conditions=tuple(name for name in _ABNORMAL_CONDITIONS if name in true_conditions),
+        is_cordoned_by_rollout=is_cordoned_by_rollout(node),
+        is_scaling_down="deletionTimestamp" in metadata or not _SCALE_DOWN_TAINTS.isdisjoint(taints),
+        volumes_in_use=len(status.get("volumesInUse") or ()),
     )
 
 
 def is_up_to_date(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bool:
     """Return True if a node of `group` needs nothing more from the rollout."""
+    return has_configuration(node, group, rollout) and not node.needs_addon_update
+
+
+def has_configuration(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bool:
+    """Return True if a node of `group` runs the rollout's configuration and agents, and needs no reboot."""
     applied = node.applied
     return (
         applied is not None
         and applied.revision == group.revision
         and (rollout.agents is None or applied.agents_digest == rollout.agents.digests.get(node.architecture))
-        and (not rollout.reboot or applied.rollout == rollout.id or _is_newer(node, rollout))
+        and not needs_requested_reboot(node, rollout)
     )
 
 
-def _is_newer(node: ClusterNode, rollout: Rollout) -> bool:
-    """Return True if the node joined after the rollout started. Rebooting it could keep a rollout from ever ending."""
-    return bool(node.created) and datetime.fromisoformat(node.created) > rollout.started
+def needs_requested_reboot(node: ClusterNode, rollout: Rollout) -> bool:
+    """Return True if the operator asked for reboots and this node has not had its own.
+
+    A node that joined after the rollout started needs none. Rebooting it could keep the rollout from ever ending.
+    """
+    has_rebooted = node.applied is not None and node.applied.rollout == rollout.id
+    return rollout.reboot and not (has_rebooted or node.was_created_after(rollout.started))

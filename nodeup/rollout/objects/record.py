@@ -1,7 +1,7 @@
 """The record of a rollout: what was approved, and how far the rollout has come. No I/O.
 
-The record lists only the nodes that are being updated. A finished node is recognized by the configuration that it
-reports, so the size of the record does not depend on the size of the cluster.
+The record lists only the nodes that are being updated, the latest ones that were, and those with problems. A finished
+node is recognized by the configuration that it reports, so the record does not grow with the cluster.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class RolloutPhase(Enum):
     RUNNING = "Running"
     #: An operator paused the rollout. Nodes that have started finish, and no other node starts.
     PAUSED = "Paused"
-    #: Like PAUSED, but because of a failure. Resuming retries the step that failed.
+    #: A failure stopped the rollout. Only the nodes that are applying the configuration finish. Resuming retries.
     STOPPED = "Stopped"
     ABORTING = "Aborting"
     ABORTED = "Aborted"
@@ -46,7 +46,7 @@ class NodeStep(Enum):
     PREPARING = "Preparing"
     DRAINING = "Draining"
     APPLYING = "Applying"
-    #: The node's task is withdrawn, and the node is uncordoned.
+    #: The node's task is withdrawn, and the node is uncordoned if it is healthy.
     FINISHING = "Finishing"
 
 
@@ -105,13 +105,57 @@ class ActiveNode:
     cordoned: bool = False
     #: The reason that the step is waiting, such as the pods that a disruption budget protects.
     message: str = ""
+    #: True if the change needs a reboot, or the operator asked for one.
+    reboots: bool = False
+    #: True if the node's outdated addon pods are replaced after its configuration is applied.
+    updates_addons: bool = False
+    #: True if the node failed and may be unhealthy, so that it must not get any pods.
+    stays_cordoned: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangedNode:
+    """A node that was told to apply a configuration."""
+
+    uid: str
+    group: str
+    revision: str
+    #: The problems that the change did not cause.
+    known_problems: tuple[str, ...] = ()
+    #: True if an operator had cordoned the node before, so that the cordon does not announce its removal.
+    was_cordoned: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HealthRecord:
+    """The earlier state of the cluster, with which the health gate compares the current one."""
+
+    #: When the next two fields were measured, or None if that has not happened yet.
+    measured: datetime | None = None
+    unavailable_nodes: tuple[str, ...] = ()
+    #: The number of unready pods of each critical workload that had any.
+    unready_pods: Mapping[str, int] = field(default_factory=dict)
+    #: The most recently changed nodes by name, oldest first.
+    changed: Mapping[str, ChangedNode] = field(default_factory=dict)
+    #: True if the most recently changed node runs an API server.
+    follows_control_plane: bool = False
+    #: The number of ready pods that each workload had before the latest batch evicted some of them.
+    evicted: Mapping[str, int] = field(default_factory=dict)
+    #: The most recently updated node and its group, or "" if the cluster has soaked since.
+    unsoaked_node: str = ""
+    unsoaked_group: str = ""
+    #: Requests to the coordinator: forget the nodes that were deleted in the meantime, and excuse all current problems.
+    is_resumed: bool = False
+    accepts_problems: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolloutFailure:
     """The failure that stopped a rollout."""
 
+    #: The node that failed or is unhealthy, or "" if the failure does not concern one node.
     node: str
+    #: FINISHING if the cluster's health stopped the rollout, or a node that it could not update.
     step: NodeStep
     message: str
     details: tuple[str, ...] = ()
@@ -139,16 +183,21 @@ class Rollout:
     ignored_budgets: tuple[str, ...] = ()
     #: One line for each part of the operator's request that the plan left out, such as a skipped node or group.
     left_out: tuple[str, ...] = ()
+    #: The groups that the operator named with --instance-group. Empty if the request was for the whole cluster.
+    selected_groups: tuple[str, ...] = ()
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()
     #: The number of tasks that the rollout has created. Their IDs are derived from it.
     task_count: int = 0
-    #: The groups in which this rollout has updated a node, so that they may continue in batches.
+    #: The groups in which this rollout has updated and soaked a node, so that they may continue in batches.
     passed_canaries: tuple[str, ...] = ()
+    health: HealthRecord = field(default_factory=HealthRecord)
+    #: The UIDs of the unavailable nodes that the rollout has tried to repair in vain.
+    failed_repairs: tuple[str, ...] = ()
     #: True once no node is left to update, so that the configurations may be deleted.
     is_cleaning_up: bool = False
-    #: The reason that the whole rollout is waiting, or "". For a complete rollout, the nodes that it skipped.
+    #: The reason that the whole rollout is waiting, or "".
     message: str = ""
     #: The checks that the rehearsal performed or skipped.
     rehearsal_report: tuple[str, ...] = ()

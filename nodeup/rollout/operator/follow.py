@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from datetime import timedelta
 
 from agents.clock import Clock
 from agents.errors import AccessError, NotFoundError, TransientError, none_on_error
 from agents.kube.api import Document, KubeApi, WatchExpiredError
 from agents.kube.node_annotations import ROLLOUT_NAMESPACE, ROLLOUT_SECRET
+from agents.values.names import format_names
 from agents.values.timestamps import parse_timestamp
 from nodeup.rollout.coordinator.leadership import LEASE_NAME
 from nodeup.rollout.coordinator.node_cache import list_nodes
 from nodeup.rollout.coordinator.progress import GroupProgress, summarize_groups
-from nodeup.rollout.objects.nodes import is_up_to_date, parse_node
-from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout
+from nodeup.rollout.objects.addons import note_outdated_addons
+from nodeup.rollout.objects.nodes import ClusterNode, is_up_to_date, parse_node
+from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.secrets import SECRETS_PATH
 from nodeup.rollout.objects.store import StoredRollout, parse_rollout
 from nodeup.rollout.operator.selection import find_cohorts
@@ -77,7 +80,8 @@ class Follower:
             try:
                 with api:
                     if not self._rollout.needs_coordinator:
-                        return self._rollout, summarize_groups(self._rollout, list_nodes(api))
+                        nodes = note_outdated_addons(api, list_nodes(api))
+                        return _note_late_marks(self._rollout, nodes), summarize_groups(self._rollout, nodes)
                     self._check_coordinator(api)
                     self._watch_record(api)
             except WatchExpiredError:
@@ -151,6 +155,18 @@ class Follower:
         if message not in self._warnings:
             self._warnings.add(message)
             self._report(message)
+
+
+def _note_late_marks(rollout: Rollout, nodes: Sequence[ClusterNode]) -> Rollout:
+    """Add the nodes whose addons became outdated after the plan was made. Addons are applied at their own pace."""
+    marked = [
+        node.name
+        for node in nodes
+        if node.needs_addon_update and (node.group in rollout.selected_groups or not rollout.selected_groups)
+    ]
+    if rollout.phase is not RolloutPhase.COMPLETE or rollout.left_out or not marked:
+        return rollout
+    return replace(rollout, left_out=(f"the addons of {format_names(marked)} are outdated: run nodeup rollout again",))
 
 
 def _read_lease(api: KubeApi) -> Document:

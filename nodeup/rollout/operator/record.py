@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from agents.clock import Clock
 from agents.errors import BusyError, ConflictError, NotFoundError
 from agents.kube.api import KubeApi
+from nodeup.rollout.coordinator.transitions import succeed
 from nodeup.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.rollout.objects.store import StoredRollout, read_rollout, write_configuration, write_rollout
 from nodeup.rollout.operator.groups import StoredGroup
@@ -36,6 +37,8 @@ def start_rollout(
     # IDs must increase even if this machine's clock is behind that of the previous operator.
     started = clock.now() if replaces is None else max(clock.now(), replaces.rollout.started + timedelta(seconds=1))
     rollout = replace(rollout, id=format_rollout_id(started, secrets.token_hex(2)), started=started)
+    if replaces is not None:
+        rollout = succeed(replaces.rollout, rollout)
     for target in rollout.groups:
         write_configuration(api, groups[target.name].config, rollout_id=rollout.id)
     try:

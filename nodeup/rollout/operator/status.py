@@ -22,6 +22,8 @@ _NEXT_STEPS = {
         "    nodeup rollout",
         "If the cause was on the node or in the cluster, fix it and retry:",
         "    nodeup rollout resume",
+        "If the change did not cause the cluster's problems, accept them and continue:",
+        "    nodeup rollout resume --force",
         "To end the rollout and leave the updated nodes as they are:",
         "    nodeup rollout abort",
     ),
@@ -54,6 +56,7 @@ def format_status(rollout: Rollout, groups: Sequence[GroupProgress], now: dateti
         ).split("\n"),
         _format_active(rollout.active, now),
         tuple(_format_failure(rollout.failure)) if rollout.failure else (),
+        ("Not part of this rollout:", *(f"  {line}" for line in rollout.left_out)) if rollout.left_out else (),
         (f"Warning: {NO_COORDINATOR}",) if is_abandoned else (),
         _NEXT_STEPS.get(rollout.phase, ()),
     )
@@ -75,11 +78,14 @@ def describe_changes(old: Rollout | None, new: Rollout) -> Iterator[str]:
     if old is not None and new.failure is not None and old.failure != new.failure:
         yield describe_failure(new.failure)
     if old is not None and old.phase is not new.phase:
-        yield f"rollout {new.id} is {new.phase.value.lower()}"
+        is_partial = new.phase is RolloutPhase.COMPLETE and new.left_out
+        yield f"rollout {new.id} is {'finished' if is_partial else new.phase.value.lower()}"
 
 
 def describe_failure(failure: RolloutFailure) -> str:
     """Return the node, the step and the cause of a failure in one line."""
+    if failure.step is NodeStep.FINISHING:
+        return failure.message
     return f"node {failure.node} failed while {failure.step.value.lower()}: {failure.message}"
 
 
@@ -87,7 +93,9 @@ def _format_headline(rollout: Rollout, now: datetime) -> str:
     times = f"started {format_age(now - rollout.started)} ago"
     if rollout.finished is not None:
         times = f"took {format_age(rollout.finished - rollout.started)}, ended {format_age(now - rollout.finished)} ago"
-    return f"Rollout {rollout.id} of {rollout.cluster}: {rollout.phase.value} ({times})"
+    is_partial = rollout.phase is RolloutPhase.COMPLETE and rollout.left_out
+    phase = "Finished, but not everything is up to date" if is_partial else rollout.phase.value
+    return f"Rollout {rollout.id} of {rollout.cluster}: {phase} ({times})"
 
 
 def _format_active(nodes: Sequence[ActiveNode], now: datetime) -> list[str]:

@@ -11,6 +11,8 @@ import time
 from collections import Counter
 from datetime import timedelta
 
+import pytest
+
 from agents.clock import SystemClock
 from nodeup.rollout.coordinator.decide import Observations, decide
 from nodeup.rollout.coordinator.loop import run_coordinator
@@ -48,6 +50,9 @@ def test_rollout_lists_the_nodes_once_and_sends_a_fixed_number_of_requests_per_n
     assert simulation.rollout.phase is RolloutPhase.COMPLETE
     assert sorted(simulation.agents.list_started(TaskKind.APPLY)) == sorted(simulation.nodes)
     assert {key: count for key, count in api.requests.items() if key[0] in {"list", "watch"}} == {
+        ("list", "daemonsets"): pytest.approx(1, abs=3),
+        ("list", "pods"): -(-SIZE // 500),
+        ("watch", "pods"): 1,
         ("list", "hosts"): 1,
         ("list", "nodes"): -(-SIZE // 500),
         ("list", "secrets"): 1,

@@ -29,6 +29,7 @@ from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
 from tests.support.examples import examples
 
 LIMITS = st.sampled_from(["0", "1", "2", "3", "10%", "50%", "100%"])
+EXCLUDED_LABEL = "node.kubernetes.io/exclude-from-external-load-balancers"
 PICKS = st.integers(0, 50)
 
 
@@ -72,7 +73,7 @@ def test_admission_counts_nodes_that_are_not_ready(
     allowed = compute_max_unavailable(limit, len(nodes)) if group == "web" else 1
     assert not started or len(down) <= allowed or (group != "cp" and len(down - lost) == 1)
     assert has_canary or len(started) <= 1
-    assert started or decided.message or decided.is_cleaning_up
+    assert started or decided.message or decided.is_cleaning_up or decided.failure
 
 
 class RolloutMachine(RuleBasedStateMachine):
@@ -116,7 +117,10 @@ class RolloutMachine(RuleBasedStateMachine):
                 self.updated_groups.add(node.group)
                 self.updates[node.uid] += 1
                 assert self.updates[node.uid] == 1, f"{node.name} was updated twice"
-        down = [item for item in self.nodes.values() if item.is_cordoned or kinds.get(item.task) is TaskKind.APPLY]
+        # A node that failed keeps its cordon, but not the label.
+        documents = self.simulation.cluster.collections[NODES]
+        drained = {name for name, item in documents.items() if EXCLUDED_LABEL in item["metadata"]["labels"]}
+        down = [item for item in self.nodes.values() if item.name in drained or kinds.get(item.task) is TaskKind.APPLY]
         if down:
             self.check_down(down)
 
@@ -193,8 +197,10 @@ class RolloutMachine(RuleBasedStateMachine):
         self.operate(resume)
         rollout = self.simulation.run()
         assert rollout.phase.is_final, rollout
-        assert self.simulation.list_leftovers() == []
+        failed = {name for name, node in self.nodes.items() if node.is_cordoned and not node.task}
+        assert set(self.simulation.list_leftovers()) == failed
         if rollout.phase is RolloutPhase.COMPLETE and not was_ending:
+            assert not failed
             assert all(node.applied.rollout == rollout.id for node in self.nodes.values())
 
 

@@ -26,9 +26,11 @@ from agents.kube.drain import evict_pods, set_unschedulable
 from agents.kube.node_annotations import ROLLOUT_SECRET
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
 from agents.pki.keypair import generate_rsa_key
+from agents.secret import Secret
 from nodeup.rollout.coordinator.leadership import LEASE_NAME
-from nodeup.rollout.coordinator.loop import run_coordinator
+from nodeup.rollout.coordinator.loop import run_coordinator, run_with_current_credentials
 from nodeup.rollout.coordinator.node_cache import list_nodes
+from nodeup.rollout.objects.addons import ADDON_PODS_PATH, find_nodes_with_outdated_pods
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.objects.delivery import deliver_task, read_result, read_task, withdraw_task, write_result
 from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, GROUP_LABEL, HOSTS_PATH
@@ -64,7 +66,7 @@ def access(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubeAccess]:
 def admin(access: KubeAccess) -> Iterator[KubeApi]:
     with KubeApi(access) as api:
         yield api
-        for path in (NODES, PODS, SECRETS_PATH):
+        for path in (NODES, PODS, ADDON_PODS_PATH, BUDGETS, SECRETS_PATH):
             api.delete(path, immediately=True)
 
 
@@ -221,12 +223,88 @@ def test_drain_honors_a_disruption_budget_and_waits_until_the_pods_are_gone(admi
     admin.patch(f"{BUDGETS}/db/status", {"status": {"disruptionsAllowed": 1}})
     create_pod(admin, "tolerates-the-cordon", "a")
     progress = evict_pods(admin, "a", previous=progress)
-    assert progress.message == "waiting for pods default/plain, default/protected to terminate"
+    assert [pod.name for pod in progress.remaining if pod.is_terminating] == [
+        "plain",
+        "protected",
+        "tolerates-the-cordon",
+    ]
+
+    # The kubelet sets the final phase before it unmounts the volumes.
+    admin.patch(f"{PODS}/plain/status", {"status": {"phase": "Succeeded"}})
+    assert evict_pods(admin, "a", previous=progress) == progress
 
     delete_terminating_pods(admin)
+    create_pod(admin, "tolerates-the-cordon", "a")
     assert evict_pods(admin, "a", previous=progress).is_complete
     kept = [pod["metadata"]["name"] for pod in admin.iter_objects(PODS)]
     assert kept == ["daemon", "elsewhere", "finished", "static", "tolerates-the-cordon"]
+
+
+def test_drain_deletes_a_pod_only_if_all_of_its_budgets_are_ignored(admin: KubeApi) -> None:
+    create_pod(admin, "dns", "a", labels={"app": "dns"})
+    create_pod(admin, "cache", "a", labels={"app": "cache"})
+    for name, apps in {"shared": ["dns", "cache"], "cache": ["cache"]}.items():
+        selector = {"matchExpressions": [{"key": "app", "operator": "In", "values": apps}]}
+        admin.create(BUDGETS, {"metadata": {"name": name}, "spec": {"maxUnavailable": 0, "selector": selector}})
+        admin.patch(f"{BUDGETS}/{name}/status", {"status": {"observedGeneration": 1, "desiredHealthy": 1}})
+
+    progress = evict_pods(admin, "a", ignored_budgets=["default/shared"])
+
+    assert [(pod.name, pod.is_terminating) for pod in progress.remaining] == [("cache", False), ("dns", True)]
+
+
+def test_outdated_addon_pod_is_replaced_even_if_kops_did_not_mark_the_node(admin: KubeApi, access: KubeAccess) -> None:
+    admin.create(NODES, build_node("cp-0", "cp"))
+    labels, path = {"k8s-app": "kops-controller"}, "/apis/apps/v1/namespaces/kube-system/daemonsets"
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "main", "image": "old"}]}}
+    spec = {"selector": {"matchLabels": labels}, "template": template, "updateStrategy": {"type": "OnDelete"}}
+    metadata = {"name": "kops-controller", "labels": {"addon.kops.k8s.io/name": "kops-controller.addons.k8s.io"}}
+    uid = admin.create(path, {"metadata": metadata, "spec": spec})["metadata"]["uid"]
+    owner = {"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "kops-controller", "uid": uid, "controller": True}
+
+    def create_addon_pod(generation: str) -> None:
+        pod = {
+            "name": generation,
+            "labels": labels | {"pod-template-generation": generation},
+            "ownerReferences": [owner],
+        }
+        admin.create(ADDON_PODS_PATH, {"metadata": pod, "spec": {"nodeName": "cp-0", **template["spec"]}})
+
+    create_addon_pod("1")
+    assert find_nodes_with_outdated_pods(admin) == set()
+    admin.patch(
+        f"{path}/kops-controller", {"spec": {"template": {"spec": {"containers": [{"name": "main", "image": "new"}]}}}}
+    )
+    start_rollout(admin, build_rollout({"cp": "1"}))
+    agents = SimulatedAgents(admin)
+
+    def is_old_pod_deleted() -> bool:
+        agents.work(node := admin.get(f"{NODES}/cp-0"))
+        assert not node["spec"].get("unschedulable")
+        return "deletionTimestamp" in admin.get(f"{ADDON_PODS_PATH}/1")["metadata"]
+
+    with running_coordinator(access, "elsewhere"):
+        wait_for(is_old_pod_deleted)
+        admin.delete(f"{ADDON_PODS_PATH}/1", immediately=True)
+        create_addon_pod("2")
+        wait_for(lambda: "addon kops-controller" in read_rollout(admin).rollout.active[0].message)
+        assert list_nodes(admin)[0].needs_addon_update
+        admin.patch(f"{ADDON_PODS_PATH}/2/status", {"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
+        wait_for(lambda: read_rollout(admin).rollout.phase is RolloutPhase.COMPLETE)
+
+    assert not list_nodes(admin)[0].needs_addon_update
+    assert agents.list_started(TaskKind.APPLY) == ["cp-0"]
+
+
+def test_coordinator_continues_once_its_kubeconfig_has_valid_credentials(admin: KubeApi, access: KubeAccess) -> None:
+    start_rollout(admin, build_rollout({}))
+    versions = iter([replace(access, certificate=b"", key=Secret(b""), token=Secret(b"revoked"))] * 2)
+
+    run_with_current_credentials(
+        lambda: next(versions, access), SystemClock(), node_name="elsewhere", stopping=threading.Event()
+    )
+
+    assert read_rollout(admin).rollout.phase is RolloutPhase.COMPLETE
 
 
 @contextmanager

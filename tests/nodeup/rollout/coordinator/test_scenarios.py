@@ -167,15 +167,19 @@ def test_next_node_waits_until_the_updated_node_is_ready() -> None:
     assert applied(simulation) == ["web-0"]
 
 
-def test_dead_worker_delays_its_group_and_is_then_skipped() -> None:
+def test_dead_worker_delays_its_group_and_keeps_the_rollout_from_completing() -> None:
     simulation = Simulation({"web": (3, "1")})
     simulation.set_ready("web-1", is_ready=False)
 
     assert simulation.run().message == "waiting for node web-1 to become Ready or to be removed"
     rollout = simulation.run(after=LOST_AFTER)
 
-    assert (rollout.phase, rollout.message) == (RolloutPhase.COMPLETE, "skipped node web-1: not Ready")
+    assert rollout.phase is RolloutPhase.STOPPED
+    assert rollout.failure.message == "cannot update node web-1: not Ready or without a network"
     assert applied(simulation) == ["web-0", "web-2"]
+    simulation.set_ready("web-1", is_ready=True)
+    simulation.change(resume)
+    assert simulation.run().phase is RolloutPhase.COMPLETE
 
 
 @pytest.mark.parametrize("broken", ["cp-0", "web-0"])
@@ -213,6 +217,7 @@ def test_replaced_node_is_dropped_and_new_nodes_with_agents_are_picked_up() -> N
     simulation.run(is_in(NodeStep.DRAINING, "web-0"))
     simulation.api.delete(f"{NODES}/web-0")
     simulation.add_node("web-0", "web", has_agent=False)
+    simulation.api.patch(f"{NODES}/web-0", {"metadata": {"creationTimestamp": simulation.clock.now().isoformat()}})
     set_unschedulable(simulation.api, "web-0", value=True)
     simulation.add_node("web-1", "web")
     simulation.add_node("other-0", "other")

@@ -1,0 +1,107 @@
+"""Record the state of the cluster before each change, with which the health gate compares it later. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+
+from nodeup.rollout.coordinator._gate import (
+    Cluster,
+    count_unready_pods,
+    find_new_problems,
+    list_disrupted,
+    list_node_problems,
+    list_suspect_nodes,
+)
+from nodeup.rollout.coordinator._pod_index import PodIndex
+from nodeup.rollout.objects.nodes import UNAVAILABLE_PROBLEMS, ClusterNode
+from nodeup.rollout.objects.record import ChangedNode, GroupTarget, HealthRecord, Rollout
+from nodeup.spec.boot import Role
+
+#: Limits for the size of the record. The first one covers the largest batch.
+_MAX_CHANGED_NODES = 100
+_MAX_EVICTED_WORKLOADS = 2000
+#: These workloads have no number of replicas to return to.
+_UNREPLICATED_KINDS = ("Job ", "Pod ")
+
+
+def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthRecord:
+    """Measure the cluster if that is due, and forget the changed nodes that are being removed on purpose."""
+    health, nodes = rollout.health, cluster.nodes
+    changed = {name: entry for name, entry in health.changed.items() if _is_watched(rollout, cluster, name)}
+    health = replace(health, changed=changed, is_resumed=False)
+    if health.accepts_problems:
+        for node in list_suspect_nodes(rollout, cluster):
+            revision = "" if node.applied is None else node.applied.revision
+            changed[node.name] = _describe(node, revision, list_node_problems(node, cluster.pods))
+        health = replace(health, measured=None, evicted={}, accepts_problems=False)
+    if health.measured is not None:
+        return health
+    health = replace(health, measured=now)
+    return replace(
+        health,
+        unavailable_nodes=tuple(sorted(name for name, node in nodes.unhealthy.items() if not node.is_available)),
+        unready_pods=dict(count_unready_pods(replace(rollout, health=health), cluster)),
+    )
+
+
+def start_batch(rollout: Rollout, cluster: Cluster) -> HealthRecord:
+    """Forget the problems that are gone, so that they do not excuse new ones. The gate must be open."""
+    if list_disrupted(rollout):
+        return rollout.health
+    health, unready = rollout.health, count_unready_pods(rollout, cluster)
+    return replace(
+        health,
+        unavailable_nodes=tuple(name for name in health.unavailable_nodes if name in cluster.nodes.unhealthy),
+        unready_pods={name: min(count, unready[name]) for name, count in health.unready_pods.items() if unready[name]},
+        evicted={},
+    )
+
+
+def record_drain(health: HealthRecord, node: ClusterNode, cluster: Cluster) -> HealthRecord:
+    """Record how many pods are ready in each workload that the drain of a node will evict."""
+    evicted = dict(health.evicted)
+    for pod in cluster.pods.list_on_node(node.name):
+        is_replica = not (pod.is_bound_to_node or pod.workload.startswith(_UNREPLICATED_KINDS))
+        if is_replica and pod.is_ready and len(evicted) < _MAX_EVICTED_WORKLOADS:
+            evicted.setdefault(pod.workload, cluster.pods.ready[pod.workload])
+    return replace(health, evicted=evicted)
+
+
+def record_change(health: HealthRecord, node: ClusterNode, group: GroupTarget, pods: PodIndex) -> HealthRecord:
+    """Record that a node is about to be changed. Whatever problems it has now, it must be available afterwards."""
+    known = list_node_problems(node, pods) if node.is_available else node.problems
+    entry = _describe(node, group.revision, tuple(problem for problem in known if problem not in UNAVAILABLE_PROBLEMS))
+    others = {name: item for name, item in health.changed.items() if name != node.name}
+    return replace(
+        health, changed={**_drop_oldest(others), node.name: entry}, follows_control_plane=group.role is not Role.NODE
+    )
+
+
+def _describe(node: ClusterNode, revision: str, known_problems: tuple[str, ...]) -> ChangedNode:
+    return ChangedNode(
+        uid=node.uid,
+        group=node.group,
+        revision=revision,
+        known_problems=known_problems,
+        was_cordoned=node.is_being_removed,
+    )
+
+
+def _is_watched(rollout: Rollout, cluster: Cluster, name: str) -> bool:
+    """Return False for a changed node whose deletion must not stop the rollout."""
+    health, entry = rollout.health, rollout.health.changed[name]
+    if (node := cluster.nodes.find(name, entry.uid)) is None:
+        return not health.is_resumed and health.measured is not None
+    is_leaving = node.is_scaling_down or (node.is_being_removed and not entry.was_cordoned)
+    # An unhealthy node may be leaving because the change broke it.
+    return not is_leaving or bool(find_new_problems(rollout, node, cluster.pods))
+
+
+def _drop_oldest(changed: Mapping[str, ChangedNode]) -> Mapping[str, ChangedNode]:
+    """Make room for one entry. The gate still checks a node without an entry, but excuses none of its problems."""
+    if len(changed) < _MAX_CHANGED_NODES:
+        return changed
+    oldest = next((name for name, entry in changed.items() if not entry.known_problems), None)
+    return {name: entry for name, entry in changed.items() if name != oldest}

@@ -1,0 +1,156 @@
+"""The cluster's health gate, which must be open before every disruption and before a rollout completes. No I/O.
+
+The gate compares the cluster with its state before the rollout, so that an older problem does not prevent the rollout
+that fixes it. It is open if all of these hold:
+
+1. No node that the rollout changed was deleted, or has a problem that it did not have before its change.
+2. If the latest change was to the control plane, on which every node depends, no other node has become unavailable.
+3. No critical workload has more unready pods than before.
+4. Every workload that a drain evicted has as many ready pods as before, or as many as it now asks for.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from nodeup.rollout.coordinator._pod_index import PodIndex
+from nodeup.rollout.coordinator.node_index import NodeIndex
+from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
+from nodeup.rollout.objects.record import NodeStep, Rollout
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cluster:
+    """The state of the cluster that the gate judges."""
+
+    nodes: NodeIndex
+    pods: PodIndex = field(default_factory=PodIndex)
+    #: The number of replicas that a workload asks for. It is looked up only for those of `list_short_workloads`.
+    replicas: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """One reason that the gate is closed."""
+
+    message: str
+    #: The node that has the problem, or "" for the problem of a workload.
+    node: str = ""
+    #: True if waiting cannot help.
+    is_permanent: bool = False
+
+
+def find_problems(rollout: Rollout, cluster: Cluster) -> tuple[Problem, ...]:
+    """Return why the gate is closed. The result is empty if it is open."""
+    return (
+        *_check_changed_nodes(rollout, cluster),
+        *_check_other_nodes(rollout, cluster.nodes),
+        *_check_critical_workloads(rollout, cluster),
+        *_check_evicted_workloads(rollout, cluster),
+    )
+
+
+def list_node_problems(node: ClusterNode, pods: PodIndex) -> tuple[str, ...]:
+    """Return a node's abnormal conditions, and its critical DaemonSet pods and static pods that are not ready."""
+    critical = (pod for pod in pods.list_on_node(node.name) if pod.is_critical and pod.is_bound_to_node)
+    return (*node.problems, *sorted({f"{pod.workload} is not ready" for pod in critical if not pod.is_ready}))
+
+
+def find_new_problems(rollout: Rollout, node: ClusterNode, pods: PodIndex) -> tuple[str, ...]:
+    """Return the problems that a node did not have before the rollout changed it."""
+    changed = rollout.health.changed.get(node.name)
+    known = changed.known_problems if changed is not None and changed.uid == node.uid else ()
+    return tuple(problem for problem in list_node_problems(node, pods) if problem not in known)
+
+
+def list_suspect_nodes(rollout: Rollout, cluster: Cluster) -> list[ClusterNode]:
+    """Return the nodes that the rollout changed and that have any problem, new or old."""
+    nodes = cluster.nodes
+    names = nodes.unhealthy.keys() | {pod.node for pod in cluster.pods.unready_critical.values()}
+    return [node for name in sorted(names) if (node := nodes.get(name)) and was_changed(node, rollout)]
+
+
+def was_changed(node: ClusterNode, rollout: Rollout) -> bool:
+    """Return True if the rollout answers for a node's health, because it has changed the node or tried to."""
+    if (changed := rollout.health.changed.get(node.name)) is not None and changed.uid == node.uid:
+        return True
+    return node.applied is not None and node.applied.rollout == rollout.id and not node.is_being_removed
+
+
+def count_unready_pods(rollout: Rollout, cluster: Cluster, *, include_bound: bool = True) -> Counter[str]:
+    """Count the unready pods of each critical workload, except on nodes whose state explains them."""
+    disrupted = list_disrupted(rollout)
+
+    def is_counted(name: str) -> bool:
+        node = cluster.nodes.get(name)
+        return node is not None and node.is_available and _is_established(node, rollout) and name not in disrupted
+
+    return Counter(
+        pod.workload
+        for pod in cluster.pods.unready_critical.values()
+        if (include_bound or not pod.is_bound_to_node)
+        and (is_counted(pod.node) if pod.node else not pod.is_bound_to_node)
+    )
+
+
+def list_short_workloads(rollout: Rollout, pods: PodIndex) -> list[str]:
+    """Return the evicted workloads that have fewer ready pods than before, once no node is disrupted any more."""
+    if list_disrupted(rollout):
+        return []
+    return [name for name, before in rollout.health.evicted.items() if pods.ready[name] < before]
+
+
+def list_disrupted(rollout: Rollout) -> set[str]:
+    """Return the names of the active nodes that may be out of service."""
+    return {node.name for node in rollout.active if node.step not in {NodeStep.REHEARSING, NodeStep.PREPARING}}
+
+
+def _check_changed_nodes(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
+    nodes, disrupted = cluster.nodes, list_disrupted(rollout)
+    for name, changed in rollout.health.changed.items():
+        if nodes.find(name, changed.uid) is None:
+            yield Problem(message=f"node {name} was deleted after its change", node=name, is_permanent=True)
+    for node in list_suspect_nodes(rollout, cluster):
+        group = nodes.groups.get(node.group)
+        # A node is expected to be down until it reports its new configuration.
+        if node.name in disrupted and not (group and has_configuration(node, group.target, rollout)):
+            continue
+        if problems := find_new_problems(rollout, node, cluster.pods):
+            yield Problem(message=f"node {node.name} is unhealthy: {', '.join(problems)}", node=node.name)
+
+
+def _check_other_nodes(rollout: Rollout, nodes: NodeIndex) -> Iterator[Problem]:
+    if not rollout.health.follows_control_plane:
+        return
+    excused = {*rollout.health.unavailable_nodes, *list_disrupted(rollout)}
+    for name, node in sorted(nodes.unhealthy.items()):
+        is_watched = name not in excused and _is_established(node, rollout) and not was_changed(node, rollout)
+        if is_watched and not node.is_available:
+            yield Problem(message=f"node {name} is unavailable since the control plane changed", node=name)
+
+
+def _check_critical_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
+    # The pods that a batch has just evicted may have no place to go until its nodes are back.
+    if list_disrupted(rollout):
+        return
+    health = rollout.health
+    unready = count_unready_pods(rollout, cluster, include_bound=health.follows_control_plane)
+    for workload, count in sorted(unready.items()):
+        if count > health.unready_pods.get(workload, 0):
+            yield Problem(message=f"{workload} is critical and has {count} pod(s) that are not ready")
+
+
+def _check_evicted_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
+    pods = cluster.pods
+    for workload in list_short_workloads(rollout, pods):
+        before = rollout.health.evicted[workload]
+        expected = min(before, cluster.replicas.get(workload, before))
+        if pods.ready[workload] < expected:
+            yield Problem(message=f"{workload} was evicted and has {pods.ready[workload]} of {expected} pods ready")
+
+
+def _is_established(node: ClusterNode, rollout: Rollout) -> bool:
+    """Return False for a node that may be unhealthy merely because it is joining or leaving the cluster."""
+    return not (node.is_being_removed or node.was_created_after(rollout.health.measured or rollout.started))
