@@ -1,4 +1,4 @@
-"""A CRI client that lists and stops the containers and static pods in kube-system.
+"""A CRI client that lists and stops the containers and static pods in kube-system, and starts a test pod.
 
 The client does not retry. This module imports grpc, so import it only if there is a runtime to contact.
 """
@@ -117,6 +117,39 @@ class ContainerRuntimeClient:
         self._call("StopPodSandbox", stop, messages.StopPodSandboxResponse.FromString)
         remove = messages.RemovePodSandboxRequest(pod_sandbox_id=sandbox)
         self._call("RemovePodSandbox", remove, messages.RemovePodSandboxResponse.FromString)
+
+    def list_sandboxes(self, uid: str) -> tuple[str, ...]:
+        """Return the IDs of a pod's sandboxes, in any state."""
+        response = self._call(
+            "ListPodSandbox", messages.ListPodSandboxRequest(), messages.ListPodSandboxResponse.FromString
+        )
+        return tuple(item.id for item in response.items if item.labels[f"{_LABEL_PREFIX}pod.uid"] == uid)
+
+    def read_cgroup_driver(self) -> str:
+        """Return "systemd" or "cgroupfs". Raise TransientError if the runtime does not report its driver."""
+        response = self._call(
+            "RuntimeConfig", messages.RuntimeConfigRequest(), messages.RuntimeConfigResponse.FromString
+        )
+        return "systemd" if response.linux.cgroup_driver == messages.SYSTEMD else "cgroupfs"
+
+    def start_pause_pod(self, name: str, *, cgroup_parent: str) -> None:
+        """Start a sandbox on the host network, which runs the pause image with the default runtime handler.
+
+        `name` is also the pod's namespace and UID. The caller must remove the pod, even if this method raises
+        TransientError.
+        """
+        labels = {f"{_LABEL_PREFIX}pod.{key}": name for key in ("name", "namespace", "uid")}
+        host_network = messages.NamespaceOption(network=messages.NODE)
+        pod = messages.PodSandboxConfig(
+            metadata=messages.PodSandboxMetadata(name=name, namespace=name, uid=name),
+            labels=labels,
+            linux=messages.LinuxPodSandboxConfig(
+                cgroup_parent=cgroup_parent,
+                security_context=messages.LinuxSandboxSecurityContext(namespace_options=host_network),
+            ),
+        )
+        run = messages.RunPodSandboxRequest(config=pod)
+        self._call("RunPodSandbox", run, messages.RunPodSandboxResponse.FromString)
 
     def _call(
         self, name: str, request: object, parse: Callable[[bytes], _Response], *, timeout: timedelta = _REQUEST_TIMEOUT

@@ -24,6 +24,8 @@ class FakeRuntime:
     containers: dict[str, messages.Container] = field(default_factory=dict)
     told: list[str] = field(default_factory=list)
     pods: dict[str, messages.PodSandbox] = field(default_factory=dict)
+    #: The error with which each of the next requests to start a sandbox fails.
+    start_errors: list[str] = field(default_factory=list)
 
     def add_pod(
         self, sandbox: str, *states: messages.ContainerState, source: str = "file", namespace: str = "kube-system"
@@ -81,10 +83,25 @@ class FakeRuntime:
         del self.pods[request.pod_sandbox_id]
         return messages.RemovePodSandboxResponse()
 
+    def run_pod(
+        self, request: messages.RunPodSandboxRequest, context: grpc.ServicerContext
+    ) -> messages.RunPodSandboxResponse:
+        name = request.config.metadata.name
+        if name in self.pods:
+            context.abort(grpc.StatusCode.UNKNOWN, f"failed to reserve sandbox name {name}")
+        self.told.append(f"run pod in {request.config.linux.cgroup_parent}")
+        pod = self.pods[name] = messages.PodSandbox(id=name, labels=request.config.labels)
+        if self.start_errors:
+            # containerd keeps a sandbox that it could not clean up.
+            pod.state = messages.SANDBOX_NOTREADY
+            context.abort(grpc.StatusCode.UNKNOWN, self.start_errors.pop(0))
+        return messages.RunPodSandboxResponse(pod_sandbox_id=name)
+
     @contextmanager
     def serve(self, socket: Path) -> Iterator[None]:
         """Serve on a Unix socket until the block exits."""
         handlers = {
+            "RunPodSandbox": _handler(self.run_pod, messages.RunPodSandboxRequest.FromString),
             "ListContainers": _handler(self.list, messages.ListContainersRequest.FromString),
             "StopContainer": _handler(self.stop, messages.StopContainerRequest.FromString),
             "RemoveContainer": _handler(self.remove, messages.RemoveContainerRequest.FromString),

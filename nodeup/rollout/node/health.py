@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
@@ -19,8 +19,16 @@ from nodeup.engine.probe import probe_endpoint
 from nodeup.facts.machine_identity import read_boot_id
 from nodeup.resources.container_restart import connect_to_runtime
 from nodeup.resources.readiness import find_readiness_endpoint
-from nodeup.resources.systemctl import QUERY_DEADLINE, STARTED, query_systemctl, read_last_log_lines, show_many_units
+from nodeup.resources.systemctl import (
+    INVOCATION,
+    QUERY_DEADLINE,
+    STARTED,
+    query_systemctl,
+    read_last_log_lines,
+    show_many_units,
+)
 from nodeup.rollout.node import health_checks as rules
+from nodeup.rollout.node._health_runtime import probe_runtime
 from nodeup.rollout.node.api_server_shutdown import API_SERVER, ApiServerShutdown
 from nodeup.rollout.node.health_checks import ETCD_MANAGER_PREFIX, KUBELET, PodManifest
 from nodeup.rollout.node.health_verdict import (
@@ -43,6 +51,8 @@ _POLL_INTERVAL = timedelta(milliseconds=500)
 #: A check counts as broken before the change only if it fails this many polls in a row.
 _BASELINE_POLLS = 6
 _LOG_LINES = 15
+_CONTAINERD = "containerd.service"
+_RUNTIME_CHECK = "the container runtime"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +86,7 @@ def await_health(
     host: Host, clock: Clock, node: OwnNode, baseline: Baseline, *, deadline: float
 ) -> HealthFailure | None:
     """Return None once the node is healthy, or else the failure. `deadline` is a monotonic time."""
-    observer, state, waiting_for = _Observer(host, clock, node), GateState(), ""
+    observer, state, waiting_for = _Observer(host, clock, node, ignored=baseline.failing), GateState(), ""
     shutdown = ApiServerShutdown(host, clock, node)
     while True:
         shutdown.reconcile(observer.list_static_pods(), baseline.pods)
@@ -106,8 +116,10 @@ def _explain_failure(host: Host, state: GateState, verdict: Verdict) -> HealthFa
 class _Observer:
     """Collects the checks of one node. An observation that fails becomes a failing check, never an exception."""
 
-    def __init__(self, host: Host, clock: Clock, node: OwnNode) -> None:
-        self._host, self._clock, self._node = host, clock, node
+    def __init__(self, host: Host, clock: Clock, node: OwnNode, *, ignored: Collection[str] = ()) -> None:
+        self._host, self._clock, self._node, self._ignored = host, clock, node, ignored
+        #: The invocation of containerd that has started a test pod, or None if none has.
+        self._proven_runtime: str | None = None
         self._started = clock.monotonic()
         self._kubelet_version = none_on_error(AgentError, lambda: _read_kubelet_version(host)) or ""
 
@@ -124,6 +136,7 @@ class _Observer:
         api_server = pods.pop(API_SERVER, None)
         return (
             *(rules.check_unit(name, properties) for name, properties in units.items()),
+            *self._check_runtime(units.get(_CONTAINERD, {}).get(INVOCATION, "")),
             *self._check_kubelet_endpoint(),
             *self._check_etcd_members(units),
             *(() if api_server is None else (api_server, self._check_readyz(api_server))),
@@ -146,6 +159,15 @@ class _Observer:
         return (
             check if check.problem else replace(check, problem=next(filter(None, map(run_probe, manifest.probes)), ""))
         )
+
+    def _check_runtime(self, invocation: str) -> Iterator[Check]:
+        """Start a test pod after any change, because a hook or a file asset can break the runtime too."""
+        if _RUNTIME_CHECK in self._ignored or invocation == self._proven_runtime:
+            return
+        if problem := probe_runtime(self._host):
+            yield Check(name=_RUNTIME_CHECK, problem=f"cannot start a container: {problem}", log_source=_CONTAINERD)
+        elif problem is not None:
+            self._proven_runtime = invocation
 
     def _check_kubelet_endpoint(self) -> Iterator[Check]:
         if (endpoint := find_readiness_endpoint(KUBELET, self._host)) is not None:
