@@ -113,9 +113,9 @@ def read_sysctls(spec: NodeSpec) -> dict[str, str]:
 
 
 def list_changed_sysctls(change: NodeChange) -> list[str]:
-    """Return the names of the kernel parameters that the candidate adds, or sets to another value."""
-    old = read_sysctls(change.current.spec)
-    return sorted(name for name, value in read_sysctls(change.candidate.spec).items() if old.get(name) != value)
+    """Return the names of the kernel parameters that are added, removed or set to another value."""
+    old, new = read_sysctls(change.current.spec), read_sysctls(change.candidate.spec)
+    return sorted({name for name, _ in old.items() ^ new.items()})
 
 
 def list_packages(spec: NodeSpec) -> set[str]:

@@ -44,7 +44,6 @@ REBOOT_KUBELET_SETTINGS = {
 }
 #: The usual names of packages with a kernel or kernel modules.
 _KERNEL_PACKAGE = re.compile(r"(linux-(image|modules|generic)|kernel(-core|-modules|-\d|$)|a?kmod-|nvidia-)|.*-dkms\b")
-_ETCD_CAS = ("etcd-clients-ca", "etcd-peers-ca")
 
 
 def find_reboot_reasons(change: NodeChange) -> tuple[str, ...]:
@@ -54,7 +53,6 @@ def find_reboot_reasons(change: NodeChange) -> tuple[str, ...]:
         *_find_runtime_reasons(change),
         *_find_proxy_reasons(change),
         *_find_kernel_reasons(change),
-        *_find_etcd_ca_reasons(change),
     )
 
 
@@ -111,12 +109,3 @@ def _find_kernel_reasons(change: NodeChange) -> Iterator[str]:
 
 def _name_gpu_driver(spec: NodeSpec) -> str:
     return spec.config.section("NvidiaGPU").text("package", "the image's") if is_gpu_support_enabled(spec) else ""
-
-
-def _find_etcd_ca_reasons(change: NodeChange) -> Iterator[str]:
-    if not change.candidate.is_control_plane:
-        return
-    old, new = change.current.spec.certificate_authorities, change.candidate.spec.certificate_authorities
-    changed = sorted(name for name in new if name.startswith(_ETCD_CAS) and old.get(name, new[name]) != new[name])
-    if changed:
-        yield f"etcd loads {', '.join(changed)} only at startup"

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
 from agents.errors import NotFoundError
 from agents.host.protocol import FileKind, Host
-from nodeup.approval import find_approval
+from nodeup.approval import load_running_spec
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY, read_config_copy, try_read_config_copy
+from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY
 from nodeup.engine.converge import detect_drift
 from nodeup.engine.report import PlanReport, build_plan_report
-from nodeup.load import decode_node_config, load_node_config
 from nodeup.paths import MANIFESTS
 from nodeup.planners import build_plan_context
 from nodeup.planners.certificates import KUBELET
@@ -41,6 +41,7 @@ from nodeup.spec.flags import read_list_items
 from nodeup.spec.node import NodeSpec
 
 _MAX_RESOURCES = 200
+_ETCD_VARIABLE = re.compile("ETCD_(?!MANAGER_)")
 
 
 def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, download: bool) -> Preview:
@@ -53,7 +54,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         AgentError: If the configuration is invalid, a download fails, or the task's agents cannot be installed here.
     """
     session = open_session(replace(options, candidate=config))
-    current = _load_current_spec(session.host, options)
+    current = load_running_spec(session.host, open_config_source(session.host, options))
     change = _observe_change(session, current, options, task)
     upgrades_agents = needs_agents_upgrade(session.host, task)
     replace_reasons = find_replace_reasons(change)
@@ -66,7 +67,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     if downloads:
         download_images(session, current, resources)
         download_agents(session.host, task, session.context.assets.transport)
-    restarts = list(_iter_restarts(report))
+    restarts = [*_iter_restarts(report), *_iter_etcd_restarts(change)]
     if upgrades_agents:
         resources.insert(0, f"file:{find_executable(session.host)}")
         restarts += _iter_agent_units(session)
@@ -100,20 +101,25 @@ def _iter_etcd_versions(host: Host, current: PlanContext) -> Iterator[tuple[str,
             yield manifest.cluster, version
 
 
-def _load_current_spec(host: Host, options: SessionOptions) -> NodeSpec:
-    """Return the specification that the node runs.
+def _iter_etcd_restarts(change: NodeChange) -> Iterator[str]:
+    """Yield the etcd members that their managers will restart, because their variables or CAs change."""
+    old, new = _index_etcd_settings(change.current), _index_etcd_settings(change.candidate)
+    return (f"etcd-{cluster}" for cluster in new if old.get(cluster, new[cluster]) != new[cluster])
 
-    The saved copy is preferred to the state store, which already has the manifests and secrets of the candidate.
-    """
-    source = open_config_source(host, options)
-    boot = source.boot
-    if (approval := find_approval(host, source)) is not None:
-        return decode_node_config(boot, approval.config)
-    if source.open_bundle is None and (saved := try_read_config_copy(host, boot)) is not None:
-        return decode_node_config(boot, saved)
-    return load_node_config(
-        boot, source.environment, from_controller=lambda: read_config_copy(host, boot), open_blobs=source.open_bundle
-    )[0]
+
+def _index_etcd_settings(context: PlanContext) -> dict[str, object]:
+    spec, settings = context.spec, dict[str, object]()
+    for manifest in load_etcd_manifests(context) if context.is_control_plane else ():
+        own_clients = f"etcd-clients-ca-{manifest.cluster}"
+        keysets = (
+            f"etcd-peers-ca-{manifest.cluster}",
+            own_clients if own_clients in spec.keypair_ids else "etcd-clients-ca",
+        )
+        settings[manifest.cluster] = (
+            {name: value for name, value in manifest.environment.items() if _ETCD_VARIABLE.match(name)},
+            [(spec.certificate_authorities.get(name), spec.keypair_ids.get(name)) for name in keysets],
+        )
+    return settings
 
 
 def _observe_change(session: NodeSession, current: NodeSpec, options: SessionOptions, task: Task) -> NodeChange:

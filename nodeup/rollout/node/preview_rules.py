@@ -60,7 +60,8 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
     if change.reboot or find_reboot_reasons(change):
         return tuple(notes)
     if removed := sorted(read_sysctls(old).keys() - read_sysctls(new).keys()):
-        notes.append(f"removed kernel parameters keep their values until the next reboot: {', '.join(removed)}")
+        # nodeup can restore an earlier value only if it recorded one, which upstream and 0.3.0 did not.
+        notes.append(f"removed kernel parameters may keep their values until the next reboot: {', '.join(removed)}")
     old_volumes = index_volumes(old)
     notes += [
         f"the mount options of {path} apply after the next reboot"

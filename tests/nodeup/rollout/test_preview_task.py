@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+import yaml
 
 from agents.errors import AgentError
 from agents.host.rooted import RootedHost
@@ -154,6 +155,18 @@ def test_api_server_flag_restarts_only_its_static_pod(site: Site, root: Path) ->
     )
     assert preview.resources == ("file:/etc/kubernetes/manifests/kube-apiserver.manifest",)
     assert (preview.restarts, preview.drain_reasons, preview.replace_reasons) == (("kube-apiserver",), (), ())
+
+
+@pytest.mark.parametrize(("variable", "members"), [("ETCD_SNAPSHOT_COUNT", ["etcd-main"]), ("ETCD_MANAGER_X", [])])
+def test_etcd_restarts_only_for_its_own_variables(site: Site, root: Path, variable: str, members: list[str]) -> None:
+    config = site.load()
+    url = next(url for url in config.manifests if "/etcd/main" in url)
+    pod = yaml.safe_load(config.manifests[url])
+    pod["spec"]["containers"][0].setdefault("env", []).append({"name": variable, "value": "5000"})
+
+    preview = site.preview(root, replace(config, manifests={**config.manifests, url: yaml.safe_dump(pod).encode()}))
+
+    assert (preview.restarts, preview.drain_reasons) == (tuple(members), ())
 
 
 def test_minor_upgrade_is_previewed_without_downloading_or_changing_anything(site: Site, root: Path) -> None:
