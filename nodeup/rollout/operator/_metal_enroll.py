@@ -105,8 +105,9 @@ async def _receive_upload(command: tuple[str, ...], agent: str, environment: Map
         target = (f"--host={ADDRESS}", f"--ssh-port={receiver.port}", "--ssh-user=root")
         result = await run_child((*command, *target), environment={**environment, "SSH_AUTH_SOCK": socket})
     if result.code != 0:
+        cause = result.said.rpartition("\nError: ")[2].removeprefix("Error: ")
         raise SpecError(
-            f"cannot generate the control plane's configuration: kops toolbox enroll failed: {result.said}",
+            f"cannot generate the control plane's configuration: kops toolbox enroll failed: {cause}",
             code="rollout-kops",
             hint="use the kops version, credentials and environment variables with which kops update cluster works",
         )

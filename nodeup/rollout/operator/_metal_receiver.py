@@ -85,8 +85,8 @@ class _MemoryFiles(asyncssh.SFTPServer):
         """Leave the buffer open, because closing it would discard its content."""
 
     def remove(self, path: bytes) -> None:
-        self._get(path)
-        del self._files[path]
+        """Succeed for a missing file too. After an error, kops would try to remove a directory."""
+        self._files.pop(path, None)
 
     def rename(self, oldpath: bytes, newpath: bytes) -> None:
         self._files[newpath] = self._get(oldpath)

@@ -50,6 +50,7 @@ async def _enroll(directory: Path, options: dict[str, str]) -> None:
             assert (await sftp.lstat(parent)).type == asyncssh.FILEXFER_TYPE_DIRECTORY
             async with sftp.open(f"{parent}/.tmp-1", "w+b") as file:
                 await file.write(content.encode())
+            await sftp.remove(path)
             await sftp.rename(f"{parent}/.tmp-1", path)
         await ssh.run("/bin/bash /tmp/script.sh", check=True)
 
