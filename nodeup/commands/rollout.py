@@ -130,14 +130,16 @@ def _coordinate(arguments: argparse.Namespace) -> ExitCode:
     from agents.clock import SystemClock
     from agents.host.local import LocalHost
     from agents.kube.access import read_kubeconfig_access
-    from agents.kube.api import KubeApi
     from agents.kube.options import NODE_ADMIN_KUBECONFIG
     from agents.service.signals import stop_on_signals
-    from nodeup.rollout.coordinator.loop import run_coordinator
+    from nodeup.rollout.coordinator.loop import run_with_current_credentials
 
-    stopping = stop_on_signals()
-    with KubeApi(read_kubeconfig_access(LocalHost(), NODE_ADMIN_KUBECONFIG)) as api:
-        run_coordinator(api, SystemClock(), node_name=arguments.node_name or socket.gethostname(), stopping=stopping)
+    run_with_current_credentials(
+        lambda: read_kubeconfig_access(LocalHost(), NODE_ADMIN_KUBECONFIG),
+        SystemClock(),
+        node_name=arguments.node_name or socket.gethostname(),
+        stopping=stop_on_signals(),
+    )
     return ExitCode.OK
 
 

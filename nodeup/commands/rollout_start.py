@@ -27,7 +27,7 @@ from nodeup.commands.machine_conf import read_unit_environment, read_unit_option
 from nodeup.commands.rollout_control import follow_to_end, print_status
 from nodeup.load import load_boot_config
 from nodeup.rollout.coordinator.node_cache import list_nodes
-from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
+from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, NodeStep, Rollout
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
 from nodeup.rollout.operator.agents_release import resolve_agents_release
@@ -75,12 +75,16 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
         last = None if previous is None else previous.rollout
         proposal = _make_proposal(arguments, api, clock, last)
         rollout = proposal.plan.rollout
-        code = _confirm(arguments, proposal, stopped=last if last and not last.phase.is_final else None)
+        stopped = last if last and not last.phase.is_final else None
+        code = _confirm(arguments, proposal, stopped=stopped)
         if code is None:
             label_nodes(api, proposal.survey, rollout)
             started = start_rollout(api, clock, rollout, proposal.survey.groups, replaces=previous)
             code = follow_to_end(arguments, api, clock, started)
-    return ExitCode.FINDING if code is ExitCode.OK and rollout.left_out else code
+    # If the health gate stopped a rollout after its last node, an empty plan does not mean that the cluster is healthy.
+    is_unverified = not rollout.groups and stopped and stopped.failure and stopped.failure.step is NodeStep.FINISHING
+    is_incomplete = rollout.left_out or is_unverified
+    return ExitCode.FINDING if code is ExitCode.OK and is_incomplete else code
 
 
 def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
@@ -126,6 +130,7 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
         machines=() if previous is None else previous.machines,
         soak_time=parse_human_duration(arguments.soak, where="--soak") if arguments.soak else DEFAULT_SOAK_TIME,
         ignored_budgets=_parse_budget_names(arguments.ignore_budget),
+        selected_groups=tuple(arguments.instance_group),
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():

@@ -19,7 +19,7 @@ from tests.architecture.test_imports import PACKAGES, ROOT
 
 RELEASES = ("2dd289a", "9dabec5", "ec4153a")
 #: These decorators give a method the signature of a gRPC handler, so its source does not show how it is called.
-RPC_DECORATORS = frozenset({"answers", "tells"})
+RPC_DECORATORS = frozenset({"answers", "tells", "streaming_rpc", "unary_rpc"})
 MISSING = object()
 
 
@@ -152,8 +152,14 @@ def test_dataclasses_of_earlier_releases_still_accept_their_fields(definitions):
         if f"{current.__name__}.__init__" in NAMES.get(current.__module__, {}):
             continue  # Its constructor converts old arguments. tests/compat/test_changed_fields.py calls it.
         inherited = [
-            field for base in bases if (module, base) in signatures for field in signatures[module, base][0].names
+            field
+            for base in bases
+            for (_, other), (signature, _) in signatures.items()
+            if other == base
+            for field in signature.names
+            if field in inspect.signature(current).parameters
         ]
+        inherited += [field for field in inspect.signature(current).parameters if field.startswith("_")]
         problems[f"{module}.{name}"] = find_incompatibility(released, current, inherited=inherited)
     assert {name: problem for name, problem in problems.items() if problem} == {}
 

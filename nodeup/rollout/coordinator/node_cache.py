@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import logging
 
 from agents.errors import NotFoundError
 from agents.kube.api import Document, KubeApi
@@ -10,6 +10,8 @@ from nodeup.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOU
 from nodeup.rollout.objects.nodes import HOSTS_PATH, ClusterNode, parse_host_groups, parse_node
 
 __all__ = ["RETRY_INTERVAL", "WATCH_TIMEOUT", "NodeCache", "list_nodes"]
+
+log = logging.getLogger(__name__)
 
 _NODES_PATH = "/api/v1/nodes"
 
@@ -33,8 +35,11 @@ class NodeCache(WatchCache[ClusterNode]):
     def _summarize_event(self, kind: str, document: Document) -> ClusterNode:
         if kind == "ADDED" and not parse_node(document, {}).group:
             # A bare-metal machine is enrolled before its Node is created.
-            with suppress(NotFoundError):
-                self._host_groups |= parse_host_groups([self._api.get(f"{HOSTS_PATH}/{document['metadata']['name']}")])
+            name = document["metadata"]["name"]
+            try:
+                self._host_groups |= parse_host_groups([self._api.get(f"{HOSTS_PATH}/{name}")])
+            except NotFoundError:
+                log.debug("node %s has neither a group label nor a Host", name)
         return parse_node(document, self._host_groups)
 
 

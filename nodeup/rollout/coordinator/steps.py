@@ -145,6 +145,9 @@ def _decide_unsuccessful_task(
     if status.phase.is_final:
         details = () if seen.result is None else seen.result.details
         message = f"{_FAILURES[status.phase]}: {status.message or 'no reason given'}"
+        if status.phase is TaskPhase.ROLLED_BACK and active.reboots and not rollout.reboot:
+            advice = "reboot the node, because the change needed a reboot and the rollback does not repeat it"
+            return Fail(message, (advice, *details), is_unhealthy=True)
         return Fail(message, details, is_unhealthy=is_applying and status.phase is TaskPhase.FAILED)
     # A node that rolls back waits for its health twice: with the new configuration, and with the old one.
     timeout = WORK_TIMEOUT + (2 * rollout.health_timeout if is_applying else WORK_TIMEOUT)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from agents.clouds.aws_instances import fetch_instance_groups
+from agents.clouds.select import fetch_aws_instance_groups
 from agents.errors import AgentError, NotFoundError
 from agents.kube.api import KubeApi
 from nodeup.rollout.objects.nodes import GROUP_LABEL, ClusterNode
@@ -52,7 +52,7 @@ def _fetch_aws_groups(cluster: str, spec: Section, environment: Mapping[str, str
     if not (region := next((match[0] for match in matches if match), "")):
         return {}
     try:
-        return fetch_instance_groups(region, cluster, environment)
+        return fetch_aws_instance_groups(region, cluster, environment)
     except AgentError as error:
         log.warning("cannot look up the instance groups of Nodes without the label %s: %s", GROUP_LABEL, error)
         return {}

@@ -137,13 +137,25 @@ def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str
             "run kops update cluster --yes, or remove the node if its group was deleted",
         )
     if is_up_to_date(node, group, rollout):
-        return None
+        return _explain_damage(node)
     if node.group in karpenter:
         return (
             f"Karpenter manages instance group {node.group}, and replaces its nodes when their user data changes",
             "wait for Karpenter, or delete the node's NodeClaim",
         )
     return None if _is_available(node, group) else ("the node is not Ready", NOT_READY_FIX)
+
+
+def _explain_damage(node: ClusterNode) -> tuple[str, str] | None:
+    """Return the reason and the fix for a node that needs no update, but that an earlier rollout may have broken."""
+    if node.is_cordoned_by_rollout:
+        return ("a rollout failed on the node and left it cordoned", "check the node, then run kubectl uncordon NODE")
+    if not node.is_available and node.applied is not None and node.applied.rollout:
+        return (
+            "the node has its configuration from a rollout, but is not Ready or has no network",
+            "if that configuration is the cause, restore the previous spec and roll it out; otherwise repair the node",
+        )
+    return None
 
 
 def _guess_group(node: ClusterNode) -> str:

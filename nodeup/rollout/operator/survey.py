@@ -13,7 +13,7 @@ from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import KubeApi
 from agents.stores.url import open_blob
 from nodeup.load import PARALLEL_READS
-from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain
+from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain, note_outdated_addons
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import Rollout
 from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems
@@ -56,7 +56,7 @@ def survey_cluster(
     """Read the `requested` groups, or all if it is empty. `source` is the cluster's directory in the state store."""
     edited, completed = (_read_object(f"{source}/{key}", environment) for key in ("config", "cluster-completed.spec"))
     found = find_missing_groups(cluster, (completed or edited).section("spec"), nodes, environment)
-    nodes = tuple(replace(node, group=found.get(node.name, node.group)) for node in nodes)
+    nodes = tuple(replace(node, group=found.get(node.name, node.group)) for node in note_outdated_addons(api, nodes))
     groups = read_groups(source, cluster, select_group_names(requested, nodes), environment, api=api)
     return Survey(
         groups=groups,

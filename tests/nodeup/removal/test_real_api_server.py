@@ -184,9 +184,12 @@ def test_worker_is_removed_after_plan_and_timeout_once_its_budget_allows(cluster
     assert "has no Node, Host or certificate renewal request" in cluster.run("worker", *YES)
 
 
-def test_pods_of_dead_node_do_not_block_removal(cluster: Cluster) -> None:
+def test_budget_blocks_removal_until_node_has_been_down_for_minutes(cluster: Cluster) -> None:
     cluster.add_node("dead", ready=False)
     cluster.add_pod("stuck", "dead", protected=True)
+    assert "disruption budget" in cluster.run("dead", *YES, "--drain-timeout", "0s", code=ExitCode.TIMEOUT)
+    condition = {"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"}
+    cluster.api.patch(f"{NODES}/dead/status", {"status": {"conditions": [condition]}})
 
     cluster.run("dead", *YES, "--drain-timeout", "0s")
 

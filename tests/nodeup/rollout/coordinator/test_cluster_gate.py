@@ -336,3 +336,12 @@ def test_labels_and_taints_reach_only_the_nodes_that_keep_the_configuration() ->
     assert updated["metadata"]["labels"].keys() ^ rolled_back["metadata"]["labels"].keys() == {"old", "new"}
     assert updated["spec"]["taints"] == [taints[1], {"key": "gpu", "value": "a", "effect": "NoSchedule"}]
     assert rolled_back["spec"]["taints"] == taints
+
+
+def test_node_stays_cordoned_if_it_rolls_back_a_change_that_needed_a_reboot() -> None:
+    simulation = Simulation({"web": (1, "1")})
+    simulation.agents.preview = Preview(reboot_reasons=("kube-proxy's mode changes",))
+    simulation.agents.failures["web-0", TaskKind.APPLY] = TaskPhase.ROLLED_BACK
+
+    assert "reboot the node" in simulation.run().failure.details[1]
+    assert simulation.nodes["web-0"].is_cordoned
