@@ -10,10 +10,9 @@ from contextlib import suppress
 from typing import Any
 
 from tests.aws.kubernetes_api import ApiError, KubernetesApi
-from tests.aws.region.account import REGION, Account, get_tags
+from tests.aws.region.account import REGION, Account
 from tests.machines.harness.network import Network
 
-_GROUP = "kops.k8s.io/instancegroup"
 _UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 
 
@@ -46,8 +45,6 @@ class CloudController:
         ]
         node = self._api.request("PATCH", f"{path}/status", {"status": {"addresses": addresses}})
         labels = {"topology.kubernetes.io/region": REGION, "topology.kubernetes.io/zone": instance.availability_zone}
-        # In a real cluster, kops-controller copies this tag.
-        labels[_GROUP] = get_tags(instance)[_GROUP]
         spec = {
             "providerID": f"aws:///{instance.availability_zone}/{instance.id}",
             "taints": [taint for taint in node["spec"].get("taints", ()) if taint["key"] != _UNINITIALIZED],

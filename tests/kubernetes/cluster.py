@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.kubernetes import addons
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
-from tests.kubernetes.joining import enroll_and_boot_worker, label_workers, route_pods
+from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
@@ -41,7 +41,6 @@ class Cluster:
         control_plane.wait_for_addons(addons.names())
         enroll_and_boot_worker(self.bed, control_plane, self.worker, lives=lives)
         self.wait_for_nodes()
-        label_workers(control_plane, [self.worker])
         route_pods(self.bed, control_plane, self.machines)
         self.wait_for_pod_responses()
 

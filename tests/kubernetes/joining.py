@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 from collections.abc import Iterable
 from datetime import timedelta
+from pathlib import Path
 
 from tests.kubernetes.control_plane import ControlPlane, get_nested
 from tests.machines.harness.bed import Bed
@@ -12,6 +15,7 @@ from tests.machines.harness.machine import Machine
 from tests.machines.harness.site import BUCKET, CLUSTER, S3_ENVIRONMENT
 
 GROUP = "nodes-main"
+_HOST_TYPE = Path(__file__).with_name("kops_hosts.yaml")
 
 
 def enroll_and_boot_worker(
@@ -19,6 +23,7 @@ def enroll_and_boot_worker(
 ) -> None:
     """Enroll new machines as `kops toolbox enroll` does, and boot them.
 
+    Each machine gets a Host object. Its Node has no group label, because kops-controller sets none on bare metal.
     A fake kops-controller runs on the control plane machine. `lives` is the lifetime of the certificates that it
     issues. None means kops' default.
     """
@@ -27,8 +32,16 @@ def enroll_and_boot_worker(
     store = f"s3://{BUCKET}/{CLUSTER}"
     controller = Controller(bed, cluster=CLUSTER, store=store, group=GROUP, environment=S3_ENVIRONMENT)
     controller.start(address, machine=control_plane.machine)
+    _apply(control_plane, _HOST_TYPE.read_text())
+    control_plane.kubectl("wait --for condition=Established crd/hosts.kops.k8s.io")
     for worker in workers:
-        controller.enroll(worker)
+        host = {
+            "apiVersion": "kops.k8s.io/v1alpha2",
+            "kind": "Host",
+            "metadata": {"name": worker.name, "namespace": "kops-system"},
+            "spec": {"instanceGroup": GROUP, "publicKey": controller.enroll(worker)},
+        }
+        _apply(control_plane, json.dumps(host))
     if lives is not None:
         controller.change(lives=lives.total_seconds())
     user_data = control_plane.site.user_data(group=GROUP)
@@ -38,15 +51,13 @@ def enroll_and_boot_worker(
         worker.boot(user_data=user_data, hosts={f"kops-controller.internal.{CLUSTER}": address})
 
 
-def label_workers(control_plane: ControlPlane, workers: Iterable[Machine]) -> None:
-    """Label each worker's Node with its instance group, as the real kops-controller does in a cloud."""
-    for worker in workers:
-        control_plane.kubectl(f"label node {worker.name} kops.k8s.io/instancegroup={GROUP}")
-
-
 def route_pods(bed: Bed, control_plane: ControlPlane, machines: Iterable[Machine]) -> None:
     """Route each node's pod range to its machine, as a cloud's route table does."""
     for machine in machines:
         subnet = get_nested(control_plane.get(f"node {machine.name}"), "spec", "podCIDR")
         assert isinstance(subnet, str), machine.name
         bed.network.route(subnet, machine.address)
+
+
+def _apply(control_plane: ControlPlane, manifest: str) -> None:
+    control_plane.kubectl(f"apply --server-side --filename - <<< {shlex.quote(manifest)}")

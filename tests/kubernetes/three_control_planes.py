@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.kubernetes import addons
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
-from tests.kubernetes.joining import enroll_and_boot_worker, label_workers, route_pods
+from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.kubernetes.steady_client import SteadyClient
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
@@ -51,7 +51,6 @@ class ThreeNodeCluster:
         for worker in self.workers:
             worker.wait_for_boot(400)
             first.wait_for_node(worker, within=400)
-        label_workers(first, self.workers)
         self.route_pods()
 
     def route_pods(self) -> None:

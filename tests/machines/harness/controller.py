@@ -59,11 +59,12 @@ class Controller:
         self._process.terminate()
         self._process.wait(20)
 
-    def enroll(self, machine: Machine) -> None:
-        """Give the machine a key and register it with the controller, as `kops toolbox enroll` does."""
+    def enroll(self, machine: Machine) -> str:
+        """Give the machine a key and register it, as `kops toolbox enroll` does. Return the public key as PEM."""
         public_key = install_machine_key(machine)
         machines = dict(self._known.get("machines", {}))
         self.change(machines={**machines, machine.name: {"publicKey": public_key, "instanceGroup": self._group}})
+        return public_key
 
     def change(self, **world: object) -> None:
         """Update the world file: `ready`, `answer`, `lives` or `machines` (tests/fakes/kops_controller_program.py)."""
