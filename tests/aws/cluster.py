@@ -6,6 +6,7 @@ Tests reach the cluster through the AWS APIs, the load balancer and open ports.
 from __future__ import annotations
 
 import ssl
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +16,7 @@ from typing import Any
 
 from cryptography import x509
 
+from agents.kube.node_annotations import parse_applied_configuration
 from agents.pki.keyset import Keyset
 from tests.aws.builtin_installation import BuiltinInstallation
 from tests.aws.cloud_controller import CloudController
@@ -27,21 +29,20 @@ from tests.aws.writer import Writer
 from tests.kubernetes.write_state_store import write_administrator, write_kubeconfig
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import HarnessError, eventually
+from tests.support.etcd_binaries import ROOT
 
 _KUBELET_PORT = 10250
 
 
 @contextmanager
-def running_cluster(executable: Path) -> Iterator[Cluster]:
+def running_cluster(executable: Path, kops: type[KopsInstallation] = KopsInstallation) -> Iterator[Cluster]:
     """Create the cluster and keep a client writing to it until the block exits.
 
-    The real kops creates the cluster if the KOPS environment variable is set.
+    If the KOPS environment variable is set, the installation `kops` creates the cluster with the real kops.
     """
     with Bed("aws") as bed, ExitStack() as stack:
         region = Region(bed)
-        installation = (
-            KopsInstallation(bed, region, executable) if KOPS else BuiltinInstallation(bed, region, executable, stack)
-        )
+        installation = kops(bed, region, executable) if KOPS else BuiltinInstallation(bed, region, executable, stack)
         stack.enter_context(region.running())
         s3 = region.client("s3")
         s3.create_bucket(Bucket=BUCKET, CreateBucketConfiguration={"LocationConstraint": REGION})
@@ -107,6 +108,26 @@ class Cluster:
 
         eventually(is_healthy, within=within, what="all nodes to be Ready", every=2)
         self.installation.validate()
+
+    def nodeup(self, *words: str, timeout: float = 600) -> subprocess.CompletedProcess[str]:
+        """Run nodeup on the operator's workstation, and print its output."""
+        environment = {
+            "KOPS_STATE_STORE": f"s3://{BUCKET}",
+            "KUBECONFIG": str(self.kubeconfig),
+            "PYTHONPATH": str(ROOT),
+        }
+        result = self.region.run(ROOT / ".venv/bin/nodeup", *words, environment=environment, timeout=timeout)
+        print(f"\n$ nodeup {' '.join(words)}\n{result.stdout}{result.stderr}", flush=True)
+        return result
+
+    def wait_for_reports(self) -> None:
+        """Wait until every node has reported its configuration. A rollout skips the nodes that have not."""
+        eventually(
+            lambda: (nodes := self.nodes()) and all(map(parse_applied_configuration, nodes.values())),
+            within=120,
+            what="all nodes to report their configuration",
+            every=1,
+        )
 
     def kubelet_certificate(self, instance: Any) -> x509.Certificate | None:
         """Return the certificate that an instance's kubelet serves, or None if it does not listen."""

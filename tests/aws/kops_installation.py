@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from agents.codec.documents import dump_yaml
+from tests.aws import downloads
 from tests.aws.installation import (
     BUCKET,
     CLUSTER,
@@ -41,57 +42,64 @@ from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import host
 from tests.support.conda_forge import conda_forge
 
-KOPS, ECR_PROVIDER = os.environ.get("KOPS", ""), os.environ.get("ECR_CREDENTIAL_PROVIDER", "")
+KOPS = os.environ.get("KOPS", "")
 #: The executable paths that the addon manifests use as container commands.
 _IDLE_PROGRAMS = ("cluster-proportional-autoscaler", "bin/aws-ebs-csi-driver")
 
 
 class KopsInstallation:
     def __init__(self, bed: Bed, region: Region, executable: Path) -> None:
-        assert ECR_PROVIDER, "set ECR_CREDENTIAL_PROVIDER to the file whose hash is compiled into kops"
-        self._bed, self._region = bed, region
+        self._bed, self._region, self._executable = bed, region, executable
         self._web = serve_downloads(bed)
-        version = host(KOPS, "version", "--short").stdout.split()[-1]
+        self._kops = downloads.copy_kops_without_hashes(Path(KOPS), bed.directory)
         (self._web / "channel").write_text(CHANNEL)
-        kops_files.write_base(self._web / version, version, executable, region.ca_file)
         kops_files.write_runtime(self._web)
         #: The version that the cluster is created with, and the one that it is upgraded to.
         self.versions = kubernetes_version(older_kubernetes_programs()), kubernetes_version()
-        for programs, kubernetes in zip(
-            (older_kubernetes_programs(), kubernetes_programs()), self.versions, strict=True
-        ):
-            kops_files.write_kubernetes(self._web / f"v{kubernetes}", programs)
+        self._programs = dict(zip(self.versions, (older_kubernetes_programs(), kubernetes_programs()), strict=True))
+        region.endpoint.files |= downloads.list_files(self._programs)
+        self._pushed: set[str] = set()
         self._crane = conda_forge(CACHE / "crane", ("crane",)) / "bin/crane"
         bed.network.serve(self._crane, "registry", "serve", "--address", REGISTRY, log="registry.log")
-        self._environment = {
+        #: The environment variables of every kops command.
+        self.environment = {
             "KOPS_STATE_STORE": f"s3://{BUCKET}",
             "KOPS_CLUSTER_NAME": CLUSTER,
-            "KOPS_BASE_URL": f"{WEB}/{version}",
             **plugin_variables(self._web),
         }
+        self.use_release(host(KOPS, "version", "--short").stdout.split()[-1])
 
     def create(self) -> None:
-        self.kops(
-            "create", "cluster", "--cloud=aws", "--dns=none", "--networking=kubenet", f"--zones={','.join(ZONES)}",
-            f"--control-plane-zones={ZONES[0]}", "--node-count=1", f"--network-cidr={VPC_CIDR}",
-            f"--image={ACCOUNT}/{IMAGE_NAME}", f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}",
-            f"--channel={WEB}/channel", f"--kubernetes-version={WEB}/v{self.versions[0]}",
-        )  # fmt: skip
-        with self._editing("cluster") as spec:
-            fit_spec(spec, self._web)
-            spec["containerd"]["registryMirrors"]["public.ecr.aws"] = [f"http://{REGISTRY}"]
-            for etcd in spec["etcdClusters"]:
-                etcd["etcdMembers"][0]["volumeSize"] = VOLUME_GIB
-        with self._editing("instancegroup", CONTROL_PLANE_GROUP) as spec:
+        self.create_spec(workers=1)
+        with self.editing("instancegroup", CONTROL_PLANE_GROUP) as spec:
             spec["hooks"] = [CONTROL_PLANE_HOOK]
-        with self._editing("instancegroup", WORKER_GROUP) as spec:
+        with self.editing("instancegroup", WORKER_GROUP) as spec:
             volume = {"device": EXTRA_DEVICE, "size": VOLUME_GIB, "encrypted": True}
             spec |= {"hooks": [WORKER_HOOK], "volumes": [volume], "volumeMounts": [EXTRA_MOUNT]}
         self.update()
 
+    def create_spec(self, *, workers: int) -> None:
+        """Run `kops create cluster`, which spreads the workers over one instance group per zone."""
+        self.kops(
+            "create", "cluster", "--cloud=aws", "--dns=none", "--networking=kubenet", f"--zones={','.join(ZONES)}",
+            f"--control-plane-zones={ZONES[0]}", f"--node-count={workers}", f"--network-cidr={VPC_CIDR}",
+            f"--image={ACCOUNT}/{IMAGE_NAME}", f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}",
+            f"--channel={WEB}/channel", f"--kubernetes-version={self.versions[0]}",
+        )  # fmt: skip
+        with self.editing("cluster") as spec:
+            fit_spec(spec, self._web)
+            spec["containerd"]["registryMirrors"]["public.ecr.aws"] = [f"http://{REGISTRY}"]
+            for etcd in spec["etcdClusters"]:
+                etcd["etcdMembers"][0]["volumeSize"] = VOLUME_GIB
+
+    def use_release(self, version: str) -> None:
+        """Publish kops' images under this version, and use them from now on. kops takes its version from the URL."""
+        kops_files.write_base(self._web / version, version, self._executable, self._region.ca_file)
+        self.environment["KOPS_BASE_URL"] = f"{WEB}/{version}"
+
     def change_configuration(self) -> None:
         for group in (CONTROL_PLANE_GROUP, WORKER_GROUP):
-            with self._editing("instancegroup", group) as spec:
+            with self.editing("instancegroup", group) as spec:
                 del spec["hooks"]
         self.update()
 
@@ -104,7 +112,7 @@ class KopsInstallation:
         This follows kops' guide "Moving from a single master to multiple HA masters".
         """
         template = json.loads(self.kops("get", "instancegroup", CONTROL_PLANE_GROUP, "--output=json"))
-        with self._editing("cluster") as spec:
+        with self.editing("cluster") as spec:
             for zone in ZONES[1:]:
                 group = copy.deepcopy(template)
                 group["metadata"]["name"] = name = f"control-plane-{zone}"
@@ -116,32 +124,29 @@ class KopsInstallation:
 
     def upgrade_kubernetes(self) -> None:
         """Upgrade to the next minor version by replacing every instance, control planes first."""
-        with self._editing("cluster") as spec:
-            spec["kubernetesVersion"] = f"{WEB}/v{self.versions[1]}"
-        self.update()
+        with self.editing("cluster") as spec:
+            spec["kubernetesVersion"] = self.versions[1]
+        # Without this flag, kops keeps the workers at the version that the control plane is running.
+        self.update("--ignore-kubelet-version-skew")
         self.kops("rolling-update", "cluster", "--yes", timeout=2400)
 
-    def update(self) -> None:
-        """Publish the files and images that the cluster downloads, then run `kops update cluster --yes`."""
-        assets = json.loads(self.kops("get", "assets", "--output=json"))
-        for file in assets["files"]:
-            if "ecr-credential-provider" in file["download"]:
-                self._region.endpoint.files[file["download"].removeprefix("https://")] = Path(ECR_PROVIDER).read_bytes()
-        for image in assets["images"]:
-            self._push(image["canonical"])
-        # Without the last flag, kops gives workers the version that the control plane is running, and downloads it from
-        # dl.k8s.io instead of the test's server.
-        self.kops("update", "cluster", "--yes", "--admin", "--ignore-kubelet-version-skew")
+    def update(self, *options: str) -> None:
+        """Publish the images that the cluster pulls, then run `kops update cluster --yes`."""
+        images = {image["canonical"] for image in json.loads(self.kops("get", "assets", "--output=json"))["images"]}
+        for reference in images - self._pushed:
+            self._push(reference)
+        self._pushed |= images
+        self.kops("update", "cluster", "--yes", "--admin", *options)
 
     def kops(self, *words: object, timeout: float = 660) -> str:
-        result = self._region.run(KOPS, *words, environment=self._environment, timeout=timeout)
+        result = self._region.run(self._kops, *words, environment=self.environment, timeout=timeout)
         assert result.returncode == 0, (
             f"kops {' '.join(map(str, words))}: {result.stdout[-3000:]}\n{result.stderr[-6000:]}"
         )
         return result.stdout
 
     @contextmanager
-    def _editing(self, *kind_and_name: str) -> Iterator[dict[str, Any]]:
+    def editing(self, *kind_and_name: str) -> Iterator[dict[str, Any]]:
         """Yield the spec of a kops object, and store the changes as `kops edit` does."""
         document = json.loads(self.kops("get", *kind_and_name, "--output=json"))
         yield document["spec"]
@@ -155,14 +160,14 @@ class KopsInstallation:
     def _push(self, reference: str) -> None:
         """Put an image into the registry mirror. Addons get a program that only passes their health checks."""
         name, _, digest = re.sub(r"^[^/]+", REGISTRY, reference).partition("@")
-        if "/kops/" in name or name.rpartition("/")[2].startswith("kube-"):
+        if "/kops/" in name:
             return  # Nodes download these images as archives.
         assert not digest, f"cannot serve {reference}, which is pinned to a digest"
         members = {"idle": stand_ins(), **dict.fromkeys(_IDLE_PROGRAMS, "/idle")}
         archive = self._bed.directory / "image.tar"
         save(
             archive,
-            kops_files.image(reference)
+            kops_files.image(reference, self._programs.get(name.rpartition(":v")[2]))
             or Image(reference=reference, file=archive.name, entry_point="/idle", members=members),
         )
         host(self._crane, "push", archive, name, "--insecure")

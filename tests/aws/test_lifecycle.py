@@ -125,23 +125,15 @@ def test_replacement_control_plane_node_attaches_existing_etcd_volumes(cluster: 
 def test_rollout_updates_the_worker_that_kept_its_old_configuration(cluster: Cluster) -> None:
     """The control-plane node has been replaced since the configuration changed, so it is up to date."""
     (worker,) = cluster.instances(WORKER_GROUP)
-    environment = {"KOPS_STATE_STORE": f"s3://{BUCKET}", "KUBECONFIG": str(cluster.kubeconfig)}
-    nodeup = partial(cluster.region.run, ROOT / ".venv/bin/nodeup", environment=environment, timeout=600)
-    eventually(
-        lambda: all(map(parse_applied_configuration, cluster.nodes().values())),
-        within=120,
-        what="both nodes to report their configuration",
-        every=1,
-    )
+    cluster.wait_for_reports()
     old = parse_applied_configuration(cluster.nodes()[worker.id])
 
-    result = nodeup("rollout", "--yes", "--cluster", CLUSTER)
+    result = cluster.nodeup("rollout", "--yes", "--cluster", CLUSTER, "--soak", "2s")
 
-    print(result.stdout, result.stderr)
     assert result.returncode == 0
     assert re.findall(r"(\S+): updated", result.stdout + result.stderr) == [worker.id]
     assert parse_applied_configuration(cluster.nodes()[worker.id]).revision != old.revision
-    assert "All nodes are up to date" in nodeup("rollout").stdout
+    assert "All nodes are up to date" in cluster.nodeup("rollout").stdout
     assert_healthy(cluster)
 
 

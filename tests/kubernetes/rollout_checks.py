@@ -10,7 +10,7 @@ from tests.kubernetes.workstation import Edit, Workstation
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.site import CLUSTER
 
-APPROVE = ("rollout", "--yes", "--cluster", CLUSTER)
+APPROVE = ("rollout", "--yes", "--cluster", CLUSTER, "--soak", "2s")
 _PROGRAMS = ("kubelet", "containerd", "etcd", "kube-apiserver", "kube-proxy", "hello")
 
 

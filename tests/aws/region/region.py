@@ -32,8 +32,8 @@ from tests.machines.harness.shell import eventually
 #: The VPC must use the address range of the test bed's bridge.
 VPC_CIDR = f"{PREFIX}.0/24"
 IMAGE_ID, IMAGE_NAME = "ami-0123456789abcdef0", "debian-12-amd64"
-#: The host from which kops downloads the ECR credential provider. `Endpoint.files` can serve files for this host.
-ARTIFACTS_HOST = "artifacts.k8s.io"
+#: The hosts of the ECR credential provider and of Kubernetes releases. `Endpoint.files` can serve files for them.
+DOWNLOAD_HOSTS = ("artifacts.k8s.io", "dl.k8s.io")
 
 
 class Region:
@@ -67,7 +67,7 @@ class Region:
             self._register_image()
             stack.enter_context(serve_dns(GATEWAY, self._lookup))
             stack.enter_context(
-                serve_http(GATEWAY, 443, self.endpoint.respond, tls_context(self._authority, GATEWAY, ARTIFACTS_HOST))
+                serve_http(GATEWAY, 443, self.endpoint.respond, tls_context(self._authority, GATEWAY, *DOWNLOAD_HOSTS))
             )
             stack.enter_context(serve_http(metadata.ADDRESS, 80, metadata.MetadataService(self.account).respond))
             for service in (self.balancers, self.hypervisor):
@@ -121,7 +121,7 @@ class Region:
     def _lookup(self, name: str) -> list[str]:
         if addresses := self.balancers.addresses(name):
             return addresses
-        if name.endswith(".amazonaws.com") or name == ARTIFACTS_HOST:
+        if name.endswith(".amazonaws.com") or name in DOWNLOAD_HOSTS:
             return [GATEWAY]
         return [instance.private_ip for instance in self.account.instances() if instance.private_dns_name == name]
 
