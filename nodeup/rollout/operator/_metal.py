@@ -20,7 +20,7 @@ from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.operator._metal_addons import (
     CHANNEL,
     CONTROLLER_ADDON,
-    Addon,
+    Addons,
     compare_addons,
     needs_state_store,
     parse_kops_variables,
@@ -86,33 +86,30 @@ def generate_configs(cluster: MetalCluster, boots: Sequence[BootConfig]) -> dict
 
 
 def _generate_control_planes(
-    cluster: MetalCluster, boots: Sequence[BootConfig], addons: Sequence[Addon]
+    cluster: MetalCluster, boots: Sequence[BootConfig], addons: Addons
 ) -> dict[str, NodeConfig]:
     if not boots:
         return {}
     store, environment = cluster.store, dict(cluster.environment)
-    for key in (addon.key for addon in addons if addon.name == CONTROLLER_ADDON):
+    if key := addons.manifests.get(CONTROLLER_ADDON):
         environment |= parse_kops_variables(store.read(key), where=f"{store.url}/{key}")
     configs = {boot.instance_group: generate_control_plane_config(store.url, boot, environment) for boot in boots}
     revisions = {group: compute_revision(config) for group, config in configs.items()}
     nodes = (node for node in list_nodes(cluster.api) if node.group in revisions)
     is_newly_enrolled = all(node.applied and node.applied.revision == revisions[node.group] for node in nodes)
-    if not needs_state_store(addons, enrolled_base=ENROLLED_CONFIG_BASE, is_newly_enrolled=is_newly_enrolled):
+    base = boots[0].config_base
+    if not needs_state_store(addons, config_base=base, is_newly_enrolled=is_newly_enrolled):
         return configs
     return {
-        group: switch_to_state_store(
-            config, enrolled_base=ENROLLED_CONFIG_BASE, config_base=boots[0].config_base, read=store.read
-        )
+        group: switch_to_state_store(config, enrolled_base=ENROLLED_CONFIG_BASE, config_base=base, read=store.read)
         for group, config in configs.items()
     }
 
 
-def _request_workers(
-    cluster: MetalCluster, boots: Sequence[BootConfig], addons: Sequence[Addon]
-) -> dict[str, NodeConfig]:
+def _request_workers(cluster: MetalCluster, boots: Sequence[BootConfig], addons: Addons) -> dict[str, NodeConfig]:
     if not boots:
         return {}
-    if not any(addon.name == CONTROLLER_ADDON and addon.is_applied for addon in addons):
+    if CONTROLLER_ADDON in addons.pending:
         raise _OutdatedControllerError("the control plane has not applied its version from the state store")
     if not _has_current_pods(none_on_error(NotFoundError, lambda: cluster.api.get(_CONTROLLER_PATH)) or {}):
         raise _OutdatedControllerError("not all of its pods are up to date")

@@ -6,7 +6,7 @@ after an addon has changed makes the control plane read the addons from the stat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
 from agents.codec.documents import as_mapping, load_json, load_yaml, load_yaml_all
@@ -16,6 +16,7 @@ from nodeup.spec.section import Section
 #: The key of the list of addons, in the state store and in an enrolled machine's copy.
 CHANNEL = "addons/bootstrap-channel.yaml"
 CONTROLLER_ADDON = "kops-controller.addons.k8s.io"
+_ANNOTATION_PREFIX = "addons.k8s.io/"
 _CHANNELS_MANIFEST = "manifests/channels/kops-channels.yaml"
 #: The variables that `kops update cluster` passes on to kops-controller because they affect a node's configuration.
 #: Source: kops upup/pkg/fi/cloudup/template_functions.go, KopsControllerEnv.
@@ -23,48 +24,46 @@ _KOPS_VARIABLES = ("KOPS_BASE_URL", "KOPS_RUN_TOO_NEW_VERSION")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Addon:
-    """An addon in the state store, and its state in the cluster."""
+class Addons:
+    """The addons in the state store, compared with the cluster."""
 
-    name: str
-    #: The key of the addon's manifest in the state store.
-    key: str
-    #: True if the cluster has the state store's version.
-    is_applied: bool
-    #: The URL of the channel from which the cluster got its version, or "" if it has none.
-    applied_from: str
+    #: The key of each addon's manifest in the state store, by name.
+    manifests: Mapping[str, str]
+    #: The addons of which the cluster has another version, or none.
+    pending: frozenset[str]
+    #: The URLs of the channels from which the cluster got its addons.
+    sources: frozenset[str]
 
 
-def compare_addons(channel: Section, namespace: Section) -> tuple[Addon, ...]:
-    """Return the channel's addons. kops records the applied versions in the annotations of kube-system, `namespace`.
+def compare_addons(channel: Section, namespace: Section) -> Addons:
+    """Compare a channel with the applied versions, which are in the annotations of `namespace`, kube-system.
 
     Source: kops channels/pkg/channels/channel_version.go.
     """
-    annotations = namespace.section("metadata").text_map("annotations")
+    applied = {
+        key.removeprefix(_ANNOTATION_PREFIX): as_mapping(load_json(text, where=key), where=key)
+        for key, text in namespace.section("metadata").text_map("annotations").items()
+        if key.startswith(_ANNOTATION_PREFIX)
+    }
+    desired = {addon.text("name"): addon for addon in channel.section("spec").sections("addons")}
+    return Addons(
+        manifests={name: f"addons/{addon.text('manifest')}" for name, addon in desired.items()},
+        pending=frozenset(
+            name
+            for name, addon in desired.items()
+            if any(applied.get(name, {}).get(field, "") != addon.text(field) for field in ("id", "manifestHash"))
+        ),
+        sources=frozenset(str(version.get("channel")) for version in applied.values()),
+    )
 
-    def compare(desired: Section) -> Addon:
-        where = f"addons.k8s.io/{desired.text('name')}"
-        applied = Section(where, as_mapping(load_json(annotations.get(where, "{}"), where=where), where=where))
-        return Addon(
-            name=desired.text("name"),
-            key=f"addons/{desired.text('manifest')}",
-            is_applied=all(applied.text(field) == desired.text(field) for field in ("id", "manifestHash")),
-            applied_from=applied.text("channel"),
-        )
 
-    return tuple(map(compare, channel.section("spec").sections("addons")))
-
-
-def needs_state_store(addons: Iterable[Addon], *, enrolled_base: str, is_newly_enrolled: bool) -> bool:
+def needs_state_store(addons: Addons, *, config_base: str, is_newly_enrolled: bool) -> bool:
     """Return True if the control plane's copy of the addons may be outdated.
 
     An addon that came from the state store is newer than the copy, unless the machines were enrolled again since.
     `is_newly_enrolled` is True if they run exactly what kops would enroll now.
     """
-    return any(
-        not addon.is_applied or not (is_newly_enrolled or addon.applied_from.startswith(enrolled_base))
-        for addon in addons
-    )
+    return bool(addons.pending) or (_locate_channel(config_base) in addons.sources and not is_newly_enrolled)
 
 
 def switch_to_state_store(
@@ -75,7 +74,7 @@ def switch_to_state_store(
     if manifest := document.text("channelsManifest"):
         return replace(config, manifests={**config.manifests, manifest: read(_CHANNELS_MANIFEST)})
     # Up to kops 1.35, the configuration itself lists the channel.
-    copy, original = (f"{base.rstrip('/')}/{CHANNEL}".encode() for base in (enrolled_base, config_base))
+    copy, original = (_locate_channel(base).encode() for base in (enrolled_base, config_base))
     return replace(config, content=config.content.replace(copy, original))
 
 
@@ -89,3 +88,7 @@ def parse_kops_variables(manifest: bytes, *, where: str) -> dict[str, str]:
         for variable in container.sections("env")
         if variable.text("name") in _KOPS_VARIABLES
     }
+
+
+def _locate_channel(base: str) -> str:
+    return f"{base.rstrip('/')}/{CHANNEL}"
