@@ -60,7 +60,9 @@ def check_etcd_member(unit: str, status: AgentStatus | None, *, started: datetim
     member = status.details.get("member")
     if status.state not in {"running", "degraded"}:
         reason = status.waiting[0].reason if status.waiting else status.message
-        return Check(name=name, problem=f"is not serving: {reason}", log_source=unit)
+        failures = member.get("restarts", 0) if isinstance(member, dict) else 0
+        exits = frozenset(f"{unit}/{number}" for number in range(failures))
+        return Check(name=name, problem=f"is not serving: {reason}", exits=exits, log_source=unit)
     return Check(name=name, instance=str(member.get("pid")) if isinstance(member, dict) else "", log_source=unit)
 
 

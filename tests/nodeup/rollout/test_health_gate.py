@@ -148,6 +148,12 @@ def test_etcd_member_must_serve_according_to_the_running_manager(state: str, age
     assert (check.name, not check.problem) == ("etcd main", is_healthy)
 
 
+def test_failed_starts_of_etcd_count_as_crashes() -> None:
+    status = AgentStatus(agent="etcd-manager@main", state="starting", updated=NOW, details={"member": {"restarts": 3}})
+
+    assert len(rules.check_etcd_member("etcd-manager@main.service", status, started=NOW, now=NOW).exits) == 3
+
+
 @pytest.mark.parametrize(
     ("exit_code", "code", "members", "listing_exit_code", "may_stop"),
     [

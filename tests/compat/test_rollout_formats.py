@@ -1,0 +1,83 @@
+"""Exchange the documents of a rollout with 0.3.0 (format version 3), whose agents take part in their own upgrade."""
+
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
+from agents.host.local import LocalHost
+from nodeup.bootstrap.approved import APPROVED_FILE, read_approval
+from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
+from nodeup.rollout.objects.task import TaskKind
+from tests.fakes.rollout_simulation import Simulation
+from tests.support.released import RELEASES, unpack_released
+
+
+@pytest.fixture(scope="module")
+def run_released(tmp_path_factory):
+    """Return a function that runs Python code with the modules of 0.3.0, and returns its output."""
+    source = unpack_released(tmp_path_factory.mktemp("released") / "source", RELEASES[2])
+
+    def run(code, stdin=b""):
+        environment = os.environ | {"PYTHONPATH": str(source)}
+        command = [sys.executable, "-c", f"import sys, nodeup; assert {str(source)!r} in nodeup.__file__\n{code}"]
+        return subprocess.run(
+            command, cwd=source, env=environment, input=stdin, stdout=subprocess.PIPE, check=True
+        ).stdout
+
+    return run
+
+
+def test_rollout_that_the_release_started_is_completed(run_released):
+    content = run_released("""
+from agents.codec.versioned_json import dump_versioned_json
+from tests.fakes.rollout_simulation import Simulation
+rollout = Simulation({"web": (2, "1")}, reboot=True).run(lambda r: r.active and r.active[0].cordoned)
+sys.stdout.buffer.write(dump_versioned_json("Rollout", rollout))
+""")
+    stored = load_versioned_json("Rollout", Rollout, content, where="sample")
+    simulation = Simulation({"web": (2, "1")})
+
+    simulation.change(lambda *_: stored)
+
+    assert [(node.step, node.uid) for node in stored.active] == [(NodeStep.DRAINING, simulation.nodes["web-0"].uid)]
+    assert (simulation.run().phase, simulation.list_leftovers()) == (RolloutPhase.COMPLETE, [])
+    assert [task.reboot for task in simulation.agents.started if task.kind is TaskKind.APPLY] == [True, True]
+
+
+def test_release_reads_a_record_that_the_health_gate_stopped(run_released):
+    simulation = Simulation({"web": (2, "1")}, soak_time=timedelta(minutes=1))
+    simulation.run()
+    simulation.api.delete("/api/v1/nodes/web-0")
+    rollout = replace(simulation.run(), left_out=("a group",))
+
+    output = run_released(
+        """
+from agents.codec.versioned_json import load_versioned_json
+from nodeup.rollout.objects.record import Rollout
+print(load_versioned_json("Rollout", Rollout, sys.stdin.buffer.read(), where="record").failure.message)
+""",
+        dump_versioned_json("Rollout", rollout),
+    )
+
+    assert output == b"node web-0 was deleted after its change\n"
+
+
+def test_configuration_that_the_release_approved_is_read(run_released, tmp_path):
+    run_released(f"""
+from pathlib import Path
+from agents.host.local import LocalHost
+from nodeup.bootstrap.approved import APPROVED_FILE, Approval, ConfigOrigin, write_approval
+from nodeup.bootstrap.messages import NodeConfig
+origin = ConfigOrigin(cluster="demo", instance_group="web", config_hash="hash")
+host = LocalHost(root=Path({str(tmp_path)!r}))
+write_approval(host, APPROVED_FILE, Approval(origin=origin, config=NodeConfig(content=b"a: 1")))
+""")
+
+    approval = read_approval(LocalHost(root=tmp_path), APPROVED_FILE)
+
+    assert (approval.origin.config_hash, approval.config.content) == ("hash", b"a: 1")
