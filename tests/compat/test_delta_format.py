@@ -25,4 +25,5 @@ def test_released_version_reads_delta_with_key_versions(tmp_path: Path, commit: 
     delta = encode_segment(DeltaSegment(cluster_id=1, first=7, last=7, changes=(change,), moments=moments))
     source = unpack_released(tmp_path / "released", commit)
     done = subprocess.run([sys.executable, "-c", READ_DELTA], input=delta, cwd=source, capture_output=True, check=False)
-    assert done.stdout == b"7 b'k' b'v' 9 False\n", done.stderr
+    has_key_versions = commit not in RELEASES[:2]
+    assert done.stdout.decode() == f"7 b'k' b'v' 9 {has_key_versions}\n", done.stderr

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
-from agents.host.local import LocalHost
+from agents.host.rooted import RootedHost
 from nodeup.bootstrap.approved import APPROVED_FILE, read_approval
 from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.task import TaskKind
@@ -70,14 +70,14 @@ print(load_versioned_json("Rollout", Rollout, sys.stdin.buffer.read(), where="re
 def test_configuration_that_the_release_approved_is_read(run_released, tmp_path):
     run_released(f"""
 from pathlib import Path
-from agents.host.local import LocalHost
+from agents.host.rooted import RootedHost
 from nodeup.bootstrap.approved import APPROVED_FILE, Approval, ConfigOrigin, write_approval
 from nodeup.bootstrap.messages import NodeConfig
 origin = ConfigOrigin(cluster="demo", instance_group="web", config_hash="hash")
-host = LocalHost(root=Path({str(tmp_path)!r}))
+host = RootedHost(Path({str(tmp_path)!r}))
 write_approval(host, APPROVED_FILE, Approval(origin=origin, config=NodeConfig(content=b"a: 1")))
 """)
 
-    approval = read_approval(LocalHost(root=tmp_path), APPROVED_FILE)
+    approval = read_approval(RootedHost(tmp_path), APPROVED_FILE)
 
     assert (approval.origin.config_hash, approval.config.content) == ("hash", b"a: 1")

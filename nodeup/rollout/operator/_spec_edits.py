@@ -50,6 +50,11 @@ def _find_additions(spec: Section, settings: Section) -> Iterator[str]:
     for name, section in (("taints", kubelet), ("sysctlParameters", settings), ("packages", settings)):
         if not set(spec.texts(name)) <= set(section.texts(name)):
             yield name
+    for name, copies in (("hooks", _list_group_hooks(settings)), ("fileAssets", settings.sections("FileAssets"))):
+        # kops drops an entry whose roles do not match.
+        entries = (entry for entry in spec.sections(name) if not entry.texts("roles"))
+        if not {_identify(entry) for entry in entries} <= set(map(_identify, copies)):
+            yield name
     for name, target in _MERGED_SECTIONS.items():
         for key, value in spec.section(name).fields.items():
             # kops omits some empty values.
@@ -65,7 +70,22 @@ def _find_removals(group: StoredGroup, settings: Section) -> Iterator[str]:
     for name, extra in (("nodeLabels", labels), ("taints", taints)):
         if any(not text.partition("/")[0].endswith(_GENERATED_DOMAINS) for text in extra):
             yield name
+    if len(_list_group_hooks(settings)) > len(spec.sections("hooks")):
+        yield "hooks"
     for name in ("sysctlParameters", "packages"):
         extra = set(settings.texts(name)).difference(spec.texts(name), cluster.texts(name))
         if any(text and not text.startswith("#") for text in extra):
             yield name
+
+
+def _list_group_hooks(settings: Section) -> tuple[Section, ...]:
+    """Return the first list of Hooks. The second one has the cluster's hooks."""
+    lists = settings.raw("Hooks")
+    return Section("Hooks[0]", {"hooks": lists[0] if isinstance(lists, list) and lists else None}).sections("hooks")
+
+
+def _identify(entry: Section) -> tuple[str, ...]:
+    """Return the main fields of a hook or a file asset."""
+    container = entry.section("execContainer")
+    texts = (entry.text(key) for key in ("name", "manifest", "path", "content"))
+    return (*texts, container.text("image"), *container.texts("command"))

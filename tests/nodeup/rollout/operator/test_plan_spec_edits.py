@@ -30,6 +30,8 @@ CONFIG = make_config(
         ({}, ()),
         ({"maxSize": 9}, ()),
         ({"nodeLabels": {"team": "b"}}, ("nodeLabels",)),
+        ({"hooks": [{"name": "a", "manifest": "b"}], "fileAssets": [{"name": "c"}]}, ("hooks", "fileAssets")),
+        ({"hooks": [{"name": "a", "roles": ["Master"]}]}, ()),
         ({"nodeLabels": None}, ("nodeLabels",)),
         ({"taints": None, "sysctlParameters": None}, ("taints", "sysctlParameters")),
         ({"kubelet": {"maxPods": 60}, "packages": ["nfs-common"]}, ("packages", "kubelet.maxPods")),
