@@ -154,6 +154,10 @@ class KopsSite:
         self.kops("replace", f"--filename={document}")
         self.kops("update", "cluster", CLUSTER, "--yes", "--admin")
 
+    def set_variable(self, name: str, value: str) -> None:
+        """Set an environment variable for all later commands."""
+        self._settings[name] = value
+
     def rollout(self, *words: str) -> tuple[int, str]:
         """Run `nodeup rollout` where kops runs, but without an SSH agent. Return its exit code and output."""
         environment = {name: value for name, value in self._settings.items() if name != "SSH_AUTH_SOCK"}

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from agents.exit_codes import ExitCode
 from nodeup.bootstrap.state import CONFIG_COPY
 from tests.kubernetes.control_plane import collect_diagnostics
 from tests.kubernetes.kops_site import CLUSTER, KopsSite
@@ -63,6 +64,7 @@ def test_real_kops_enrolls_bare_metal_machines_and_rollouts_update_them(executab
                 record(site, machines)
             roll_out_kubelet_setting(site, machines)
             roll_out_addon_and_etcd_setting(site, machines)
+            roll_out_kops_controller_before_workers(site, machines)
         except (AssertionError, HarnessError):
             print(*(collect_diagnostics(machine) for machine in machines), sep="\n")
             raise
@@ -93,6 +95,22 @@ def roll_out_addon_and_etcd_setting(site: KopsSite, machines: Sequence[Machine])
     assert code == 0, output
     assert "memory: 180Mi" in machines[0].run("kubectl --namespace kube-system get deployment coredns -o yaml").stdout
     assert "12345" in machines[0].run("for pid in $(pgrep -x etcd); do cat /proc/$pid/environ; done").stdout
+    assert_up_to_date(site, machines)
+
+
+def roll_out_kops_controller_before_workers(site: KopsSite, machines: Sequence[Machine]) -> None:
+    # kops copies this variable into kops-controller's DaemonSet.
+    site.set_variable("KOPS_RUN_TOO_NEW_VERSION", "2")
+    site.update_cluster(lambda spec: spec["kubelet"].update(logLevel=4))
+
+    code, output = site.rollout(*APPROVE)
+
+    assert (code, "the workers cannot be checked or updated yet" in output) == (ExitCode.FINDING, True), output
+    assert ["--v=4" in read_arguments(machine, "kubelet") for machine in machines] == [True, False, False]
+
+    eventually(lambda: site.rollout(*APPROVE)[0] == 0, within=400, what="a rollout of the workers", every=10)
+
+    assert all("--v=4" in read_arguments(machine, "kubelet") for machine in machines)
     assert_up_to_date(site, machines)
 
 

@@ -54,14 +54,11 @@ class MetalCluster:
 class _OutdatedControllerError(RefusedError):
     """kops-controller would generate a configuration that it replaces once it is updated."""
 
-    def __init__(self, cause: str) -> None:
+    def __init__(self, cause: str, fix: str = "roll out the control plane") -> None:
         super().__init__(
             f"the workers cannot be checked or updated yet: kops-controller generates their configuration, and {cause}",
             code="rollout-kops-controller",
-            hint=(
-                "roll out the control plane, then run nodeup rollout again; if the control plane is up to date, run "
-                "kubectl delete pod --namespace kube-system --selector k8s-app=kops-controller"
-            ),
+            hint=f"{fix}, then run nodeup rollout again",
         )
 
 
@@ -110,7 +107,10 @@ def _request_workers(cluster: MetalCluster, boots: Sequence[BootConfig], addons:
     if not boots:
         return {}
     if CONTROLLER_ADDON in addons.pending:
-        raise _OutdatedControllerError("the control plane has not applied its version from the state store")
+        raise _OutdatedControllerError(
+            "the control plane has not applied its version from the state store",
+            "roll out the control plane and wait a minute for it to apply the addons",
+        )
     if not _has_current_pods(none_on_error(NotFoundError, lambda: cluster.api.get(_CONTROLLER_PATH)) or {}):
         raise _OutdatedControllerError("not all of its pods are up to date")
     key = f"pki/private/{_CA}/keyset.yaml"
@@ -129,7 +129,10 @@ def _request_workers(cluster: MetalCluster, boots: Sequence[BootConfig], addons:
         )
         # kops-controller reads the spec for every request, but it reads its CA only at startup.
         if decode_node_config(boot, config).keypair_id(_CA) != ca.primary.id:
-            raise _OutdatedControllerError(f"it does not use the primary key of {_CA}")
+            raise _OutdatedControllerError(
+                f"it does not use the primary key of {_CA}",
+                "roll out the control plane and delete the pods of kops-controller",
+            )
     return configs
 
 
