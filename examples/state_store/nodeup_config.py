@@ -1,6 +1,6 @@
 """Build the nodeup configuration (nodeupconfig.yaml) and the boot configuration (kube_env.yaml) that points to it.
 
-Both match the files that kops writes for real clusters.
+Both match the files that kops generates. On bare metal kops stores no nodeupconfig.yaml, but the example does.
 """
 
 from __future__ import annotations

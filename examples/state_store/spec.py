@@ -1,6 +1,6 @@
 """Build the user's cluster spec (`config`), the completed spec (`cluster-completed.spec`) and the instance groups.
 
-The agents read none of these, but operators and other tools do. They match the files in real kops state stores.
+Nodes read none of these, but `nodeup rollout` and kops do. They match the files in real kops state stores.
 """
 
 from __future__ import annotations
