@@ -9,6 +9,7 @@ while not progress.is_complete:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
@@ -17,6 +18,8 @@ from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, 
 from agents.kube.api import ApiServerUnreachableError, KubeApi
 from agents.kube.pods import DrainProgress, Pod, plan_drain_pass, select_pods_to_evict
 from agents.kube.selectors import matches_selector
+
+_BUDGET_REFUSAL = re.compile("pod's disruption budget|more than one PodDisruptionBudget")
 
 
 def set_unschedulable(api: KubeApi, node: str, value: bool, *, uid: str = "") -> None:  # noqa: FBT001
@@ -45,7 +48,12 @@ def evict_pods(
 
 def _remove_pod(api: KubeApi, pod: Pod, ignored_budgets: Collection[str]) -> Pod | None:
     after = _evict_pod(api, pod)
-    if after is None or after.is_terminating or not _has_only_ignored_budgets(api, pod, ignored_budgets):
+    # Both of the API server's messages name the budget. A webhook's denial or a server error must not delete the pod.
+    if (
+        after is None
+        or not _BUDGET_REFUSAL.search(after.refusal)
+        or not _has_only_ignored_budgets(api, pod, ignored_budgets)
+    ):
         return after
     with suppress(NotFoundError):
         api.delete(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}", uid=pod.uid)

@@ -27,7 +27,7 @@ from nodeup.commands.machine_conf import read_unit_environment, read_unit_option
 from nodeup.commands.rollout_control import follow_to_end, print_status
 from nodeup.load import load_boot_config
 from nodeup.rollout.coordinator.node_cache import list_nodes
-from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, NodeStep, Rollout
+from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
 from nodeup.rollout.operator.agents_release import resolve_agents_release
@@ -81,10 +81,7 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
             label_nodes(api, proposal.survey, rollout)
             started = start_rollout(api, clock, rollout, proposal.survey.groups, replaces=previous)
             code = follow_to_end(arguments, api, clock, started)
-    # If the health gate stopped a rollout after its last node, an empty plan does not mean that the cluster is healthy.
-    is_unverified = not rollout.groups and stopped and stopped.failure and stopped.failure.step is NodeStep.FINISHING
-    is_incomplete = rollout.left_out or is_unverified
-    return ExitCode.FINDING if code is ExitCode.OK and is_incomplete else code
+    return ExitCode.FINDING if code is ExitCode.OK and rollout.left_out else code
 
 
 def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
@@ -134,7 +131,7 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():
-        plan = make_plan(api, clock, draft, survey, timeout=timeout)
+        plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
 
 

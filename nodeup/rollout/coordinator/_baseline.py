@@ -8,6 +8,7 @@ from datetime import datetime
 
 from nodeup.rollout.coordinator._gate import (
     Cluster,
+    check_workloads,
     count_unready_pods,
     find_new_problems,
     list_disrupted,
@@ -21,7 +22,7 @@ from nodeup.spec.boot import Role
 
 #: Limits for the size of the record. The first one covers the largest batch.
 _MAX_CHANGED_NODES = 100
-_MAX_EVICTED_WORKLOADS = 2000
+_MAX_WORKLOADS = 2000
 #: These workloads have no number of replicas to return to.
 _UNREPLICATED_KINDS = ("Job ", "Pod ")
 
@@ -30,18 +31,25 @@ def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> Healt
     """Measure the cluster if that is due, and forget the changed nodes that are being removed on purpose."""
     health, nodes = rollout.health, cluster.nodes
     changed = {name: entry for name, entry in health.changed.items() if _is_watched(rollout, cluster, name)}
+    unavailable = tuple(sorted(name for name, node in nodes.unhealthy.items() if not node.is_available))
+    if health.is_resumed:
+        damaged = dict(check_workloads(replace(rollout, active=()), cluster))
+        health = replace(health, damaged_workloads=tuple(damaged))
+        # The change of a worker does not explain why another node has failed in the meantime.
+        if not health.follows_control_plane:
+            health = replace(health, unavailable_nodes=tuple(name for name in unavailable if name not in changed))
     health = replace(health, changed=changed, is_resumed=False)
     if health.accepts_problems:
         for node in list_suspect_nodes(rollout, cluster):
             revision = "" if node.applied is None else node.applied.revision
             changed[node.name] = _describe(node, revision, list_node_problems(node, cluster.pods))
-        health = replace(health, measured=None, evicted={}, accepts_problems=False)
+        health = replace(health, measured=None, ready_pods={}, accepts_problems=False)
     if health.measured is not None:
         return health
     health = replace(health, measured=now)
     return replace(
         health,
-        unavailable_nodes=tuple(sorted(name for name, node in nodes.unhealthy.items() if not node.is_available)),
+        unavailable_nodes=unavailable,
         unready_pods=dict(count_unready_pods(replace(rollout, health=health), cluster)),
     )
 
@@ -51,27 +59,33 @@ def start_batch(rollout: Rollout, cluster: Cluster) -> HealthRecord:
     if list_disrupted(rollout):
         return rollout.health
     health, unready = rollout.health, count_unready_pods(rollout, cluster)
+    # Only a workload that the gate excuses can still be short of pods.
+    short = {name: count for name, count in health.ready_pods.items() if name in health.damaged_workloads}
     return replace(
         health,
         unavailable_nodes=tuple(name for name in health.unavailable_nodes if name in cluster.nodes.unhealthy),
         unready_pods={name: min(count, unready[name]) for name, count in health.unready_pods.items() if unready[name]},
-        evicted={},
+        ready_pods=short,
+        damaged_workloads=tuple(name for name, _ in check_workloads(rollout, cluster)),
     )
 
 
-def record_drain(health: HealthRecord, node: ClusterNode, cluster: Cluster) -> HealthRecord:
-    """Record how many pods are ready in each workload that the drain of a node will evict."""
-    evicted = dict(health.evicted)
+def record_workloads(health: HealthRecord, node: ClusterNode, cluster: Cluster) -> HealthRecord:
+    """Record how many pods are ready in each workload that the drain or the change of a node could affect."""
+    counts = dict(health.ready_pods)
     for pod in cluster.pods.list_on_node(node.name):
         is_replica = not (pod.is_bound_to_node or pod.workload.startswith(_UNREPLICATED_KINDS))
-        if is_replica and pod.is_ready and len(evicted) < _MAX_EVICTED_WORKLOADS:
-            evicted.setdefault(pod.workload, cluster.pods.ready[pod.workload])
-    return replace(health, evicted=evicted)
+        if is_replica and pod.is_ready and len(counts) < _MAX_WORKLOADS:
+            counts.setdefault(pod.workload, cluster.pods.ready[pod.workload])
+    return replace(health, ready_pods=counts)
 
 
 def record_change(health: HealthRecord, node: ClusterNode, group: GroupTarget, pods: PodIndex) -> HealthRecord:
     """Record that a node is about to be changed. Whatever problems it has now, it must be available afterwards."""
     known = list_node_problems(node, pods) if node.is_available else node.problems
+    if (earlier := health.changed.get(node.name)) is not None and earlier.uid == node.uid:
+        # The earlier change may have caused the other problems, so this one must fix them.
+        known = tuple(problem for problem in known if problem in earlier.known_problems)
     entry = _describe(node, group.revision, tuple(problem for problem in known if problem not in UNAVAILABLE_PROBLEMS))
     others = {name: item for name, item in health.changed.items() if name != node.name}
     return replace(

@@ -24,7 +24,7 @@ class ClusterPod:
     is_ready: bool
     is_critical: bool
     is_bound_to_node: bool
-    #: True if the pod has finished or is being deleted.
+    #: True if the pod is being deleted or has finished. A DaemonSet's failed pod is still meant to run.
     is_ending: bool
 
 
@@ -36,7 +36,7 @@ def parse_pod(pod: Mapping[str, Any]) -> ClusterPod:
         is_ready=is_pod_ready(pod),
         is_critical=pod["spec"].get("priorityClassName") in _CRITICAL_CLASSES,
         is_bound_to_node=is_bound_to_node(pod),
-        is_ending=has_finished(pod) or "deletionTimestamp" in pod["metadata"],
+        is_ending=(has_finished(pod) and not is_bound_to_node(pod)) or "deletionTimestamp" in pod["metadata"],
     )
 
 
@@ -49,7 +49,8 @@ class PodIndex:
         #: The number of pods of each workload, and how many of them are ready.
         self.total: Counter[str] = Counter()
         self.ready: Counter[str] = Counter()
-        self.unready_critical: dict[str, ClusterPod] = {}
+        #: The unready pods that are critical or bound to their node.
+        self.unready: dict[str, ClusterPod] = {}
 
     def list_on_node(self, name: str) -> Iterable[ClusterPod]:
         """Return the pods on a node."""
@@ -59,12 +60,12 @@ class PodIndex:
         """Record the new state of a pod. None means that it was deleted."""
         if (old := self._pods.pop(key, None)) is not None:
             del self._by_node[old.node][key]
-            self.unready_critical.pop(key, None)
+            self.unready.pop(key, None)
             self.total[old.workload] -= 1
             self.ready[old.workload] -= old.is_ready
         if pod is not None and not pod.is_ending:
             self._pods[key] = self._by_node[pod.node][key] = pod
             self.total[pod.workload] += 1
             self.ready[pod.workload] += pod.is_ready
-            if pod.is_critical and not pod.is_ready:
-                self.unready_critical[key] = pod
+            if (pod.is_critical or pod.is_bound_to_node) and not pod.is_ready:
+                self.unready[key] = pod

@@ -11,8 +11,15 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import assert_never
 
-from nodeup.rollout.coordinator._baseline import record_change, record_drain, refresh_baseline, start_batch
-from nodeup.rollout.coordinator._gate import Cluster, Problem, find_new_problems, find_problems, list_disrupted
+from nodeup.rollout.coordinator._baseline import record_change, record_workloads, refresh_baseline, start_batch
+from nodeup.rollout.coordinator._gate import (
+    Cluster,
+    Problem,
+    find_new_problems,
+    find_problems,
+    list_disrupted,
+    list_troubled_nodes,
+)
 from nodeup.rollout.coordinator._record_edits import (
     enter_step,
     record_failure,
@@ -32,6 +39,7 @@ from nodeup.rollout.coordinator.steps import (
     StepOutcome,
     Wait,
     decide_step,
+    is_repair,
     needs_reboot,
 )
 from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
@@ -77,7 +85,7 @@ def _pass_gate(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: d
         return replace(rollout, message="")
     if rollout.needs_rehearsal:
         return _start_rehearsal(rollout, cluster.nodes, now)
-    return _continue(rollout, cluster.nodes, gate, now)
+    return _continue(rollout, cluster, gate, now)
 
 
 def _wait_at_gate(rollout: Rollout, problems: Sequence[Problem], gate: GateObservation) -> Rollout:
@@ -87,9 +95,10 @@ def _wait_at_gate(rollout: Rollout, problems: Sequence[Problem], gate: GateObser
     return _wait_or_stop(rollout, decide_closed_gate(rollout, problems, gate), node=problems[0].node)
 
 
-def _continue(rollout: Rollout, nodes: NodeIndex, gate: GateObservation, now: datetime) -> Rollout:
+def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
     """Soak, start the next batch or finish. The gate is open, and no node is active."""
-    health, admission = rollout.health, admit_nodes(rollout, nodes, now)
+    health, troubled = rollout.health, list_troubled_nodes(cluster)
+    admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     if health.unsoaked_node and (admission.is_finished or health.unsoaked_group not in rollout.passed_canaries):
         if (outcome := decide_soak(rollout, gate)) is not None:
             return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
@@ -98,7 +107,7 @@ def _continue(rollout: Rollout, nodes: NodeIndex, gate: GateObservation, now: da
             passed_canaries=tuple(dict.fromkeys((*rollout.passed_canaries, health.unsoaked_group))),
             health=replace(health, unsoaked_node="", unsoaked_group=""),
         )
-        admission = admit_nodes(rollout, nodes, now)
+        admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     if admission.skipped:
         return _wait_or_stop(rollout, Fail(f"cannot update {'; '.join(admission.skipped)}"))
     for node in admission.nodes:
@@ -196,12 +205,13 @@ def _decide_outcome(
 def _disrupt_node(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
     """Enter Draining or Applying, and record what the gate must compare the cluster with afterwards."""
     node = cluster.nodes[active.name]
+    health = record_workloads(rollout.health, node, cluster)
     if step is NodeStep.APPLYING:
-        health = record_change(rollout.health, node, cluster.nodes.groups[active.group].target, cluster.pods)
-        return enter_step(replace(rollout, health=health), active, step, now)
-    # The cordon is recorded before it is set, so that any later coordinator lifts it.
-    active = replace(active, cordoned=not node.is_cordoned)
-    return enter_step(replace(rollout, health=record_drain(rollout.health, node, cluster)), active, step, now)
+        health = record_change(health, node, cluster.nodes.groups[active.group].target, cluster.pods)
+    else:
+        # The cordon is recorded before it is set, so that any later coordinator lifts it.
+        active = replace(active, cordoned=not node.is_cordoned)
+    return enter_step(replace(rollout, health=health), active, step, now)
 
 
 def _finish_node(
@@ -221,7 +231,7 @@ def _finish_node(
 
 def _fail_node(rollout: Rollout, active: ActiveNode, node: ClusterNode, outcome: Fail, now: datetime) -> Rollout:
     """Stop the rollout. The group needs a new canary after a resume."""
-    if not node.is_ready and node.name in rollout.health.unavailable_nodes:
+    if is_repair(rollout, node):
         rollout = replace(rollout, failed_repairs=(*rollout.failed_repairs, node.uid))
         # The node was down before and has not been changed, so its failure says nothing about the configuration.
         if active.step is NodeStep.PREPARING:

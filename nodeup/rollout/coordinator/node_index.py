@@ -18,8 +18,7 @@ class GroupNodes:
 
     target: GroupTarget
     size: int = 0
-    #: The sorted names of the available nodes that need the rollout. The fixed order makes a resumed rollout retry
-    #: the canary that failed, instead of trying the configuration on a second node.
+    #: The sorted names of the available nodes that need the rollout.
     outdated: list[str] = field(default_factory=list)
     #: The nodes that are not Ready, have no network or are being scaled down.
     not_ready: dict[str, ClusterNode] = field(default_factory=dict)

@@ -36,6 +36,8 @@ _POLL_INTERVAL = timedelta(seconds=1)
 _EVICTION_RETRY_INTERVAL = timedelta(seconds=5)
 #: A delivery is repeated after this time if the Node still does not show it.
 _REDELIVERY_INTERVAL = timedelta(seconds=30)
+#: Even an ignored budget is honored for this long, so that an operator can move a database's primary after the cordon.
+_BUDGET_PATIENCE = timedelta(seconds=30)
 _ADDONS_INTERVAL = timedelta(seconds=5)
 
 
@@ -175,7 +177,9 @@ class Reconciler:
             case Drain():
                 if action.needs_cordon or step.seen.drain is None:
                     take_out_of_service(self._api, node.name, uid=node.uid)
-                ignored = self.stored.rollout.ignored_budgets
+                rollout = self.stored.rollout
+                patience = min(_BUDGET_PATIENCE, rollout.drain_timeout / 2).total_seconds()
+                ignored = rollout.ignored_budgets if self._clock.monotonic() - step.since >= patience else ()
                 drain = evict_pods(self._api, node.name, previous=step.seen.drain, ignored_budgets=ignored)
                 step.seen = replace(step.seen, drain=drain)
                 return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL
@@ -208,7 +212,9 @@ class Reconciler:
         for node in self.nodes:
             # A node that recovered only after its step had failed still has its cordon.
             if is_complete and node.is_cordoned_by_rollout and node.applied and node.applied.rollout == rollout_id:
-                release_node(self._api, node.name, uid=node.uid, uncordon=node.is_available)
+                group = self.nodes.groups.get(node.group)
+                metadata = None if group is None else group.target.node_metadata
+                release_node(self._api, node.name, uid=node.uid, uncordon=node.is_available, metadata=metadata)
             # A coordinator that lost its Lease during a request can leave a task that the record does not list.
             if node.task.startswith(f"{rollout_id}-"):
                 withdraw_task(self._api, node.name, node_uid=node.uid)

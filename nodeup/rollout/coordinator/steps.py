@@ -124,6 +124,11 @@ def decide_step(  # noqa: PLR0913
     return Wait(reason) if isinstance(outcome, Advance) and (reason := check_disruption()) else outcome
 
 
+def is_repair(rollout: Rollout, node: ClusterNode) -> bool:
+    """Return True if a node is NotReady, and has been since before the rollout or since a change."""
+    return not node.is_ready and (node.name in rollout.health.unavailable_nodes or node.name in rollout.health.changed)
+
+
 def needs_reboot(rollout: Rollout, node: ClusterNode, seen: StepObservation) -> bool:
     """Return True if a node that has finished preparing must reboot."""
     preview = None if seen.result is None else seen.result.preview
@@ -135,8 +140,8 @@ def _decide_unsuccessful_task(
 ) -> StepOutcome:
     status, is_applying = get_task_status(active, node), active.step is NodeStep.APPLYING
     if status is None:
-        is_repair = active.step is NodeStep.PREPARING and node.name in rollout.health.unavailable_nodes
-        timeout = _REPAIR_RESPONSE_TIMEOUT if is_repair and not node.is_ready else RESPONSE_TIMEOUT
+        may_be_dead = active.step is NodeStep.PREPARING and is_repair(rollout, node)
+        timeout = _REPAIR_RESPONSE_TIMEOUT if may_be_dead else RESPONSE_TIMEOUT
         if seen.waited < timeout:
             return Wait(seen.error)
         cause = seen.error or "check that the machine is running, and run journalctl -u protokube on it"

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from agents.errors import RefusedError
-from nodeup.rollout.objects.record import HealthRecord, Rollout, RolloutPhase
+from nodeup.rollout.objects.record import Rollout, RolloutPhase
 
 
 def pause(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001 - all transitions have the same signature
@@ -23,31 +23,27 @@ def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
     _require_resumable(rollout, "resume")
     if rollout.phase is RolloutPhase.RUNNING:
         return rollout
-    return replace(rollout, phase=RolloutPhase.RUNNING, failure=None, health=replace(rollout.health, is_resumed=True))
+    health = replace(rollout.health, is_resumed=True)
+    return replace(rollout, phase=RolloutPhase.RUNNING, failure=None, health=health, failed_repairs=())
 
 
 def force_resume(rollout: Rollout, now: datetime) -> Rollout:
     """Resume, and make the health gate excuse the problems that the cluster has now."""
-    rollout = resume(rollout, now)
-    return replace(rollout, health=replace(rollout.health, accepts_problems=True))
+    resumed = resume(rollout, now)
+    return replace(
+        resumed, health=replace(resumed.health, accepts_problems=True), failed_repairs=rollout.failed_repairs
+    )
 
 
 def succeed(previous: Rollout, rollout: Rollout) -> Rollout:
-    """Return a new rollout that answers for the nodes to which an unfinished one gave the same configuration.
+    """Return a new rollout that compares the cluster with its state before an unfinished rollout.
 
-    Otherwise, the damage would count as an older problem, and each new attempt would break one more canary.
+    Otherwise, the damage would count as an older problem, and a fix that does not work would pass its canary.
     """
-    revisions, earlier = {group.name: group.revision for group in rollout.groups}, previous.health
-    kept = {
-        name: node
-        for name, node in earlier.changed.items()
-        if revisions.get(node.group, node.revision) == node.revision
-    }
-    if previous.phase is RolloutPhase.COMPLETE or not kept:
+    if previous.phase is RolloutPhase.COMPLETE or not previous.health.changed:
         return rollout
-    return replace(
-        rollout, health=replace(earlier, is_resumed=True) if kept == earlier.changed else HealthRecord(changed=kept)
-    )
+    health = replace(previous.health, measured=rollout.started, unsoaked_node="", unsoaked_group="", is_resumed=True)
+    return replace(rollout, health=health)
 
 
 def abort(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001

@@ -139,8 +139,10 @@ class HealthRecord:
     changed: Mapping[str, ChangedNode] = field(default_factory=dict)
     #: True if the most recently changed node runs an API server.
     follows_control_plane: bool = False
-    #: The number of ready pods that each workload had before the latest batch evicted some of them.
-    evicted: Mapping[str, int] = field(default_factory=dict)
+    #: The number of ready pods that each workload had before the latest batch, on whose nodes it ran.
+    ready_pods: Mapping[str, int] = field(default_factory=dict)
+    #: The workloads that were worse off than before when the rollout was resumed, or when it replaced another one.
+    damaged_workloads: tuple[str, ...] = ()
     #: The most recently updated node and its group, or "" if the cluster has soaked since.
     unsoaked_node: str = ""
     unsoaked_group: str = ""

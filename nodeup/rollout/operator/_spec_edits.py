@@ -50,16 +50,20 @@ def _find_additions(spec: Section, settings: Section) -> Iterator[str]:
     for name, section in (("taints", kubelet), ("sysctlParameters", settings), ("packages", settings)):
         if not set(spec.texts(name)) <= set(section.texts(name)):
             yield name
-    for name, copies in (("hooks", _list_group_hooks(settings)), ("fileAssets", settings.sections("FileAssets"))):
-        # kops drops an entry whose roles do not match.
-        entries = (entry for entry in spec.sections(name) if not entry.texts("roles"))
-        if not {_identify(entry) for entry in entries} <= set(map(_identify, copies)):
-            yield name
+    yield from _find_added_entries(spec, settings)
     for name, target in _MERGED_SECTIONS.items():
         for key, value in spec.section(name).fields.items():
             # kops omits some empty values.
             if value and isinstance(value, str | int) and settings.section(target).raw(key) != value:
                 yield f"{name}.{key}"
+
+
+def _find_added_entries(spec: Section, settings: Section) -> Iterator[str]:
+    for name, copies in (("hooks", _list_group_hooks(settings)), ("fileAssets", settings.sections("FileAssets"))):
+        # kops drops an entry whose roles do not match.
+        entries = (entry for entry in spec.sections(name) if not entry.texts("roles"))
+        if not {_identify(entry) for entry in entries} <= set(map(_identify, copies)):
+            yield name
 
 
 def _find_removals(group: StoredGroup, settings: Section) -> Iterator[str]:

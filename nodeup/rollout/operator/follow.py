@@ -122,7 +122,12 @@ class Follower:
         """Report a node that has left the record, unless it was rolled back or only ran the rehearsal."""
         document = none_on_error(NotFoundError, lambda: api.get(f"/api/v1/nodes/{active.name}"))
         group = next((group for group in rollout.groups if group.name == active.group), None)
-        if document is None or group is None or not is_up_to_date(parse_node(document, {}), group, rollout):
+        if (
+            active.stays_cordoned
+            or document is None
+            or group is None
+            or not is_up_to_date(parse_node(document, {}), group, rollout)
+        ):
             return
         if self._pending is None:
             self._pending = {node.uid for cohort in find_cohorts(rollout, list_nodes(api)) for node in cohort.nodes}

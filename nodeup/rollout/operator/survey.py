@@ -17,6 +17,7 @@ from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain, note_
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import Rollout
 from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems
+from nodeup.rollout.operator._leftovers import find_leftovers
 from nodeup.rollout.operator._membership import find_missing_groups, write_group_labels
 from nodeup.rollout.operator._node_metadata import apply_node_metadata
 from nodeup.rollout.operator._scheduling import NodeMarks, parse_node_marks
@@ -70,7 +71,9 @@ def survey_cluster(
     )
 
 
-def make_plan(api: KubeApi, clock: Clock, draft: Rollout, survey: Survey, *, timeout: timedelta) -> RolloutPlan:
+def make_plan(
+    api: KubeApi, clock: Clock, draft: Rollout, survey: Survey, *, timeout: timedelta, previous: Rollout | None
+) -> RolloutPlan:
     """Ask the nodes for previews, and return the plan. `timeout` is the time that a node has to respond."""
     karpenter = {name for name, group in survey.groups.items() if is_managed_by_karpenter(group)}
     cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter])
@@ -81,6 +84,10 @@ def make_plan(api: KubeApi, clock: Clock, draft: Rollout, survey: Survey, *, tim
     ]
     skipped = find_skipped_nodes(draft, survey.selected, {node.group for node in survey.selected}, karpenter=karpenter)
     marks = {item["metadata"]["name"]: parse_node_marks(item) for item in api.iter_objects("/api/v1/nodes")}
+    listed = {node.name for cohort in cohorts for node in cohort.nodes}.union(*(item.nodes for item in skipped))
+    skipped += tuple(
+        find_leftovers(api, previous, [node for node in survey.selected if node.name not in listed], marks)
+    )
     plan = build_plan(draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs)
     return replace(plan, budgets=_check_budgets(api, plan, survey, marks))
 

@@ -22,6 +22,7 @@ ZONES = {"zone-a": (1, "1"), "zone-b": (1, "1"), "zone-c": (1, "1")}
 SOAK = timedelta(seconds=30)
 HOUR = timedelta(hours=1)
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
+STATEFUL_SETS = "/apis/apps/v1/namespaces/default/statefulsets"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 SCALE_DOWN = {"spec": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]}}
 FAULTS: dict[str, Callable[[Simulation, str], object]] = {
@@ -153,6 +154,70 @@ def test_second_rollout_of_the_same_change_does_not_break_another_canary() -> No
     assert (simulation.run(after=HOUR).phase, applied(simulation)) == (RolloutPhase.STOPPED, ["zone-a-0"])
 
 
+def start_fix(simulation: Simulation) -> None:
+    """Replace a stopped rollout with one whose configuration differs from that of every node."""
+    previous = simulation.rollout
+    changed = {name: replace(entry, revision="bad") for name, entry in previous.health.changed.items()}
+    for name in changed:
+        status = replace(simulation.nodes[name].applied, revision="bad")
+        simulation.agents.report(name, TaskStatus(task="earlier", phase=TaskPhase.SUCCEEDED), status)
+    fix = build_rollout({group.name: group.max_unavailable for group in previous.groups}, id="20260102-000000-0000")
+    start_rollout(simulation.api, succeed(replace(previous, health=replace(previous.health, changed=changed)), fix))
+
+
+@pytest.mark.parametrize("owner", ["DaemonSet/cni", "StatefulSet/db"])
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_fix_goes_to_the_damaged_node_first_and_no_further_unless_it_works(owner: str, *, is_fixed: bool) -> None:
+    simulation = Simulation({"web": (4, "3")}, soak_time=SOAK)
+    simulation.api.create(STATEFUL_SETS, {"metadata": {"name": "db"}, "spec": {"replicas": 1}})
+    simulation.put_pod("victim", "web-0", owner)
+    simulation.run()
+    simulation.put_pod("victim", "web-0", owner, is_ready=False)
+    simulation.run()
+    assert simulation.run(after=HOUR).phase is RolloutPhase.STOPPED
+
+    start_fix(simulation)
+    simulation.run()
+    assert applied(simulation) == ["web-0", "web-0"]
+    simulation.put_pod("victim", "web-0", owner, is_ready=is_fixed)
+    simulation.run()
+
+    expected = (RolloutPhase.COMPLETE, 5) if is_fixed else (RolloutPhase.STOPPED, 2)
+    assert (simulation.run(after=HOUR).phase, len(applied(simulation))) == expected
+
+
+def test_fix_still_waits_for_the_replicas_that_its_own_drains_evict() -> None:
+    simulation = Simulation({"web": (2, "1")})
+    simulation.run(is_in(NodeStep.FINISHING, "web-1"))
+    simulation.api.create(STATEFUL_SETS, {"metadata": {"name": "db"}, "spec": {"replicas": 2}})
+    for number in range(2):
+        simulation.put_pod(f"db-{number}", f"web-{number}", "StatefulSet/db")
+    simulation.agents.preview = NEEDS_DRAIN
+
+    start_fix(simulation)
+
+    assert "db has 1 of 2 pods ready" in simulation.run().message
+    assert applied(simulation) == ["web-0", "web-1", "web-0"]
+
+
+def test_daemon_set_pod_that_the_kubelet_rejects_counts_as_unready() -> None:
+    simulation = Simulation(ZONES, soak_time=SOAK)
+    simulation.run()
+    FAULTS["DaemonSet default/cni"](simulation, "zone-a-0")
+    simulation.api.patch(f"{PODS}/cni-zone-a-0", {"status": {"phase": "Failed"}})
+
+    assert "node zone-a-0 is unhealthy" in simulation.run(after=HOUR).message
+
+
+def test_canary_is_a_node_without_problems() -> None:
+    simulation = Simulation({"web": (3, "3")})
+    FAULTS["DaemonSet default/cni"](simulation, "web-0")
+
+    simulation.run()
+
+    assert applied(simulation) == ["web-1", "web-0", "web-2"]
+
+
 def start_undo(groups: dict[str, tuple[int, str]], broken: list[str]) -> Simulation:
     """Return a new rollout for nodes that an earlier one has changed, some of which are NotReady."""
     simulation = Simulation(groups)
@@ -222,14 +287,13 @@ def test_drain_is_undone_if_an_earlier_node_fails_in_the_meantime() -> None:
 @pytest.mark.parametrize("recovery", ["replica is ready", "scaled down"])
 def test_next_drain_waits_for_the_evicted_replicas(recovery: str) -> None:
     simulation = Simulation({"web": (2, "1")}, reboot=True)
-    path = "/apis/apps/v1/namespaces/default/statefulsets"
-    simulation.api.create(path, {"metadata": {"name": "db"}, "spec": {"replicas": 2}})
+    simulation.api.create(STATEFUL_SETS, {"metadata": {"name": "db"}, "spec": {"replicas": 2}})
     for number in range(2):
         simulation.put_pod(f"db-{number}", f"web-{number}", "StatefulSet/db")
 
-    assert "StatefulSet default/db was evicted and has 1 of 2 pods ready" in simulation.run().message
+    assert "StatefulSet default/db has 1 of 2 pods ready" in simulation.run().message
     if recovery == "scaled down":
-        simulation.api.patch(f"{path}/db", {"spec": {"replicas": 1}})
+        simulation.api.patch(f"{STATEFUL_SETS}/db", {"spec": {"replicas": 1}})
     else:
         simulation.put_pod("db-0", "web-0", "StatefulSet/db")
     simulation.run()

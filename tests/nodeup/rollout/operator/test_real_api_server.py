@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -24,8 +24,9 @@ from agents.kube.api import KubeApi
 from agents.kube.node_annotations import TASK_ANNOTATION, get_annotation
 from nodeup import cli
 from nodeup.rollout.objects.nodes import GROUP_LABEL
+from nodeup.rollout.objects.record import NodeMetadata, RolloutPhase
 from nodeup.rollout.objects.secrets import SECRETS_PATH
-from nodeup.rollout.objects.store import read_rollout
+from nodeup.rollout.objects.store import read_rollout, write_rollout
 from nodeup.rollout.objects.task import Preview, TaskKind
 from nodeup.rollout.operator._scheduling import parse_node_marks
 from nodeup.rollout.operator.state_store import read_groups
@@ -303,3 +304,20 @@ def test_rollout_continues_after_an_interrupt_and_a_watcher_survives_a_lost_conn
             proxy.heal()
             read_until(process, "worker-2: updated")
             assert process.wait(60) == ExitCode.OK
+
+
+def test_plan_reports_what_an_aborted_rollout_left_on_nodes_that_have_their_configuration(cluster: Cluster) -> None:
+    edit_section(next(cluster.store.glob(f"igconfig/*/{WORKERS}/*.yaml")), "KubeletConfig", logLevel=4)
+    cluster.coordinator.set()
+    assert cluster.run(*YES)[0] == ExitCode.OK
+    stored = read_rollout(cluster.api)
+    group = replace(stored.rollout.groups[0], node_metadata=NodeMetadata(labels={"team": "a"}))
+    write_rollout(cluster.api, replace(stored.rollout, phase=RolloutPhase.ABORTED, groups=(group,)), replaces=stored)
+    conditions = [{"type": kind, "status": "True"} for kind in ("Ready", "DiskPressure")]
+    cluster.api.patch(f"{NODES}/worker-1/status", {"status": {"conditions": conditions}})
+
+    code, plan, _ = cluster.run("--plan")
+
+    assert code == ExitCode.FINDING
+    assert f"worker-1: the node has been unhealthy since rollout {stored.rollout.id} changed it: DiskPressure" in plan
+    assert "ended before it applied the labels and taints" in plan
