@@ -56,6 +56,8 @@ class SettingsRestarter:
         self._find_peer, self._tls = find_peer, tls
         #: Why the outdated etcd is still running, or "" if nothing prevents its restart.
         self.obstacle = ""
+        #: True if the obstacle is a setting that would harm the cluster, so that waiting does not help.
+        self.is_refused = False
         #: The monotonic time since which the outdated etcd has had no raft leader, or None if it has one.
         self._leaderless_since: float | None = None
 
@@ -65,16 +67,18 @@ class SettingsRestarter:
         while True:
             record = self._member.process.record
             if record is None or not (outdated := await self._member.list_outdated_settings(record.pid)):
-                self.obstacle, self._leaderless_since = "", None
+                self.obstacle, self.is_refused, self._leaderless_since = "", False, None
                 await asyncio.sleep(_IDLE_INTERVAL.total_seconds())
                 continue
+            refusal = ""
             try:
-                obstacle = await self._find_obstacle() or await self._try_to_stop(record.pid, outdated)
+                refusal = await self._member.find_harmful_setting()
+                obstacle = refusal or await self._find_obstacle() or await self._try_to_stop(record.pid, outdated)
             except AgentError as error:
                 obstacle = str(error)
             if obstacle and obstacle != self.obstacle:
                 log.info("not yet restarting etcd for a change of %s: %s", ", ".join(outdated), obstacle)
-            self.obstacle = obstacle
+            self.obstacle, self.is_refused = obstacle, bool(refusal)
             await asyncio.sleep(_RETRY_INTERVAL.total_seconds() * random.uniform(1, 3))  # noqa: S311 - not a secret
 
     async def list_outdated_settings(self, pid: int) -> tuple[str, ...]:

@@ -203,6 +203,11 @@ class MemberController:
         as_started = replace(state, quarantined=record.quarantined)
         return self._launch.list_outdated_settings(as_started, record, is_adopted=is_adopted)
 
+    async def find_harmful_setting(self) -> str:
+        """Return why the running etcd must not restart with the configured variables, or ""."""
+        record = self.process.record
+        return "" if record is None else await asyncio.to_thread(self._launch.find_harmful_setting, record)
+
     async def find_start_problem(self, stored: StoredState) -> str:
         """Return why etcd could not be started again if it were stopped, or ""."""
         return (await asyncio.to_thread(self._launch.check_desired_settings, stored))[1]

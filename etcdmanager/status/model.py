@@ -246,6 +246,8 @@ class LocalMemberStatus:
     db_size_bytes: int = 0
     free_bytes: int = 0
     trash: tuple[str, ...] = ()
+    #: The types of the cluster's active alarms, such as NOSPACE, as this member reports them.
+    alarms: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,6 +36,8 @@ log = logging.getLogger(__name__)
 POLL_INTERVAL = timedelta(seconds=1)
 #: Interval for refreshing the local member's status if nothing changes. Each refresh queries the disk and etcd.
 DESCRIBE_INTERVAL = timedelta(seconds=5)
+#: A new etcd is described at every poll for this long, so that a rollout's health checks see an alarm that it raises.
+_STARTUP_PERIOD = timedelta(seconds=30)
 #: Polling interval for certificates, which are valid for months.
 SLOW_POLL_INTERVAL = timedelta(minutes=1)
 #: Polling interval for the result of drills, which run weekly. Each poll is a billed request.
@@ -85,7 +87,7 @@ class ManagerObserver:
     async def observe(self) -> ObservedState:
         """Collect and return the manager's current state."""
         await self._refresh_member()
-        outdated, obstacle = await self._read_pending_restart()
+        outdated, obstacle, is_refused = await self._read_pending_restart()
         lock, leader, now = self._sources.lock, self._sources.leader, self._clock.now()
         # Track the time without a leader here, because the lock controller can block on the store for a minute.
         self._leaderless_since = None if lock.is_held else self._leaderless_since or now
@@ -114,14 +116,16 @@ class ManagerObserver:
             backup_interval=self._config.backup_interval,
             outdated_settings=outdated,
             restart_obstacle=obstacle,
+            is_restart_refused=is_refused,
         )
         return self.picture
 
-    async def _read_pending_restart(self) -> tuple[tuple[str, ...], str]:
-        """Return the outdated settings of the described etcd, and what prevents its restart."""
+    async def _read_pending_restart(self) -> tuple[tuple[str, ...], str, bool]:
+        """Return the outdated settings of the described etcd, what prevents its restart, and whether that is final."""
         if self._member is None or (restarter := self._sources.restarter) is None:
-            return (), ""
-        return await restarter.list_outdated_settings(self._member.process.pid), restarter.obstacle
+            return (), "", False
+        outdated = await restarter.list_outdated_settings(self._member.process.pid)
+        return outdated, restarter.obstacle, restarter.is_refused
 
     async def _refresh_member(self) -> None:
         """Refresh the description of the local member if it is out of date.
@@ -137,10 +141,15 @@ class ManagerObserver:
             self._member is None
             or now - self._described_at >= DESCRIBE_INTERVAL.total_seconds()
             or self._has_decision_changed()
+            or self._has_just_started()
             # Never report a finished restart together with the health of the previous process.
             or (self.picture is not None and self.picture.outdated_settings)
         ):
             self._member, self._described_at = await self._describe_member(), now
+
+    def _has_just_started(self) -> bool:
+        started = None if self._member is None else self._member.process.started
+        return started is not None and abs(self._clock.now() - started) < _STARTUP_PERIOD
 
     async def poll_certificates_and_drill(self) -> None:
         """Poll the certificates and the last restore drill until canceled. Both change rarely and are slow to read."""

@@ -65,6 +65,8 @@ class ObservedState:
     #: The names of the settings for which the etcd in `member` has to restart, and what prevents that restart.
     outdated_settings: tuple[str, ...] = ()
     restart_obstacle: str = ""
+    #: True if the obstacle is one of those settings.
+    is_restart_refused: bool = False
 
     @property
     def cluster(self) -> ClusterView | None:

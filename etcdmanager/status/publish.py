@@ -87,6 +87,8 @@ class StatusPublisher:
                 self._gauges.update_labels(picture)
             headline = build_status_summary(picture)
             summary = f"{headline.state} {headline.message} {[w.reason for w in headline.waiting]}"
+            # A rollout's health checks read etcd's alarms from the status file.
+            summary += str(picture.member.etcd.errors if picture.member and picture.member.etcd else ())
             if summary != shown or now - written_at >= STATUS_FILE_INTERVAL.total_seconds():
                 await asyncio.to_thread(self._write_status_file, picture)
                 self._show(f"{headline.state}: {headline.message}")

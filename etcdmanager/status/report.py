@@ -12,7 +12,7 @@ from agents.service.status import AgentStatus, WaitingEntry, build_status_docume
 from agents.values.timestamps import format_timestamp
 from etcdmanager.control.leader_report import LeaderReport
 from etcdmanager.deltas.collect import DeltaCollectorStatus
-from etcdmanager.etcd.responses import Member
+from etcdmanager.etcd.responses import Member, parse_alarms
 from etcdmanager.leader.actions import describe_action
 from etcdmanager.leader.rules.versions import find_common_versions
 from etcdmanager.leader.state.view import ClusterView, DataDirState, ObservedPeer, Running, determine_phase
@@ -161,6 +161,7 @@ def _build_local_member_status(member: MemberDescription, token: str) -> m.Local
         member_id=f"{etcd.member_id:x}",
         revision=etcd.revision,
         db_size_bytes=etcd.db_size_bytes,
+        alarms=tuple(sorted({raised.alarm.name for raised in parse_alarms(etcd.errors)})),
     )
 
 

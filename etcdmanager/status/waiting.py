@@ -83,6 +83,10 @@ def _restart_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     """Report that the local etcd still runs with previous settings."""
     if not picture.outdated_settings:
         return ()
+    if picture.is_restart_refused:
+        reason = f"restart-refused: etcd keeps its previous settings, because {picture.restart_obstacle}"
+        hint = "correct the setting before etcd or the machine restarts"
+        return (WaitingEntry(reason=reason, since=picture.now, hint=hint),)
     cause = f": {picture.restart_obstacle}" if picture.restart_obstacle else ""
     reason = f"restart-pending: etcd has yet to restart for a change of {', '.join(picture.outdated_settings)}{cause}"
     hint = f"wait, or restart etcd even if that interrupts the quorum: systemctl kill {picture.agent}"

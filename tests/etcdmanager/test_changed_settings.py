@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from agents.errors import RefusedError
 from agents.pki.issue import create_self_signed_ca
 from agents.pki.keypair import generate_rsa_key, is_signed_by
 from etcdmanager.member.runtime.procfs import read_environment
@@ -96,6 +97,34 @@ def test_invalid_setting_stops_only_one_member_and_can_be_rolled_back(tmp_path: 
         await group.until(lambda: read_setting(group, "etcd-b") == "4321")
 
     with manager_group(tmp_path, 3) as group:
+        asyncio.run(scenario(group))
+
+
+def test_quota_below_the_database_size_does_not_restart_etcd(tmp_path: Path) -> None:
+    async def scenario(group: ManagerGroup) -> None:
+        group.start_all()
+        await until_settled(group, "etcd-a")
+        for index in range(6):
+            await group.until_written("etcd-a", b"%d" % index, b"x" * 500_000)
+        pid = group.managers["etcd-a"].etcd_pid()
+
+        group.environment = {"ETCD_QUOTA_BACKEND_BYTES": "2000000"}
+        group.kill("etcd-a")
+        group.start("etcd-a")
+        await group.until(lambda: "2000000 bytes is too small" in group.find_wait_reason("restart-refused"))
+        await group.until_written("etcd-a", b"key", b"value")
+        assert group.managers["etcd-a"].etcd_pid() == pid
+
+        # A start after a crash does use the quota. The status then shows the alarm, on which a trial fails.
+        group.kill("etcd-a", etcd=True)
+        group.start("etcd-a")
+        await until_settled(group, "etcd-a")
+        async with group.client("etcd-a") as client:
+            with pytest.raises(RefusedError, match="database space exceeded"):
+                await client.put(b"key", b"value")
+        await group.until(lambda: group.managers["etcd-a"].status()["details"]["member"]["alarms"] == ["NOSPACE"])
+
+    with manager_group(tmp_path, 1) as group:
         asyncio.run(scenario(group))
 
 

@@ -10,6 +10,7 @@ from agents.cli.core import format_table, get_common_options, print_result
 from agents.errors import AgentError, SpecError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.values.durations import format_age
+from agents.values.etcd_quota import DEFAULT_QUOTA_BYTES
 from agents.values.sizes import format_size
 from etcdmanager.commands.common.target import Target
 from etcdmanager.commands.contents.change_range import (
@@ -22,7 +23,6 @@ from etcdmanager.commands.contents.change_range import (
 )
 from etcdmanager.commands.contents.key_selection import ChangeSelection, add_change_arguments, resolve_change_selection
 from etcdmanager.deltas.buffer import is_heartbeat_key
-from etcdmanager.member.runtime.command_line import DEFAULT_QUOTA_BYTES
 from etcdmanager.objects.usage import DatabaseSize, Usage, UsageTally
 from etcdmanager.objects.writes import WriteInterpreter
 from etcdmanager.status.formatting import format_count

@@ -24,6 +24,7 @@ from agents.errors import (
     TransientError,
     VerificationError,
 )
+from agents.values.etcd_quota import effective_quota_bytes
 from etcdmanager.backups import restore
 from etcdmanager.backups.encryption import create_key_source
 from etcdmanager.backups.progress import ProgressCallback
@@ -40,7 +41,6 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.member.loop import MemberController
 from etcdmanager.member.operations.logical_restore import copy_backup_into_etcd
 from etcdmanager.member.operations.restore_journal import RestoreIntent
-from etcdmanager.member.runtime.command_line import effective_quota_bytes
 from etcdmanager.member.runtime.local_etcd import LocalEtcd, LocalEtcdAddress
 from etcdmanager.member.storage.layout import validate_cluster_token
 from etcdmanager.member.storage.trash import token_from_trash_name

@@ -15,18 +15,12 @@ from urllib.parse import urlsplit
 
 from agents.codec.documents import dump_json
 from agents.errors import SpecError
+from agents.values.etcd_quota import DEFAULT_QUOTA_BYTES, QUOTA_VARIABLE, convert_size_to_bytes
+from agents.values.etcd_quota import effective_quota_bytes as effective_quota_bytes  # noqa: PLC0414 - a released name
 from agents.values.versions import Version
 from etcdmanager.config.spec import EtcdNode, bracket_ipv6
 from etcdmanager.etcd.features import build_hash_check_env, translate_env_for_version
 from etcdmanager.peering.messages import EtcdState
-
-#: etcd's largest recommended database size. etcd's default of 2 GiB is the first limit that kops clusters usually hit.
-DEFAULT_QUOTA_BYTES = 8 * 1024**3
-
-#: etcd's built-in quota, which applies if the variable is set to 0.
-_ETCD_BUILTIN_QUOTA_BYTES = 2 * 1024**3
-_QUOTA_VARIABLE = "ETCD_QUOTA_BACKEND_BYTES"
-_SIZE = re.compile(r"(\d+)\s*([KkMGgT])(i?)B?")
 
 #: Environment variables that the operator cannot override, because they define the member's identity and data location.
 #: ETCD_FORCE_NEW_CLUSTER is included because it would remove the other members.
@@ -125,24 +119,6 @@ def compute_settings_digest(settings: EtcdSettings) -> str:
     return hashlib.sha256(dump_json(facts).encode()).hexdigest()[:16]
 
 
-def effective_quota_bytes(inherited: Mapping[str, str]) -> int:
-    """Return the database size at which etcd refuses writes, or 0 if it is unlimited or the variable is invalid."""
-    text = convert_size_to_bytes(inherited.get(_QUOTA_VARIABLE, "") or str(DEFAULT_QUOTA_BYTES))
-    return (int(text) or _ETCD_BUILTIN_QUOTA_BYTES) if text.isdecimal() else 0
-
-
-def convert_size_to_bytes(text: str) -> str:
-    """Convert a Kubernetes-style size such as "8Gi" or "8GB" to the plain number that etcd expects.
-
-    Any other text is returned unchanged.
-    """
-    parsed = _SIZE.fullmatch(text.strip())
-    if parsed is None:
-        return text
-    power = "kmgt".index(parsed[2].lower()) + 1
-    return str(int(parsed[1]) * (1024 if parsed[3] else 1000) ** power)
-
-
 def format_initial_cluster(nodes: Iterable[EtcdNode]) -> str:
     """Format etcd's `name=url,name=url` list. Unlike upstream, this repeats the name for each additional URL."""
     return ",".join(f"{node.name}={url}" for node in nodes for url in node.peer_urls)
@@ -174,7 +150,7 @@ def _build_base_environment(settings: EtcdSettings) -> dict[str, str]:
         "ETCD_INITIAL_CLUSTER_TOKEN": state.cluster.token,
         "ETCD_INITIAL_CLUSTER": format_initial_cluster(state.cluster.nodes),
         "ETCD_STRICT_RECONFIG_CHECK": "true",
-        _QUOTA_VARIABLE: str(DEFAULT_QUOTA_BYTES),
+        QUOTA_VARIABLE: str(DEFAULT_QUOTA_BYTES),
     }
     if settings.metrics_urls and not state.quarantined:
         environment["ETCD_LISTEN_METRICS_URLS"] = ",".join(settings.metrics_urls)
@@ -198,7 +174,7 @@ def _build_tls_variables(prefix: str, files: EtcdTlsFiles | None) -> dict[str, s
 
 def _filter_inherited_variables(inherited: Mapping[str, str], *, quarantined: bool) -> dict[str, str]:
     return {
-        name: convert_size_to_bytes(value) if name == _QUOTA_VARIABLE else value
+        name: convert_size_to_bytes(value) if name == QUOTA_VARIABLE else value
         for name, value in inherited.items()
         if name.startswith("ETCD_")
         and not name.startswith("ETCD_MANAGER_")

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from agents.errors import NotFoundError, SpecError
 from agents.pki.keypair import is_signed_by
+from agents.values.etcd_quota import find_quota_problem
 from agents.values.versions import Version
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
@@ -81,6 +82,11 @@ class EtcdLaunchPlanner:
         )
         desired = (build_etcd_command(settings, self._setup.config.etcd_environment) for settings in variants)
         return (*min((list_changed_variables(running, command.environment) for command in desired), key=len), *outdated)
+
+    def find_harmful_setting(self, record: EtcdRunRecord) -> str:
+        """Return why the running etcd must not restart with the configured variables, or ""."""
+        running, size = read_environment(record.pid), self._disk.read_database_size(record.token)
+        return find_quota_problem(running, self._setup.config.etcd_environment, db_size_bytes=size) if running else ""
 
     def _has_outdated_cas(self, running: Mapping[str, str], record: EtcdRunRecord) -> bool:
         authorities, pki = self._setup.authorities, self._setup.layout.pki_path(record.token)

@@ -1,0 +1,49 @@
+"""Read etcd's quota from its variables, and check a new quota against the size of the database."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+QUOTA_VARIABLE = "ETCD_QUOTA_BACKEND_BYTES"
+#: etcd's largest recommended database size. etcd's default of 2 GiB is the first limit that kops clusters usually hit.
+DEFAULT_QUOTA_BYTES = 8 * 1024**3
+
+#: etcd's built-in quota, which applies if the variable is set to 0.
+_ETCD_BUILTIN_QUOTA_BYTES = 2 * 1024**3
+#: A lowered quota must leave room for growth. `etcd-manager doctor` warns at the same level.
+_MAX_USED_PERCENT = 80
+_SIZE = re.compile(r"(\d+)\s*([KkMGgT])(i?)B?")
+
+
+def find_quota_problem(old: Mapping[str, str], new: Mapping[str, str], *, db_size_bytes: int) -> str:
+    """Return why a member must not restart with the variables `new`, or "". A raised quota is always accepted.
+
+    One member that exceeds its quota raises NOSPACE, which stops the writes of the whole cluster.
+    """
+    before, after = effective_quota_bytes(old), effective_quota_bytes(new)
+    needed = db_size_bytes * 100 // _MAX_USED_PERCENT
+    if not 0 < after < min(needed, before or needed):
+        return ""
+    return (
+        f"a quota of {after} bytes is too small for the database of {db_size_bytes} bytes, and etcd would refuse "
+        f"writes: set {QUOTA_VARIABLE} to at least {min(needed, before or needed)}, or shrink the database first"
+    )
+
+
+def effective_quota_bytes(inherited: Mapping[str, str]) -> int:
+    """Return the database size at which etcd refuses writes, or 0 if it is unlimited or the variable is invalid."""
+    text = convert_size_to_bytes(inherited.get(QUOTA_VARIABLE, "") or str(DEFAULT_QUOTA_BYTES))
+    return (int(text) or _ETCD_BUILTIN_QUOTA_BYTES) if text.isdecimal() else 0
+
+
+def convert_size_to_bytes(text: str) -> str:
+    """Convert a Kubernetes-style size such as "8Gi" or "8GB" to the plain number that etcd expects.
+
+    Any other text is returned unchanged.
+    """
+    parsed = _SIZE.fullmatch(text.strip())
+    if parsed is None:
+        return text
+    power = "kmgt".index(parsed[2].lower()) + 1
+    return str(int(parsed[1]) * (1024 if parsed[3] else 1000) ** power)
