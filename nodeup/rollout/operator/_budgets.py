@@ -6,11 +6,11 @@ Source of the rules: https://kubernetes.io/docs/tasks/run-application/configure-
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from agents.kube.pods import get_controller, has_finished, is_bound_to_node, is_pod_ready
+from agents.kube.pods import get_controller, has_finished, is_bound_to_node, is_pod_ready, name_workload
 from agents.kube.selectors import matches_selector
 from agents.values.names import format_names
 from nodeup.rollout.objects.nodes import ClusterNode
@@ -42,6 +42,8 @@ class Drains:
     marks: Mapping[str, NodeMarks]
     #: True if an autoscaler may add a node for a pod that fits nowhere.
     can_add_nodes: bool = False
+    #: The result of `find_owned_workloads`.
+    owned_workloads: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +55,7 @@ class _Pod:
     #: True if a drain of the rollout evicts the pod.
     is_evicted: bool
     controller_kind: str
+    workload: str
     scheduling: Mapping[str, Any]
 
 
@@ -65,17 +68,29 @@ def find_budget_problems(
         namespace = budget["metadata"]["namespace"]
         by_namespace.setdefault(namespace, {})[f"{namespace}/{budget['metadata']['name']}"] = budget
     members: dict[str, list[_Pod]] = {}
+    sizes: Counter[str] = Counter()
     for document in pods:
         if not has_finished(document) and "deletionTimestamp" not in document["metadata"]:
             pod = _parse_pod(document, by_namespace.get(document["metadata"]["namespace"], {}), drains)
+            sizes[pod.workload] += 1
             for name in pod.budgets:
                 members.setdefault(name, []).append(pod)
     problems = (
-        _check_budget(name, by_namespace[name.partition("/")[0]][name], found, drains)
+        _check_budget(name, by_namespace[name.partition("/")[0]][name], found, drains, sizes)
         for name, found in sorted(members.items())
         if name not in ignored
     )
     return tuple(filter(None, problems))
+
+
+def find_owned_workloads(list_objects: Callable[[str], Iterable[Mapping[str, Any]]]) -> frozenset[str]:
+    """Return the Deployments and StatefulSets that belong to an operator, named as by `name_workload`."""
+    return frozenset(
+        f"{kind} {item['metadata']['namespace']}/{item['metadata']['name']}"
+        for kind in ("Deployment", "StatefulSet")
+        for item in list_objects(f"/apis/apps/v1/{kind.lower()}s")
+        if item["metadata"].get("ownerReferences")
+    )
 
 
 def _parse_pod(pod: Mapping[str, Any], budgets: Mapping[str, Mapping[str, Any]], drains: Drains) -> _Pod:
@@ -89,22 +104,32 @@ def _parse_pod(pod: Mapping[str, Any], budgets: Mapping[str, Mapping[str, Any]],
         is_ready=is_pod_ready(pod),
         is_evicted=node in drains.drained and not is_pending and not is_bound_to_node(pod),
         controller_kind=get_controller(pod).get("kind", ""),
+        workload=name_workload(pod),
         scheduling={key: pod["spec"].get(key) for key in _SCHEDULING_FIELDS},
     )
 
 
-def _check_budget(name: str, budget: Mapping[str, Any], pods: Sequence[_Pod], drains: Drains) -> BudgetProblem | None:
-    evicted = [pod for pod in pods if pod.is_evicted]
+def _check_budget(
+    name: str, budget: Mapping[str, Any], pods: Sequence[_Pod], drains: Drains, sizes: Mapping[str, int]
+) -> BudgetProblem | None:
+    """Check one budget. `sizes` has the number of pods of each workload, including those outside the budget."""
+    evicted, selected = [pod for pod in pods if pod.is_evicted], Counter(pod.workload for pod in pods)
+
+    def is_fixed(pod: _Pod) -> bool:
+        # A budget for a part of a workload selects a role, such as a database's primary, which can move to another pod.
+        is_whole = selected[pod.workload] == sizes[pod.workload]
+        return is_whole and pod.controller_kind in _PASSIVE_CONTROLLERS and pod.workload not in drains.owned_workloads
+
     if shared := next((pod for pod in evicted if len(pod.budgets) > 1), None):
         others = format_names([other for other in shared.budgets if other != name])
         reason = f"pod {shared.name} also belongs to {others}, and Kubernetes evicts no pod that has two budgets"
-        return BudgetProblem(budget=name, reason=reason, is_permanent=True)
+        return BudgetProblem(budget=name, reason=reason, is_permanent=is_fixed(shared))
 
     spec, status = budget["spec"], budget.get("status") or {}
     is_observed = bool(status.get("observedGeneration"))
     allowed = _count_allowed(spec, status.get("expectedPods", 0) if is_observed else len(pods))
     ready = [pod for pod in evicted if pod.is_ready]
-    is_passive = all(pod.controller_kind in _PASSIVE_CONTROLLERS for pod in ready)
+    is_passive = all(map(is_fixed, ready))
     if ready and allowed <= 0:
         reason = f"it allows no eviction even if all its pods are healthy, and {ready[0].node} runs pod {ready[0].name}"
         return BudgetProblem(budget=name, reason=reason, is_permanent=is_passive)

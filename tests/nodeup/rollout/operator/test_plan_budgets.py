@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodeup.rollout.objects.nodes import ClusterNode
-from nodeup.rollout.operator._budgets import Drains, find_budget_problems
+from nodeup.rollout.operator._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.rollout.operator._scheduling import NodeMarks
 
 TAINTED = NodeMarks(taints=("dedicated=db:NoSchedule",))
@@ -38,12 +38,15 @@ def check(
     *,
     ignored: tuple[str, ...] = (),
     can_add_nodes: bool = False,
+    owned: frozenset[str] = frozenset(),
     **fields: bool,
 ) -> list[bool]:
     """Drain node "a", and return whether each problem is permanent. `other` and `fields` describe node "b"."""
     nodes = [ClusterNode(name="a", uid="a", group="g"), ClusterNode(name="b", uid="b", group="g", **fields)]
     marks = {"a": NodeMarks(), "b": other or NodeMarks()}
-    drains = Drains(drained=frozenset("a"), nodes=nodes, marks=marks, can_add_nodes=can_add_nodes)
+    drains = Drains(
+        drained=frozenset("a"), nodes=nodes, marks=marks, can_add_nodes=can_add_nodes, owned_workloads=owned
+    )
     return [problem.is_permanent for problem in find_budget_problems(budgets, iter(pods), drains, ignored)]
 
 
@@ -113,3 +116,21 @@ def test_exhausted_budget_and_budget_of_an_operator_are_warnings() -> None:
 
     exhausted["spec"]["unhealthyPodEvictionPolicy"] = "AlwaysAllow"
     assert check([exhausted], [make_pod("a", is_ready=False), make_pod("b")]) == []
+
+
+def test_budget_for_only_the_primary_of_a_workload_is_a_warning() -> None:
+    primary, replica = make_pod("a", kind="StatefulSet"), make_pod("b", kind="StatefulSet")
+    primary["metadata"]["labels"]["role"] = "master"
+    budget = make_budget(minAvailable=1, selector={"matchLabels": {"role": "master"}}, status={"expectedPods": 1})
+
+    assert check([budget], [primary, replica]) == WARNING
+    assert check([budget], [primary]) == NEVER
+
+
+@pytest.mark.parametrize(("owners", "expected"), [([{"kind": "Database", "name": "dns"}], WARNING), ([], NEVER)])
+def test_budget_of_a_workload_with_an_owner_is_a_warning(owners: list[object], expected: list[bool]) -> None:
+    stateful_set = {"metadata": {"namespace": "apps", "name": "dns", "ownerReferences": owners}}
+    objects = {"/apis/apps/v1/statefulsets": [stateful_set], "/apis/apps/v1/deployments": []}
+    owned = find_owned_workloads(objects.__getitem__)
+
+    assert check([make_budget(maxUnavailable=0)], [make_pod(kind="StatefulSet")], owned=owned) == expected
