@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from agents.errors import SpecError
 from agents.paths import canonical_path
@@ -49,6 +49,10 @@ class NodeChange:
     missing_devices: frozenset[str] = frozenset()
     #: The candidate's volume paths at which mounting the volume would hide files.
     occupied_paths: frozenset[str] = frozenset()
+    #: The running kernel's values of `_preview_sysctls.KERNEL_LIMITS`. A value that cannot be read is missing.
+    kernel_limits: Mapping[str, str] = field(default_factory=dict)
+    #: The database size of each local etcd member, by cluster.
+    etcd_sizes_bytes: Mapping[str, int] = field(default_factory=dict)
 
 
 def describe_difference(subject: str, old: str, new: str) -> tuple[str, ...]:

@@ -12,7 +12,8 @@ from decimal import Decimal
 
 from nodeup.planners.context import PlanContext
 from nodeup.planners.kubelet import build_kubelet_section
-from nodeup.rollout.node._preview_change import NodeChange, describe_difference, list_changed_sysctls, list_packages
+from nodeup.rollout.node._preview_change import NodeChange, describe_difference, list_packages
+from nodeup.rollout.node._preview_sysctls import find_sysctl_reasons
 from nodeup.spec.component_settings import try_parse_quantity, try_read_quantity
 from nodeup.spec.flags import read_list_items
 from nodeup.spec.kubelet_parsing import parse_eviction_pairs, split_taint
@@ -31,9 +32,6 @@ _DEFAULT_THRESHOLDS: Mapping[str, Mapping[str, str]] = {
     "evictionSoft": {},
 }
 _RESERVATIONS = ("kubeReserved", "systemReserved")
-#: Each pod has its own copy of these. Source: kubernetes.io, "Using sysctls in a Kubernetes Cluster".
-_NAMESPACED_SYSCTLS = ("kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue.", "net.")
-_NODE_SYSCTLS = ("net.netfilter.nf_conntrack_max", "net.netfilter.nf_conntrack_expect_max")
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -52,9 +50,7 @@ def find_disruptive_values(change: NodeChange) -> Iterator[str]:
             yield f"the taint {taint} would delete pods without regard to disruption budgets"
     if added := sorted(list_packages(new) - list_packages(old)):
         yield f"new packages may replace drivers or libraries that pods use: {', '.join(added)}"
-    sysctls = [name for name in list_changed_sysctls(change) if name not in _NODE_SYSCTLS]
-    if namespaced := [name for name in sysctls if name.startswith(_NAMESPACED_SYSCTLS)]:
-        yield f"running pods keep their own values of {', '.join(namespaced)}"
+    yield from find_sysctl_reasons(change)
     for name, bundle in sorted(old.certificate_authorities.items()):
         if set(_CERTIFICATE.findall(bundle)) - set(_CERTIFICATE.findall(new.certificate_authorities.get(name, b""))):
             yield f"a certificate of {name} is no longer trusted, and running pods may depend on it"

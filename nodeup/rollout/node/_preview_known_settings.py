@@ -63,7 +63,7 @@ _SAFE_SETTINGS = (
 
 #: Settings that are safe unless a rule objects to their values. The rules name their sources.
 _CHECKED_SETTINGS = (
-    # `_preview_drain`
+    # `_preview_drain`, `_preview_sysctls` and `_preview_cluster`
     *("KubernetesVersion", "Assets[kubelet]", "APIServerConfig", "ControlPlaneConfig", "KubeProxy"),
     *("CAs", "SysctlParameters", "packages"),
     *_under("KubeletConfig", "kubeReserved systemReserved evictionHard evictionSoft maxPods taints"),

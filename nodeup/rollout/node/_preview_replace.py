@@ -16,7 +16,9 @@ from nodeup.rollout.node._preview_change import (
     read_runtime_settings,
     skips_runtime,
 )
+from nodeup.rollout.node._preview_cluster import find_outage_reasons
 from nodeup.rollout.node.preview_encryption import find_encryption_reasons
+from nodeup.rollout.unsafe import UNSAFE_PREFIX
 from nodeup.spec.node import NodeSpec
 
 _NETWORK_PLUGINS = ("amazonVPC", "calico", "cilium", "flannel", "kindnet", "kubeRouter")
@@ -25,6 +27,7 @@ _NETWORK_PLUGINS = ("amazonVPC", "calico", "cilium", "flannel", "kindnet", "kube
 def find_replace_reasons(change: NodeChange) -> tuple[str, ...]:
     """Return why the change cannot be applied to this machine."""
     return (
+        *(UNSAFE_PREFIX + reason for reason in find_outage_reasons(change)),
         # The kubelet's identity, its Node and its pods are all tied to the name.
         *describe_difference("the node's name", change.current.node_name, change.candidate.node_name),
         *_find_certificate_reasons(change),

@@ -22,6 +22,8 @@ _POLL_INTERVAL = timedelta(milliseconds=500)
 _COSTS_QUORUM = "S4-stop-costs-quorum"
 #: The start of the wait reason with which a manager reports that its etcd runs with previous settings.
 _RESTART_PENDING = "restart-pending:"
+#: The same if the manager does not restart etcd, because the new settings would harm the cluster.
+_RESTART_REFUSED = "restart-refused:"
 #: A smaller cluster can never spare a member.
 _SMALLEST_REDUNDANT_CLUSTER = 3
 
@@ -34,17 +36,17 @@ def find_etcd_obstacle(host: Host) -> str:
 
 def find_pending_etcd_restart(host: Host) -> str:
     """Return why one of this node's etcd members still runs with previous settings, or "" if none does."""
-    for cluster in _list_clusters(host):
-        status = none_on_error(AgentError, partial(read_status, host, get_status_path(ETCD_MANAGER_PREFIX + cluster)))
-        for entry in status.waiting if status is not None else ():
-            if entry.reason.startswith(_RESTART_PENDING):
-                return f"etcd {cluster}: {entry.reason}"
-    return ""
+    return _find_wait_reason(host, _RESTART_REFUSED) or _find_wait_reason(host, _RESTART_PENDING)
 
 
 def await_etcd_restarts(host: Host, clock: Clock, *, deadline: float) -> str:
-    """Wait until no member runs with previous settings, and return "". At the deadline, return the reason instead."""
+    """Wait until no member runs with previous settings, and return "".
+
+    Return the reason instead at the deadline, or as soon as a manager refuses the new settings.
+    """
     while (pending := find_pending_etcd_restart(host)) and clock.monotonic() < deadline:
+        if _RESTART_REFUSED in pending:
+            break
         clock.sleep(_POLL_INTERVAL)
     return pending
 
@@ -52,6 +54,21 @@ def await_etcd_restarts(host: Host, clock: Clock, *, deadline: float) -> str:
 def read_etcd_version(host: Host, cluster: str) -> str:
     """Return the version that this node's member of an etcd cluster runs, or "" if the member does not respond."""
     return str((none_on_error(AgentError, lambda: _read_member(host, cluster)) or {}).get("version") or "")
+
+
+def read_etcd_sizes(host: Host) -> dict[str, int]:
+    """Return the database size in bytes of each of this node's members, or 0 if the member does not respond."""
+    members = {name: none_on_error(AgentError, partial(_read_member, host, name)) for name in _list_clusters(host)}
+    return {name: int((member or {}).get("dbSizeBytes") or 0) for name, member in members.items()}
+
+
+def _find_wait_reason(host: Host, prefix: str) -> str:
+    for cluster in _list_clusters(host):
+        status = none_on_error(AgentError, partial(read_status, host, get_status_path(ETCD_MANAGER_PREFIX + cluster)))
+        for entry in status.waiting if status is not None else ():
+            if entry.reason.startswith(prefix):
+                return f"etcd {cluster}: {entry.reason}"
+    return ""
 
 
 def _list_clusters(host: Host) -> list[str]:

@@ -38,6 +38,7 @@ from nodeup.rollout.node.health_verdict import (
     add_observation,
     decide_verdict,
     describe_failure,
+    find_urgent_problem,
 )
 from nodeup.rollout.node.messages import append_log_cause
 from nodeup.rollout.node.own_node import OwnNode
@@ -83,14 +84,19 @@ def measure_baseline(host: Host, clock: Clock, node: OwnNode) -> Baseline:
 
 
 def await_health(
-    host: Host, clock: Clock, node: OwnNode, baseline: Baseline, *, deadline: float
+    host: Host, clock: Clock, node: OwnNode, baseline: Baseline, *, deadline: float, fail_fast: bool = False
 ) -> HealthFailure | None:
-    """Return None once the node is healthy, or else the failure. `deadline` is a monotonic time."""
+    """Return None once the node is healthy, or else the failure. `deadline` is a monotonic time.
+
+    With `fail_fast`, a new problem that harms the whole cluster ends the wait at once.
+    """
     observer, state, waiting_for = _Observer(host, clock, node, ignored=baseline.failing), GateState(), ""
     shutdown = ApiServerShutdown(host, clock, node)
     while True:
         shutdown.reconcile(observer.list_static_pods(), baseline.pods)
         checks = observer.observe(baseline.pods)
+        if fail_fast and (urgent := find_urgent_problem(checks, ignored=baseline.failing)):
+            return HealthFailure(cause=urgent)
         state = add_observation(state, checks, ignored=baseline.failing, now=clock.monotonic())
         verdict = decide_verdict(state, now=clock.monotonic(), deadline=deadline)
         if verdict is Verdict.HEALTHY:
@@ -184,6 +190,7 @@ class _Observer:
                 yield rules.check_etcd_member(
                     unit, status, started=self._find_start_time(properties), now=self._clock.now()
                 )
+                yield from rules.check_etcd_alarms(unit, status)
 
     def _check_readyz(self, pod: Check) -> Check:
         def describe(api: KubeApi) -> str:

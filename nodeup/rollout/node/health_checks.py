@@ -66,6 +66,16 @@ def check_etcd_member(unit: str, status: AgentStatus | None, *, started: datetim
     return Check(name=name, instance=str(member.get("pid")) if isinstance(member, dict) else "", log_source=unit)
 
 
+def check_etcd_alarms(unit: str, status: AgentStatus | None) -> tuple[Check, ...]:
+    """Return a failing check for each type of active alarm, so that an earlier alarm does not excuse another type."""
+    cluster = unit.removeprefix(ETCD_MANAGER_PREFIX).removesuffix(".service")
+    member = None if status is None else status.details.get("member")
+    return tuple(
+        Check(name=f"the {alarm} alarm of etcd {cluster}", problem="is active", log_source=unit, is_urgent=True)
+        for alarm in (member.get("alarms") or () if isinstance(member, dict) else ())
+    )
+
+
 def identify_pod(manifest: PodManifest, pod: StaticPod) -> str:
     """Return a value that is the same whenever this pod runs from this manifest."""
     return f"{manifest.digest}/{pod.uid}"

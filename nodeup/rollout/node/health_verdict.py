@@ -30,6 +30,8 @@ class Check:
     exits: frozenset[str] = frozenset()
     #: The unit, or the container's log directory, whose log explains a problem. "" if there is no such log.
     log_source: str = ""
+    #: True if the problem harms the whole cluster for as long as it lasts.
+    is_urgent: bool = False
 
 
 class Verdict(Enum):
@@ -80,6 +82,11 @@ def add_observation(state: GateState, checks: Sequence[Check], *, ignored: Colle
         seen_exits=state.seen_exits.union(*(check.exits for check in relevant)),
         crashes=crashes,
     )
+
+
+def find_urgent_problem(checks: Sequence[Check], *, ignored: Collection[str]) -> str:
+    """Return the first urgent problem that did not exist before the change, or ""."""
+    return next((f"{c.name} {c.problem}" for c in checks if c.is_urgent and c.name not in ignored), "")
 
 
 def decide_verdict(state: GateState, *, now: float, deadline: float) -> Verdict:

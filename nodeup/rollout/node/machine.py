@@ -12,6 +12,7 @@ from typing import Protocol
 from agents.clock import Clock
 from agents.errors import BusyError, DeadlineError
 from agents.host.protocol import Host
+from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.engine.history import read_runs
 from nodeup.install import UNIT
 from nodeup.paths import NODEUP_EXECUTABLE
@@ -112,13 +113,15 @@ class LocalMachine:
 
     def await_health(self, baseline: Baseline, *, deadline: float) -> HealthFailure | None:
         """Run the health gate, and run it again after etcd has restarted for changed settings."""
+        # After a rollback, the gate has to wait until etcd-manager has cleared the alarm that the trial caused.
+        is_trial = self.host.stat(TRIAL_FILE) is not None
         while True:
-            failure = await_health(self.host, self.clock, self.node, baseline, deadline=deadline)
+            failure = await_health(self.host, self.clock, self.node, baseline, deadline=deadline, fail_fast=is_trial)
             # Only the gate proves that the status comes from the restarted manager, so it has to run first.
             if failure is not None or not find_pending_etcd_restart(self.host):
                 return failure
             if pending := await_etcd_restarts(self.host, self.clock, deadline=deadline):
-                return HealthFailure(cause=f"timed out: {pending}")
+                return HealthFailure(cause=f"timed out: {pending}" if self.clock.monotonic() >= deadline else pending)
 
     def undo_runs(self, baseline: Baseline) -> None:
         """Roll back from the run history, which needs no API server, state store or download."""

@@ -6,8 +6,9 @@ import posixpath
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
-from agents.errors import NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.protocol import FileKind, Host
 from nodeup.approval import load_running_spec
 from nodeup.bootstrap.messages import NodeConfig
@@ -23,8 +24,9 @@ from nodeup.planners.protokube import PROTOKUBE
 from nodeup.resources.file import File
 from nodeup.resources.mount import FormattedVolume
 from nodeup.resources.unit import Unit
+from nodeup.rollout.node._preview_sysctls import KERNEL_LIMITS
 from nodeup.rollout.node.agents_upgrade import download_agents, find_executable, needs_agents_upgrade
-from nodeup.rollout.node.etcd_gate import read_etcd_version
+from nodeup.rollout.node.etcd_gate import read_etcd_sizes, read_etcd_version
 from nodeup.rollout.node.preview_downloads import download_assets, download_images
 from nodeup.rollout.node.preview_rules import (
     NodeChange,
@@ -135,7 +137,15 @@ def _observe_change(session: NodeSession, current: NodeSpec, options: SessionOpt
         ),
         missing_devices=frozenset(volume.device for volume in volumes if host.stat(volume.device) is None),
         occupied_paths=frozenset(volume.path for volume in volumes if _would_hide_files(volume, session)),
+        kernel_limits=dict(_iter_kernel_limits(host)),
+        etcd_sizes_bytes=read_etcd_sizes(host),
     )
+
+
+def _iter_kernel_limits(host: Host) -> Iterator[tuple[str, str]]:
+    for name in KERNEL_LIMITS:
+        if value := none_on_error(AgentError, partial(host.read, f"/proc/sys/{name.replace('.', '/')}")):
+            yield name, value.decode().strip()
 
 
 def _would_hide_files(volume: FormattedVolume, session: NodeSession) -> bool:

@@ -15,6 +15,7 @@ from nodeup.rollout.node._preview_change import (
     read_kubelet_root,
     read_sysctls,
 )
+from nodeup.rollout.node._preview_cluster import find_cluster_notes
 from nodeup.rollout.node._preview_drain import find_disruptive_values
 from nodeup.rollout.node._preview_known_settings import find_unknown_settings
 from nodeup.rollout.node._preview_reboot import find_reboot_reasons
@@ -51,6 +52,7 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
         for key, advice in _REGISTRATION_SETTINGS.items()
         if old.kubelet.text(key) != new.kubelet.text(key)
     ]
+    notes += find_cluster_notes(change)
     # See `_preview_drain` for the admission of running pods.
     if lost := sorted(old.kubelet.text_map("nodeLabels").items() - new.kubelet.text_map("nodeLabels").items()):
         labels = ", ".join(map("=".join, lost))

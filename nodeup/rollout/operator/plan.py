@@ -29,6 +29,7 @@ from nodeup.rollout.operator._versions import (
 from nodeup.rollout.operator.groups import StoredGroup, may_drain
 from nodeup.rollout.operator.machines import MachineDifference, find_machine_differences, record_machine_settings
 from nodeup.rollout.operator.selection import NOT_READY_FIX, SkippedNodes
+from nodeup.rollout.unsafe import UNSAFE_PREFIX
 from nodeup.spec.boot import Role
 
 #: These keep `Rollout.left_out` small. The coordinator writes the record after every step.
@@ -77,6 +78,11 @@ class GroupPlan:
     machine_differences: tuple[MachineDifference, ...]
     #: Changes of labels and taints that only a new machine gets. The rest of the group's change goes ahead.
     label_reasons: tuple[str, ...] = ()
+
+    @property
+    def unsafe_reasons(self) -> tuple[str, ...]:
+        """The `replace_reasons` that would cause an outage on new machines too. They prevent the whole rollout."""
+        return tuple(r.removeprefix(UNSAFE_PREFIX) for r in self.replace_reasons if r.startswith(UNSAFE_PREFIX))
 
     @property
     def is_drain_forbidden(self) -> bool:
@@ -193,6 +199,12 @@ def _list_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
             f"cannot start the rollout: {plan.violations[0]}",
             code="rollout-versions",
             hint="change the versions with kops, or the selection with --instance-group",
+        )
+    if unsafe := [reason for group in plan.groups for reason in group.unsafe_reasons]:
+        yield RefusedError(
+            f"cannot start the rollout: {unsafe[0]}",
+            code="rollout-unsafe",
+            hint="correct the cluster spec and run kops update cluster --yes; new machines would cause the same outage",
         )
     if plan.key_violations:
         yield RefusedError(

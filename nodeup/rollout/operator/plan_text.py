@@ -144,6 +144,10 @@ def _format_old_coordinators(nodes: Sequence[str]) -> tuple[str, ...]:
 
 
 def _format_new_machines(groups: Sequence[GroupPlan]) -> Iterator[str]:
+    if unsafe := dict.fromkeys(reason for group in groups for reason in group.unsafe_reasons):
+        yield "These changes would cause an outage, in place or on new machines:"
+        yield from (f"  {reason}" for reason in unsafe)
+        return
     if any(group.replace_reasons or group.label_reasons or group.machine_differences for group in groups):
         yield "These changes need new machines (kops rolling-update cluster --instance-group NAME --yes):"
     for group in groups:

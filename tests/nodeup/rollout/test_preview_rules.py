@@ -97,7 +97,7 @@ def classify(change: NodeChange) -> dict[str, str]:
         (kubelet(taints=["gpu:NoExecute"]), {}),
         ({}, kubelet(evictionHard="memory.available<0.05Gi,nodefs.available<10%,pid.available<100%")),
         (proxy(), proxy(proxyMode="iptables", logLevel=4, cpuRequest="50m")),
-        (sysctls("net.core.somaxconn=1"), sysctls("net.core.somaxconn = 1", "vm.max_map_count=262144")),
+        (sysctls("net.core.somaxconn=1"), sysctls("net.core.somaxconn = 1", "vm.swappiness=10")),
         (asset("runc.amd64", "1"), asset("runc.amd64", "1", "mirror.example.com")),
         (asset("kubelet", "1"), asset("kubelet", "2", KubernetesVersion="1.34.1")),
         (asset("containerd-2.3.4.tgz", "1"), asset("containerd-2.3.5.tgz", "2", containerdConfig={"version": "2.3.5"})),
@@ -149,6 +149,8 @@ def test_change_is_applied_while_pods_keep_running(old: Settings, new: Settings)
         ({}, kubelet(taints=["gpu:NoExecute"]), "drain", "the taint gpu:NoExecute"),
         ({}, config(packages=["nfs-common"]), "drain", "new packages may replace drivers"),
         ({}, sysctls("net.ipv4.tcp_wmem=1 2 3"), "drain", "keep their own values of net.ipv4.tcp_wmem"),
+        ({}, sysctls("vm.overcommit_memory=2"), "drain", "may affect running pods: vm.overcommit_memory"),
+        ({}, sysctls("kernel.of_a_later_linux=1"), "drain", "kernel.of_a_later_linux"),
         (trust("service-ca", "a", "b"), trust("service-ca", "b"), "drain", "service-ca is no longer trusted"),
         (kubelet(nodeLabels={"a": "b"}), kubelet(nodeLabels={"a": "c"}), "note", "require a former label: a=b"),
         ({}, config(useIPBasedNodeNames=True), "replace", "name changes from i-0123 to ip-172-20-0-7."),
@@ -197,6 +199,15 @@ def test_change_without_a_rule_needs_a_drain(old: Settings, new: Settings, setti
 
     assert list(found) == ["drain"]
     assert setting in found["drain"].partition(" may affect running pods (DaemonSet pods")[0]
+
+
+@pytest.mark.parametrize(
+    ("running", "needs_drain"), [("65530", False), ("262144", False), ("1048576", True), ("", True)]
+)
+def test_kernel_limit_needs_a_drain_unless_it_is_known_to_rise(running: str, needs_drain: bool) -> None:
+    change = build_change({}, sysctls("vm.max_map_count=262144"), kernel_limits={"vm.max_map_count": running})
+
+    assert bool(find_drain_reasons(change)) == needs_drain
 
 
 def test_package_with_kernel_modules_needs_a_reboot() -> None:

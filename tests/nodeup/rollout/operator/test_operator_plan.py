@@ -26,6 +26,7 @@ from nodeup.rollout.operator.selection import (
     select_group_names,
     select_nodes,
 )
+from nodeup.rollout.unsafe import UNSAFE_PREFIX
 from nodeup.spec.boot import Role
 from nodeup.spec.section import Section
 
@@ -300,6 +301,15 @@ def test_plan_is_refused_for_an_etcd_jump_a_missing_architecture_or_only_new_mac
     assert "must have run 3.5.26" in str(find_refusal(etcd))
     assert "no executable for arm64" in str(find_refusal(agents))
     assert find_refusal(machines).code == "rollout-needs-new-machines"
+
+
+def test_unsafe_change_of_one_group_prevents_the_whole_rollout_and_does_not_suggest_new_machines() -> None:
+    unsafe = Preview(replace_reasons=(f"{UNSAFE_PREFIX}apiAudiences changes",))
+    plan = make_plan([make_group("cp"), make_group("web")], [make_node("cp-1"), make_node("web-1")], {"cp": unsafe})
+    refusal = find_refusal(plan)
+
+    assert (refusal.code, str(refusal)) == ("rollout-unsafe", "cannot start the rollout: apiAudiences changes")
+    assert "rolling-update" not in refusal.hint
 
 
 def test_digest_covers_revisions_batch_sizes_and_agents_but_not_the_order() -> None:
