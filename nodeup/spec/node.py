@@ -166,7 +166,10 @@ class NodeSpec:
             raise build_missing_keyset_error(name, f"its key {key_id} is needed")
         key = self.keysets[name].get_item(key_id).key
         if key is None:
-            raise NotFoundError(f"item {key_id} of keyset {name} has no private key, which is required for signing")
+            raise NotFoundError(
+                f"item {key_id} of keyset {name} has no private key, which is required for signing",
+                hint="restore the keyset in the state store; on bare metal, copy it with another kops toolbox enroll",
+            )
         return key
 
     def manifest(self, url: str) -> bytes:

@@ -21,6 +21,7 @@ from nodeup.rollout.objects.drains import find_drain_obstacle
 from nodeup.rollout.objects.nodes import ClusterNode, needs_requested_reboot
 from nodeup.rollout.objects.record import ActiveNode, GroupTarget, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.task import TaskResult
+from nodeup.rollout.unsafe import UNSAFE_PREFIX
 
 #: Timeout for a node's first report on a new task. This covers a reboot, or a restart of its API server.
 RESPONSE_TIMEOUT = timedelta(minutes=5)
@@ -178,11 +179,10 @@ def _decide_after_prepare(
     preview = None if seen.result is None else seen.result.preview
     if preview is None:
         return Fail("the node did not report whether it needs a drain")
-    if preview.replace_reasons:
-        return Fail(
-            "the configuration cannot be applied in place; replace the machine with kops rolling-update cluster",
-            preview.replace_reasons,
-        )
+    if reasons := preview.replace_reasons:
+        is_unsafe = any(reason.startswith(UNSAFE_PREFIX) for reason in reasons)
+        advice = "it would cause an outage" if is_unsafe else "replace the machine with kops rolling-update cluster"
+        return Fail(f"the configuration cannot be applied in place; {advice}", reasons)
     group = next(group for group in rollout.groups if group.name == active.group)
     is_disruptive = needs_reboot(rollout, node, seen) or needs_drain(seen.outdated_addons or ()) or _evicts_pods(group)
     if not (preview.drain_reasons or is_disruptive):

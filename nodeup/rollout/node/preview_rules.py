@@ -30,10 +30,11 @@ __all__ = [
     "read_kubelet_root",
 ]
 
-#: Kubelet settings that have an effect only on a new Node. Source: Kubernetes pkg/kubelet/kubelet_node_status.go.
+#: Kubelet settings that have an effect only on a new Node, each with its default and with advice.
+#: Source: Kubernetes pkg/kubelet/kubelet_node_status.go.
 _REGISTRATION_SETTINGS = {
-    "registerSchedulable": "run kubectl cordon or uncordon for existing nodes",
-    "cloudProvider": "replace nodes that have no provider ID",
+    "registerSchedulable": ("true", "run kubectl cordon or uncordon for existing nodes"),
+    "cloudProvider": ("", "replace nodes that have no provider ID"),
 }
 _MAX_NAMED_SETTINGS = 5
 
@@ -49,8 +50,8 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
     old, new = change.current.spec, change.candidate.spec
     notes = [
         f"KubeletConfig.{key} applies only when a node registers: {advice}"
-        for key, advice in _REGISTRATION_SETTINGS.items()
-        if old.kubelet.text(key) != new.kubelet.text(key)
+        for key, (default, advice) in _REGISTRATION_SETTINGS.items()
+        if old.kubelet.text(key, default) != new.kubelet.text(key, default)
     ]
     notes += find_cluster_notes(change)
     # See `_preview_drain` for the admission of running pods.

@@ -1,4 +1,4 @@
-"""Find the addon pods that Kubernetes does not replace when their DaemonSet changes.
+"""Find the addon pods that Kubernetes does not replace when their DaemonSet or its ConfigMap changes.
 
 kops gives kops-controller, Cilium and node-local-dns the update strategy OnDelete, and relies on a new machine to get
 new pods. A rollout keeps the machine, so it must delete these pods itself.
@@ -6,7 +6,7 @@ new pods. A rollout keeps the machine, so it must delete these pods itself.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from agents.kube.api import Document, KubeApi
@@ -14,6 +14,7 @@ from agents.kube.pods import get_controller, is_pod_ready
 from nodeup.rollout.objects.nodes import ClusterNode
 
 ADDON_PODS_PATH = "/api/v1/namespaces/kube-system/pods"
+_CONFIG_MAPS_PATH = "/api/v1/namespaces/kube-system/configmaps"
 _DAEMON_SETS_PATH = "/apis/apps/v1/namespaces/kube-system/daemonsets"
 #: The API server increments the annotation when the template changes, and the controller copies it to the pod's label.
 _TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
@@ -36,25 +37,44 @@ class AddonPod:
     is_terminating: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Addon:
+    """A DaemonSet in kube-system whose update strategy is OnDelete."""
+
+    name: str
+    uid: str
+    is_from_kops: bool
+    selector: str
+    generation: str
+    #: When the data of one of the addon's ConfigMaps last changed, in RFC 3339 format, or "" if it never did.
+    reconfigured: str
+
+    def is_outdated(self, pod: Document) -> bool:
+        """Return True if a pod has an older template, or has read an older configuration at its start."""
+        metadata = pod["metadata"]
+        has_old_template = (metadata.get("labels") or {}).get(_POD_GENERATION) != self.generation
+        return has_old_template or str(metadata["creationTimestamp"]) < self.reconfigured
+
+
 def list_addon_pods(api: KubeApi, node_name: str) -> tuple[AddonPod, ...]:
     """Return a node's pods that only a deletion updates."""
-    generations = {item["metadata"]["uid"]: _get_generation(item) for item in _list_daemon_sets(api)}
+    addons = {addon.uid: addon for addon in _list_addons(api)}
     return tuple(
         AddonPod(
             name=pod["metadata"]["name"],
             uid=pod["metadata"]["uid"],
-            daemon_set=owner["name"],
-            is_outdated=(pod["metadata"].get("labels") or {}).get(_POD_GENERATION) != generations[owner["uid"]],
+            daemon_set=addon.name,
+            is_outdated=addon.is_outdated(pod),
             is_ready=is_pod_ready(pod),
             is_terminating="deletionTimestamp" in pod["metadata"],
         )
         for pod in api.iter_objects(ADDON_PODS_PATH, fields=f"spec.nodeName={node_name}")
-        if (owner := get_controller(pod)).get("uid") in generations
+        if (addon := addons.get(get_controller(pod).get("uid", "")))
     )
 
 
 def find_outdated_pods(api: KubeApi, node_name: str) -> tuple[AddonPod, ...]:
-    """Return the addon pods on a node that are older than their DaemonSet's template."""
+    """Return the addon pods on a node that are older than their DaemonSet's template or configuration."""
     return tuple(pod for pod in list_addon_pods(api, node_name) if pod.is_outdated)
 
 
@@ -64,17 +84,13 @@ def find_nodes_with_outdated_pods(api: KubeApi) -> frozenset[str]:
     kops marks control-plane nodes by a label that they no longer have (channels/pkg/channels/addon.go), so the mark
     alone would never update kops-controller.
     """
-    names = set()
-    for item in _list_daemon_sets(api):
-        if _ADDON_LABEL in (item["metadata"].get("labels") or {}):
-            wanted = (item["spec"]["selector"].get("matchLabels") or {}).items()
-            labels = ",".join(
-                (*(f"{key}={value}" for key, value in wanted), f"{_POD_GENERATION}!={_get_generation(item)}")
-            )
-            pods = api.iter_objects(ADDON_PODS_PATH, labels=labels)
-            owned = (pod for pod in pods if get_controller(pod).get("uid") == item["metadata"]["uid"])
-            names |= {pod["spec"].get("nodeName") or "" for pod in owned}
-    return frozenset(names - {""})
+    return frozenset(
+        pod["spec"]["nodeName"]
+        for addon in _list_addons(api)
+        if addon.is_from_kops
+        for pod in api.iter_objects(ADDON_PODS_PATH, labels=addon.selector)
+        if get_controller(pod).get("uid") == addon.uid and pod["spec"].get("nodeName") and addon.is_outdated(pod)
+    )
 
 
 def note_outdated_addons(api: KubeApi, nodes: Iterable[ClusterNode]) -> tuple[ClusterNode, ...]:
@@ -88,10 +104,29 @@ def needs_drain(pods: Iterable[AddonPod]) -> bool:
     return any(pod.daemon_set not in _INDEPENDENT_ADDONS for pod in pods)
 
 
-def _list_daemon_sets(api: KubeApi) -> list[Document]:
-    items = api.iter_objects(_DAEMON_SETS_PATH)
-    return [item for item in items if (item["spec"].get("updateStrategy") or {}).get("type") == "OnDelete"]
+def _list_addons(api: KubeApi) -> Iterator[_Addon]:
+    for item in tuple(api.iter_objects(_DAEMON_SETS_PATH)):
+        metadata, spec = item["metadata"], item["spec"]
+        if (spec.get("updateStrategy") or {}).get("type") == "OnDelete":
+            addon = (metadata.get("labels") or {}).get(_ADDON_LABEL, "")
+            yield _Addon(
+                name=metadata["name"],
+                uid=metadata["uid"],
+                is_from_kops=bool(addon),
+                selector=",".join(
+                    f"{key}={value}" for key, value in (spec["selector"].get("matchLabels") or {}).items()
+                ),
+                generation=(metadata.get("annotations") or {}).get(_TEMPLATE_GENERATION, ""),
+                reconfigured=max(_list_configuration_changes(api, addon), default="") if addon else "",
+            )
 
 
-def _get_generation(daemon_set: Document) -> str:
-    return str((daemon_set["metadata"].get("annotations") or {}).get(_TEMPLATE_GENERATION, ""))
+def _list_configuration_changes(api: KubeApi, addon: str) -> Iterator[str]:
+    """Yield the times at which the data of an addon's ConfigMaps changed after their creation."""
+    for item in api.iter_objects(_CONFIG_MAPS_PATH, labels=f"{_ADDON_LABEL}={addon}"):
+        for entry in item["metadata"].get("managedFields") or ():
+            if (
+                "f:data" in (entry.get("fieldsV1") or {})
+                and entry.get("time", "") > item["metadata"]["creationTimestamp"]
+            ):
+                yield entry["time"]

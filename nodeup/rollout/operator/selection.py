@@ -133,8 +133,8 @@ def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str
     group = next((group for group in rollout.groups if group.name == node.group), None)
     if group is None:
         return (
-            f"the state store has no configuration for instance group {node.group}",
-            "run kops update cluster --yes, or remove the node if its group was deleted",
+            f"no configuration is available for instance group {node.group}",
+            "run kops update cluster --yes, or remove the node if its group is gone; on bare metal, see the warning",
         )
     if is_up_to_date(node, group, rollout):
         return _explain_damage(node)

@@ -16,7 +16,7 @@ from nodeup.load import PARALLEL_READS
 from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain, note_outdated_addons
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import Rollout
-from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems
+from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems, find_owned_workloads
 from nodeup.rollout.operator._leftovers import find_leftovers
 from nodeup.rollout.operator._membership import find_missing_groups, write_group_labels
 from nodeup.rollout.operator._node_metadata import apply_node_metadata
@@ -135,6 +135,7 @@ def _check_budgets(
         drained=drained,
         nodes=survey.nodes,
         marks={**marks, **changed},
+        owned_workloads=find_owned_workloads(api.iter_objects),
         can_add_nodes=any(map(has_autoscaler, survey.groups.values())),
     )
     return find_budget_problems(budgets, api.iter_objects("/api/v1/pods"), drains, plan.rollout.ignored_budgets)

@@ -295,6 +295,17 @@ def test_outdated_addon_pod_is_replaced_even_if_kops_did_not_mark_the_node(admin
     assert not list_nodes(admin)[0].needs_addon_update
     assert agents.list_started(TaskKind.APPLY) == ["cp-0"]
 
+    config_maps = "/api/v1/namespaces/kube-system/configmaps"
+    admin.create(config_maps, {"metadata": metadata, "data": {"config.yaml": "old"}})
+    assert find_nodes_with_outdated_pods(admin) == set()
+
+    def change_configuration() -> frozenset[str]:
+        """Repeat the change until it has a later time than the creation. The API server stores whole seconds."""
+        admin.patch(f"{config_maps}/kops-controller", {"data": {"config.yaml": str(time.monotonic())}})
+        return find_nodes_with_outdated_pods(admin)
+
+    assert wait_for(change_configuration) == {"cp-0"}
+
 
 def test_coordinator_continues_once_its_kubeconfig_has_valid_credentials(admin: KubeApi, access: KubeAccess) -> None:
     start_rollout(admin, build_rollout({}))

@@ -139,7 +139,7 @@ These changes need new machines (kops rolling-update cluster --instance-group NA
   web: machineType: m5.large -> m6.large (web-1)
 
 Skipped nodes:
-  gone-1: the state store has no configuration for instance group gone
+  gone-1: no configuration is available for instance group gone
 """)
     for expected in ("kubectl label node", "web-3: the node is not Ready", "web-4: the node's agents do not report"):
         assert expected in text
