@@ -55,8 +55,10 @@ class KopsInstallation:
         (self._web / "channel").write_text(CHANNEL)
         kops_files.write_runtime(self._web)
         #: The version that the cluster is created with, and the one that it is upgraded to.
-        self.versions = kubernetes_version(older_kubernetes_programs()), kubernetes_version()
-        self._programs = dict(zip(self.versions, (older_kubernetes_programs(), kubernetes_programs()), strict=True))
+        self.kubernetes_versions = kubernetes_version(older_kubernetes_programs()), kubernetes_version()
+        self._programs = dict(
+            zip(self.kubernetes_versions, (older_kubernetes_programs(), kubernetes_programs()), strict=True)
+        )
         region.endpoint.files |= downloads.list_files(self._programs)
         self._pushed: set[str] = set()
         self._crane = conda_forge(CACHE / "crane", ("crane",)) / "bin/crane"
@@ -67,9 +69,11 @@ class KopsInstallation:
             "KOPS_CLUSTER_NAME": CLUSTER,
             **plugin_variables(self._web),
         }
-        self.use_release(host(KOPS, "version", "--short").stdout.split()[-1])
+        #: The version of kops itself.
+        self.version = host(KOPS, "version", "--short").stdout.split()[-1]
 
     def create(self) -> None:
+        self.use_release(self.version)
         self.create_spec(workers=1)
         with self.editing("instancegroup", CONTROL_PLANE_GROUP) as spec:
             spec["hooks"] = [CONTROL_PLANE_HOOK]
@@ -84,7 +88,7 @@ class KopsInstallation:
             "create", "cluster", "--cloud=aws", "--dns=none", "--networking=kubenet", f"--zones={','.join(ZONES)}",
             f"--control-plane-zones={ZONES[0]}", f"--node-count={workers}", f"--network-cidr={VPC_CIDR}",
             f"--image={ACCOUNT}/{IMAGE_NAME}", f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}",
-            f"--channel={WEB}/channel", f"--kubernetes-version={self.versions[0]}",
+            f"--channel={WEB}/channel", f"--kubernetes-version={self.kubernetes_versions[0]}",
         )  # fmt: skip
         with self.editing("cluster") as spec:
             fit_spec(spec, self._web)
@@ -125,7 +129,7 @@ class KopsInstallation:
     def upgrade_kubernetes(self) -> None:
         """Upgrade to the next minor version by replacing every instance, control planes first."""
         with self.editing("cluster") as spec:
-            spec["kubernetesVersion"] = self.versions[1]
+            spec["kubernetesVersion"] = self.kubernetes_versions[1]
         # Without this flag, kops keeps the workers at the version that the control plane is running.
         self.update("--ignore-kubelet-version-skew")
         self.kops("rolling-update", "cluster", "--yes", timeout=2400)

@@ -128,7 +128,9 @@ def test_rollout_updates_the_worker_that_kept_its_old_configuration(cluster: Clu
     cluster.wait_for_reports()
     old = parse_applied_configuration(cluster.nodes()[worker.id])
 
-    result = cluster.nodeup("rollout", "--yes", "--cluster", CLUSTER, "--soak", "2s")
+    # Removing a hook needs a drain, and CoreDNS has no other worker to go to.
+    options = ("--soak", "2s", "--ignore-budget", "kube-system/kube-dns")
+    result = cluster.nodeup("rollout", "--yes", "--cluster", CLUSTER, *options)
 
     assert result.returncode == 0
     assert re.findall(r"(\S+): updated", result.stdout + result.stderr) == [worker.id]
@@ -146,7 +148,7 @@ def test_cluster_grows_to_three_control_plane_nodes(cluster: Cluster) -> None:
 
 @needs_kops
 def test_rolling_update_upgrades_kubernetes(cluster: Cluster) -> None:
-    old, new = (f"v{version}" for version in get_kops_installation(cluster).versions)
+    old, new = (f"v{version}" for version in get_kops_installation(cluster).kubernetes_versions)
     assert {node["status"]["nodeInfo"]["kubeletVersion"] for node in cluster.nodes().values()} == {old}
 
     get_kops_installation(cluster).upgrade_kubernetes()
