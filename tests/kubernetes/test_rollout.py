@@ -193,7 +193,8 @@ def test_canary_rolls_back_bad_kubelet_setting_and_no_other_node_is_touched(
 
     assert code != 0
     assert "unrecognized feature gate: NoSuchGate" in output
-    ((name, program),) = find_restarted(before, cluster.machines)
+    # A feature gate needs a drain, which moves the web servers.
+    ((name, program),) = (key for key in find_restarted(before, cluster.machines) if key[1] != "hello")
     canary = next(worker for worker in cluster.workers if worker.name == name)
     assert program == "kubelet"
     assert read_revisions(workstation) == revisions
