@@ -74,6 +74,9 @@ class GroupTarget:
     may_drain: bool = True
     #: Applied to each Node after its configuration.
     node_metadata: NodeMetadata = field(default_factory=NodeMetadata)
+    #: The revisions that the group's nodes had when the plan was made. A node with another one may be newer than the
+    #: target, and is left alone. If this is empty, all revisions are updated.
+    source_revisions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,8 +110,9 @@ class ActiveNode:
     message: str = ""
     #: True if the change needs a reboot, or the operator asked for one.
     reboots: bool = False
-    #: True if the node's outdated addon pods are replaced after its configuration is applied.
-    updates_addons: bool = False
+    #: The versions of the addons whose pods are replaced after the configuration is applied, or None if the Node was
+    #: not marked for that.
+    addon_versions: tuple[str, ...] | None = None
     #: True if the node failed and may be unhealthy, so that it must not get any pods.
     stays_cordoned: bool = False
 
@@ -124,6 +128,17 @@ class ChangedNode:
     known_problems: tuple[str, ...] = ()
     #: True if an operator had cordoned the node before, so that the cordon does not announce its removal.
     was_cordoned: bool = False
+    #: The critical DaemonSets that had a pod on the node.
+    daemon_sets: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchedWorkload:
+    """A workload that had a pod on a node when that node was drained or changed."""
+
+    #: The number of ready pods before the latest batch.
+    ready: int
+    since: datetime
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,13 +154,14 @@ class HealthRecord:
     changed: Mapping[str, ChangedNode] = field(default_factory=dict)
     #: True if the most recently changed node runs an API server.
     follows_control_plane: bool = False
-    #: The number of ready pods that each workload had before the latest batch, on whose nodes it ran.
-    ready_pods: Mapping[str, int] = field(default_factory=dict)
+    workloads: Mapping[str, WatchedWorkload] = field(default_factory=dict)
     #: The workloads that were worse off than before when the rollout was resumed, or when it replaced another one.
     damaged_workloads: tuple[str, ...] = ()
     #: The most recently updated node and its group, or "" if the cluster has soaked since.
     unsoaked_node: str = ""
     unsoaked_group: str = ""
+    #: True if a drain was undone since a node was last updated. That happens only once, so that it cannot loop.
+    has_undone_drain: bool = False
     #: Requests to the coordinator: forget the nodes that were deleted in the meantime, and excuse all current problems.
     is_resumed: bool = False
     accepts_problems: bool = False
@@ -194,6 +210,8 @@ class Rollout:
     task_count: int = 0
     #: The groups in which this rollout has updated and soaked a node, so that they may continue in batches.
     passed_canaries: tuple[str, ...] = ()
+    #: The versions of the addons that a canary has run.
+    tried_addons: tuple[str, ...] = ()
     health: HealthRecord = field(default_factory=HealthRecord)
     #: The UIDs of the unavailable nodes that the rollout has tried to repair in vain.
     failed_repairs: tuple[str, ...] = ()

@@ -269,7 +269,12 @@ def _plan_group(
     )
     recorded = next((settings for settings in draft.machines if settings.group == group.target.name), None)
     return GroupPlan(
-        target=replace(group.target, may_drain=may_drain(group), node_metadata=metadata.in_place),
+        target=replace(
+            group.target,
+            may_drain=may_drain(group),
+            node_metadata=metadata.in_place,
+            source_revisions=tuple(sorted({node.applied.revision for node in nodes if node.applied})),
+        ),
         size=len(nodes),
         batch_size=_count_batch(group.target, len(nodes)),
         cohorts=tuple(
