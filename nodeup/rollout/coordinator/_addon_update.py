@@ -22,17 +22,19 @@ def mark_outdated_nodes(api: KubeApi, nodes: NodeIndex) -> None:
                 nodes.update(name, replace(node, needs_addon_update=True))
 
 
-def update_addons(api: KubeApi, node: str, *, replaced: Collection[str]) -> str:
+def update_addons(api: KubeApi, node: str, *, versions: Collection[str], replaced: Collection[str]) -> str:
     """Take the next step without waiting. Return the DaemonSet whose new pod is awaited, or "" if none is left.
 
-    `replaced` has the results of the earlier calls.
+    Only the addons in `versions` are updated. If another one is outdated, the Node keeps its mark. `replaced` has the
+    results of the earlier calls.
     """
     pods = list_addon_pods(api, node)
-    working = {pod.daemon_set for pod in pods if pod.is_ready and not (pod.is_outdated or pod.is_terminating)}
-    outdated = {pod.daemon_set: pod for pod in pods if pod.is_outdated}
+    outdated = {pod.daemon_set: pod for pod in pods if pod.is_outdated and pod.version in versions}
+    working = {pod.daemon_set for pod in pods if pod.is_ready and not pod.is_terminating} - outdated.keys()
     awaited = sorted(set(replaced) - working) or sorted(outdated)
     if not awaited:
-        _set_mark(api, node, None)
+        if not any(pod.is_outdated for pod in pods):
+            _set_mark(api, node, None)
         return ""
     if (pod := outdated.get(awaited[0])) is not None and not pod.is_terminating:
         with suppress(NotFoundError):

@@ -17,7 +17,7 @@ from nodeup.rollout.coordinator._gate import (
 )
 from nodeup.rollout.coordinator._pod_index import PodIndex
 from nodeup.rollout.objects.nodes import UNAVAILABLE_PROBLEMS, ClusterNode
-from nodeup.rollout.objects.record import ChangedNode, GroupTarget, HealthRecord, Rollout
+from nodeup.rollout.objects.record import ChangedNode, GroupTarget, HealthRecord, Rollout, WatchedWorkload
 from nodeup.spec.boot import Role
 
 #: Limits for the size of the record. The first one covers the largest batch.
@@ -42,8 +42,8 @@ def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> Healt
     if health.accepts_problems:
         for node in list_suspect_nodes(rollout, cluster):
             revision = "" if node.applied is None else node.applied.revision
-            changed[node.name] = _describe(node, revision, list_node_problems(node, cluster.pods))
-        health = replace(health, measured=None, ready_pods={}, accepts_problems=False)
+            changed[node.name] = _describe(node, revision, list_node_problems(node, cluster.pods), cluster.pods)
+        health = replace(health, measured=None, workloads={}, accepts_problems=False)
     if health.measured is not None:
         return health
     health = replace(health, measured=now)
@@ -54,52 +54,66 @@ def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> Healt
     )
 
 
-def start_batch(rollout: Rollout, cluster: Cluster) -> HealthRecord:
+def start_batch(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthRecord:
     """Forget the problems that are gone, so that they do not excuse new ones. The gate must be open."""
     if list_disrupted(rollout):
         return rollout.health
     health, unready = rollout.health, count_unready_pods(rollout, cluster)
-    # Only a workload that the gate excuses can still be short of pods.
-    short = {name: count for name, count in health.ready_pods.items() if name in health.damaged_workloads}
+    # A pod can fail some time after its node's change. But in a busy cluster, some workload is always short of pods.
+    oldest = now - rollout.soak_time - rollout.health_timeout
+    damaged = dict(check_workloads(rollout, cluster))
+    workloads = {
+        name: entry if name in damaged else replace(entry, ready=cluster.pods.ready[name])
+        for name, entry in health.workloads.items()
+        if name in damaged or entry.since >= oldest
+    }
     return replace(
         health,
         unavailable_nodes=tuple(name for name in health.unavailable_nodes if name in cluster.nodes.unhealthy),
         unready_pods={name: min(count, unready[name]) for name, count in health.unready_pods.items() if unready[name]},
-        ready_pods=short,
-        damaged_workloads=tuple(name for name, _ in check_workloads(rollout, cluster)),
+        workloads=workloads,
+        damaged_workloads=tuple(damaged),
     )
 
 
-def record_workloads(health: HealthRecord, node: ClusterNode, cluster: Cluster) -> HealthRecord:
+def record_workloads(health: HealthRecord, node: ClusterNode, pods: PodIndex, now: datetime) -> HealthRecord:
     """Record how many pods are ready in each workload that the drain or the change of a node could affect."""
-    counts = dict(health.ready_pods)
-    for pod in cluster.pods.list_on_node(node.name):
-        is_replica = not (pod.is_bound_to_node or pod.workload.startswith(_UNREPLICATED_KINDS))
-        if is_replica and pod.is_ready and len(counts) < _MAX_WORKLOADS:
-            counts.setdefault(pod.workload, cluster.pods.ready[pod.workload])
-    return replace(health, ready_pods=counts)
+    workloads = dict(health.workloads)
+    for pod in pods.list_on_node(node.name):
+        if pod.is_ready and not (pod.is_bound_to_node or pod.workload.startswith(_UNREPLICATED_KINDS)):
+            earlier = workloads.pop(pod.workload, None)
+            ready = pods.ready[pod.workload] if earlier is None else earlier.ready
+            workloads[pod.workload] = WatchedWorkload(ready=ready, since=now)
+    return replace(health, workloads=dict(list(workloads.items())[-_MAX_WORKLOADS:]))
 
 
 def record_change(health: HealthRecord, node: ClusterNode, group: GroupTarget, pods: PodIndex) -> HealthRecord:
     """Record that a node is about to be changed. Whatever problems it has now, it must be available afterwards."""
     known = list_node_problems(node, pods) if node.is_available else node.problems
+    known = tuple(problem for problem in known if problem not in UNAVAILABLE_PROBLEMS)
+    entry = _describe(node, group.revision, known, pods)
     if (earlier := health.changed.get(node.name)) is not None and earlier.uid == node.uid:
         # The earlier change may have caused the other problems, so this one must fix them.
-        known = tuple(problem for problem in known if problem in earlier.known_problems)
-    entry = _describe(node, group.revision, tuple(problem for problem in known if problem not in UNAVAILABLE_PROBLEMS))
+        entry = replace(
+            entry,
+            known_problems=tuple(problem for problem in known if problem in earlier.known_problems),
+            daemon_sets=tuple(sorted({*entry.daemon_sets, *earlier.daemon_sets})),
+        )
     others = {name: item for name, item in health.changed.items() if name != node.name}
     return replace(
         health, changed={**_drop_oldest(others), node.name: entry}, follows_control_plane=group.role is not Role.NODE
     )
 
 
-def _describe(node: ClusterNode, revision: str, known_problems: tuple[str, ...]) -> ChangedNode:
+def _describe(node: ClusterNode, revision: str, known_problems: tuple[str, ...], pods: PodIndex) -> ChangedNode:
+    critical = {pod.workload for pod in pods.list_on_node(node.name) if pod.is_critical}
     return ChangedNode(
         uid=node.uid,
         group=node.group,
         revision=revision,
         known_problems=known_problems,
         was_cordoned=node.is_being_removed,
+        daemon_sets=tuple(sorted(name for name in critical if name.startswith("DaemonSet "))),
     )
 
 
@@ -110,7 +124,7 @@ def _is_watched(rollout: Rollout, cluster: Cluster, name: str) -> bool:
         return not health.is_resumed and health.measured is not None
     is_leaving = node.is_scaling_down or (node.is_being_removed and not entry.was_cordoned)
     # An unhealthy node may be leaving because the change broke it.
-    return not is_leaving or bool(find_new_problems(rollout, node, cluster.pods))
+    return not is_leaving or bool(find_new_problems(rollout, node, cluster))
 
 
 def _drop_oldest(changed: Mapping[str, ChangedNode]) -> Mapping[str, ChangedNode]:

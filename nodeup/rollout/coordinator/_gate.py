@@ -6,7 +6,7 @@ that fixes it. It is open if all of these hold:
 1. No node that the rollout changed was deleted, or has a problem that it did not have before its change.
 2. If the latest change was to the control plane, on which every node depends, no other node has become unavailable.
 3. No critical workload has more unready pods than before.
-4. Every workload with pods on the latest batch has as many ready pods as before, or as many as it now asks for.
+4. Every workload with pods on a recent batch has as many ready pods as before, or as many as it now asks for.
 
 A new rollout or a resumed one keeps the earlier state. It must be able to repair the damage, so it first retries the
 changed nodes that need an update again (see `list_retries`). Until then, the gate excuses those nodes, and the
@@ -15,6 +15,7 @@ workloads that were already damaged. No other worker is touched before the gate 
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ from dataclasses import dataclass, field
 from nodeup.rollout.coordinator._pod_index import PodIndex
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
-from nodeup.rollout.objects.record import NodeStep, Rollout
+from nodeup.rollout.objects.record import ChangedNode, NodeStep, Rollout
 from nodeup.spec.boot import Role
 
 
@@ -32,7 +33,7 @@ class Cluster:
 
     nodes: NodeIndex
     pods: PodIndex = field(default_factory=PodIndex)
-    #: The number of replicas that a workload asks for. It is looked up only for those of `list_short_workloads`.
+    #: The number of replicas that a workload asks for. It is looked up only for `list_doubtful_workloads`.
     replicas: Mapping[str, int] = field(default_factory=dict)
 
 
@@ -74,8 +75,8 @@ def check_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[tuple[str, P
     for name, count in sorted(unready.items()):
         if count > health.unready_pods.get(name, 0):
             yield name, Problem(message=f"{name} is critical and has {count} pod(s) that are not ready")
-    for name in list_short_workloads(rollout, pods):
-        before = health.ready_pods[name]
+    for name in _list_short_workloads(rollout, pods):
+        before = health.workloads[name].ready
         if pods.ready[name] < (expected := min(before, cluster.replicas.get(name, before))):
             yield name, Problem(message=f"{name} has {pods.ready[name]} of {expected} pods ready")
 
@@ -101,17 +102,27 @@ def list_troubled_nodes(cluster: Cluster) -> set[str]:
     return cluster.nodes.unhealthy.keys() | {pod.node for pod in cluster.pods.unready.values() if pod.is_bound_to_node}
 
 
-def find_new_problems(rollout: Rollout, node: ClusterNode, pods: PodIndex) -> tuple[str, ...]:
+def find_new_problems(rollout: Rollout, node: ClusterNode, cluster: Cluster) -> tuple[str, ...]:
     """Return the problems that a node did not have before the rollout changed it."""
-    changed = rollout.health.changed.get(node.name)
-    known = changed.known_problems if changed is not None and changed.uid == node.uid else ()
-    return tuple(problem for problem in list_node_problems(node, pods) if problem not in known)
+    problems, changed = list_node_problems(node, cluster.pods), rollout.health.changed.get(node.name)
+    if changed is None or changed.uid != node.uid:
+        return problems
+    # A DaemonSet that has all the pods that it asks for no longer targets the node.
+    missing = (
+        f"{name} has no pod"
+        for name in _list_missing_pods(node.name, changed, cluster.pods)
+        if cluster.pods.total[name] < cluster.replicas.get(name, math.inf)
+    )
+    return (*(problem for problem in problems if problem not in changed.known_problems), *missing)
 
 
 def list_suspect_nodes(rollout: Rollout, cluster: Cluster) -> list[ClusterNode]:
     """Return the nodes that the rollout changed and that have any problem, new or old."""
-    nodes, names = cluster.nodes, sorted(list_troubled_nodes(cluster))
-    return [node for name in names if (node := nodes.get(name)) and was_changed(rollout, nodes, node)]
+    nodes, changed = cluster.nodes, rollout.health.changed
+    names = list_troubled_nodes(cluster) | {
+        name for name in changed if _list_missing_pods(name, changed[name], cluster.pods)
+    }
+    return [node for name in sorted(names) if (node := nodes.get(name)) and was_changed(rollout, nodes, node)]
 
 
 def was_changed(rollout: Rollout, nodes: NodeIndex, node: ClusterNode) -> bool:
@@ -140,16 +151,26 @@ def count_unready_pods(rollout: Rollout, cluster: Cluster, *, include_bound: boo
     )
 
 
-def list_short_workloads(rollout: Rollout, pods: PodIndex) -> list[str]:
-    """Return the affected workloads that have fewer ready pods than before, once no node is disrupted any more."""
-    if list_disrupted(rollout):
-        return []
-    return [name for name, before in rollout.health.ready_pods.items() if pods.ready[name] < before]
+def list_doubtful_workloads(rollout: Rollout, pods: PodIndex) -> set[str]:
+    """Return the workloads that lack pods, unless they now ask for fewer."""
+    missing = (_list_missing_pods(name, changed, pods) for name, changed in rollout.health.changed.items())
+    return set(_list_short_workloads(rollout, pods)).union(*missing)
 
 
 def list_disrupted(rollout: Rollout) -> set[str]:
     """Return the names of the active nodes that may be out of service."""
     return {node.name for node in rollout.active if node.step not in {NodeStep.REHEARSING, NodeStep.PREPARING}}
+
+
+def _list_missing_pods(node: str, changed: ChangedNode, pods: PodIndex) -> list[str]:
+    return [name for name in changed.daemon_sets if not pods.has_pod(node, name)]
+
+
+def _list_short_workloads(rollout: Rollout, pods: PodIndex) -> list[str]:
+    """Return the affected workloads that have fewer ready pods than before, once no node is disrupted any more."""
+    if list_disrupted(rollout):
+        return []
+    return [name for name, before in rollout.health.workloads.items() if pods.ready[name] < before.ready]
 
 
 def _check_changed_nodes(rollout: Rollout, cluster: Cluster, *, excused: Collection[str]) -> Iterator[Problem]:
@@ -161,11 +182,7 @@ def _check_changed_nodes(rollout: Rollout, cluster: Cluster, *, excused: Collect
         group = nodes.groups.get(node.group)
         # A node is expected to be down until it reports its new configuration.
         is_updating = node.name in disrupted and not (group and has_configuration(node, group.target, rollout))
-        if (
-            not is_updating
-            and node.name not in excused
-            and (problems := find_new_problems(rollout, node, cluster.pods))
-        ):
+        if not is_updating and node.name not in excused and (problems := find_new_problems(rollout, node, cluster)):
             yield Problem(message=f"node {node.name} is unhealthy: {', '.join(problems)}", node=node.name)
 
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 from agents.clock import Clock
 from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import KubeApi
-from nodeup.rollout.coordinator._gate import Cluster, find_problems, list_short_workloads
+from nodeup.rollout.coordinator._gate import Cluster, find_problems, list_doubtful_workloads
 from nodeup.rollout.coordinator._pod_index import PodIndex
 from nodeup.rollout.coordinator._soak import HEARTBEAT_INTERVAL, GateObservation
 from nodeup.rollout.coordinator.node_index import NodeIndex
@@ -17,6 +17,7 @@ from nodeup.rollout.objects.record import Rollout
 
 _NODE_LEASES_PATH = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _WORKLOAD_PATHS = {
+    "DaemonSet": "/apis/apps/v1/namespaces/{}/daemonsets/{}",
     "Deployment": "/apis/apps/v1/namespaces/{}/deployments/{}",
     "ReplicaSet": "/apis/apps/v1/namespaces/{}/replicasets/{}",
     "StatefulSet": "/apis/apps/v1/namespaces/{}/statefulsets/{}",
@@ -36,9 +37,11 @@ class GateMonitor:
 
     def restart(self) -> None:
         """Forget everything that was measured."""
-        #: Monotonic times, or None while the gate is in the other state.
+        #: The monotonic time since which the gate has been open, or None.
         self._open_since: float | None = None
-        self._closed_since: float | None = None
+        #: The time of the previous observation if the gate was closed then, and otherwise None.
+        self._closed_at: float | None = None
+        self._closed_seconds = 0.0
         self._replicas: Mapping[str, int] = {}
         self._first_heartbeat: str | None = None
         self._has_heartbeat = False
@@ -52,37 +55,31 @@ class GateMonitor:
             self.restart()
         now = self._clock.monotonic()
         self._refresh_replicas(rollout, now)
+        self._closed_seconds += 0.0 if self._closed_at is None else now - self._closed_at
         if find_problems(rollout, Cluster(nodes=self._nodes, pods=self._pods, replicas=self._replicas)):
-            self._open_since, self._first_heartbeat, self._has_heartbeat = None, None, False
-            self._closed_since = now if self._closed_since is None else self._closed_since
+            self._open_since, self._closed_at = None, now
+            self._first_heartbeat, self._has_heartbeat = None, False
         elif self._open_since is None:
-            self._open_since = now
-        open_for = _measure(self._open_since, now)
+            self._open_since, self._closed_at = now, None
+        open_for = timedelta(seconds=0.0 if self._open_since is None else now - self._open_since)
         # A pod in a crash loop opens the gate for moments, which must not restart the timeout.
         if open_for > rollout.soak_time:
-            self._closed_since = None
+            self._closed_seconds = 0.0
         if self._open_since is not None and open_for >= rollout.soak_time - HEARTBEAT_INTERVAL:
             self._refresh_heartbeat(rollout, now)
         return GateObservation(
             pods=self._pods,
             replicas=self._replicas,
             open_for=open_for,
-            closed_for=_measure(self._closed_since, now),
+            closed_for=timedelta(seconds=self._closed_seconds),
             has_heartbeat=self._has_heartbeat,
         )
 
     def _refresh_replicas(self, rollout: Rollout, now: float) -> None:
         if now >= self._replicas_due:
-            self._replicas = {name: self._read_replicas(name) for name in list_short_workloads(rollout, self._pods)}
+            doubtful = list_doubtful_workloads(rollout, self._pods)
+            self._replicas = {name: read_replicas(self._api, name, self._pods) for name in doubtful}
             self._replicas_due = now + _REPLICAS_INTERVAL.total_seconds()
-
-    def _read_replicas(self, workload: str) -> int:
-        """Return how many pods a workload asks for. For an unknown kind, that is how many it has created."""
-        kind, _, name = workload.partition(" ")
-        if kind not in _WORKLOAD_PATHS:
-            return self._pods.total[workload]
-        found = none_on_error(NotFoundError, lambda: self._api.get(_WORKLOAD_PATHS[kind].format(*name.split("/", 1))))
-        return 0 if found is None else int(found["spec"].get("replicas", 1))
 
     def _refresh_heartbeat(self, rollout: Rollout, now: float) -> None:
         name = rollout.health.unsoaked_node
@@ -98,5 +95,12 @@ class GateMonitor:
         self._heartbeat_due = now + _HEARTBEAT_POLL_INTERVAL.total_seconds()
 
 
-def _measure(since: float | None, now: float) -> timedelta:
-    return timedelta() if since is None else timedelta(seconds=now - since)
+def read_replicas(api: KubeApi, workload: str, pods: PodIndex) -> int:
+    """Return how many pods a workload asks for. For an unknown kind, that is how many it has created."""
+    kind, _, name = workload.partition(" ")
+    if kind not in _WORKLOAD_PATHS:
+        return pods.total[workload]
+    found = none_on_error(NotFoundError, lambda: api.get(_WORKLOAD_PATHS[kind].format(*name.split("/", 1))))
+    if found is None:
+        return 0
+    return int(found["status"]["desiredNumberScheduled"] if kind == "DaemonSet" else found["spec"].get("replicas", 1))

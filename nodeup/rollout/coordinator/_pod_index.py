@@ -46,6 +46,7 @@ class PodIndex:
     def __init__(self) -> None:
         self._pods: dict[str, ClusterPod] = {}
         self._by_node: defaultdict[str, dict[str, ClusterPod]] = defaultdict(dict)
+        self._placements: Counter[tuple[str, str]] = Counter()
         #: The number of pods of each workload, and how many of them are ready.
         self.total: Counter[str] = Counter()
         self.ready: Counter[str] = Counter()
@@ -56,15 +57,21 @@ class PodIndex:
         """Return the pods on a node."""
         return self._by_node[name].values()
 
+    def has_pod(self, node: str, workload: str) -> bool:
+        """Return True if a workload has a pod on a node."""
+        return self._placements[node, workload] > 0
+
     def update(self, key: str, pod: ClusterPod | None) -> None:
         """Record the new state of a pod. None means that it was deleted."""
         if (old := self._pods.pop(key, None)) is not None:
             del self._by_node[old.node][key]
             self.unready.pop(key, None)
+            self._placements[old.node, old.workload] -= 1
             self.total[old.workload] -= 1
             self.ready[old.workload] -= old.is_ready
         if pod is not None and not pod.is_ending:
             self._pods[key] = self._by_node[pod.node][key] = pod
+            self._placements[pod.node, pod.workload] += 1
             self.total[pod.workload] += 1
             self.ready[pod.workload] += pod.is_ready
             if (pod.is_critical or pod.is_bound_to_node) and not pod.is_ready:

@@ -25,7 +25,7 @@ class GateObservation:
     replicas: Mapping[str, int] = field(default_factory=dict)
     #: For how long the gate has been open without interruption.
     open_for: timedelta = timedelta()
-    #: The time since the gate closed. Openings that are shorter than the soak do not count.
+    #: The total time for which the gate has been closed since it was last open for longer than the soak.
     closed_for: timedelta = timedelta()
     #: True if the kubelet of the soaking node is known to be alive at the end of the soak.
     has_heartbeat: bool = False

@@ -64,12 +64,16 @@ def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
         elif (node := nodes.find(active.name, active.uid)) is None:
             continue
         elif active.step is NodeStep.DRAINING:
-            actions.append(Drain(node=active, needs_cordon=active.cordoned and not node.is_cordoned))
+            # The rollout has a message while the health gate is closed.
+            if not rollout.message:
+                actions.append(Drain(node=active, needs_cordon=active.cordoned and not node.is_cordoned))
         # The annotation is the last write of a delivery, so an interrupted delivery is repeated.
         elif node.task != active.task:
             actions.append(Deliver(node=active, task=_build_task(rollout, active, nodes)))
         elif (
-            active.updates_addons and (status := get_task_status(active, node)) and status.phase is TaskPhase.SUCCEEDED
+            active.addon_versions is not None
+            and (status := get_task_status(active, node))
+            and status.phase is TaskPhase.SUCCEEDED
         ):
             actions.append(UpdateAddons(node=active))
     return tuple(actions)

@@ -45,6 +45,8 @@ class Admission:
     is_finished: bool = False
     #: If the rollout is finished, one line for each kind of node that it could not update.
     skipped: tuple[str, ...] = ()
+    #: What the operator can do if the wait never ends, or "" if it ends by itself.
+    stuck_advice: str = ""
 
 
 def compute_max_unavailable(setting: str, group_size: int) -> int:
@@ -109,7 +111,10 @@ def _fill_slots(
 ) -> Admission:
     slots, message = _count_slots(rollout, nodes, group, set(), now)
     admitted = tuple(nodes[name] for name in names[:slots])
-    return Admission(nodes=admitted, message="" if admitted else message)
+    if admitted or not any(node.is_scaling_down for node in group.not_ready.values()):
+        return Admission(nodes=admitted, message="" if admitted else message)
+    advice = "if the autoscaler no longer removes a node, run: kubectl taint node NODE ToBeDeletedByClusterAutoscaler-"
+    return Admission(message=message, stuck_advice=advice)
 
 
 def _needs_repair(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now: datetime) -> bool:
@@ -188,6 +193,8 @@ def _describe_skipped(rollout: Rollout, nodes: NodeIndex) -> Iterator[str]:
     silent = (node for group in groups for node in group.unsupported.values())
     if unsupported := [node for node in silent if not node.was_created_after(rollout.started)]:
         yield f"{_format_nodes(unsupported)}: the agents do not report a configuration"
+    if unplanned := [node for group in groups for node in group.unplanned.values()]:
+        yield f"{_format_nodes(unplanned)}: the plan did not see their configuration, so run nodeup rollout again"
 
 
 def _format_wait(nodes: Sequence[ClusterNode], kind: str = "") -> str:

@@ -99,7 +99,13 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
     """Soak, start the next batch or finish. The gate is open, and no node is active."""
     health, troubled = rollout.health, list_troubled_nodes(cluster)
     admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
-    if health.unsoaked_node and (admission.is_finished or health.unsoaked_group not in rollout.passed_canaries):
+    # A canary that is being removed proves nothing, so its group gets another one.
+    is_watched = health.unsoaked_node in health.changed or admission.is_finished
+    if (
+        health.unsoaked_node
+        and is_watched
+        and (admission.is_finished or health.unsoaked_group not in rollout.passed_canaries)
+    ):
         if (outcome := decide_soak(rollout, gate)) is not None:
             return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
         rollout = replace(
@@ -110,6 +116,8 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
         admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     if admission.skipped:
         return _wait_or_stop(rollout, Fail(f"cannot update {'; '.join(admission.skipped)}"))
+    if admission.stuck_advice and gate.open_for >= rollout.drain_timeout:
+        return _wait_or_stop(rollout, Fail(f"timed out {admission.message}", (admission.stuck_advice,)))
     for node in admission.nodes:
         rollout = start_node(rollout, node, NodeStep.PREPARING, now)
     return replace(rollout, message=admission.message, is_cleaning_up=admission.is_finished)
@@ -161,16 +169,18 @@ def _record_outcome(
             return set_message(rollout, active, message)
         case Advance(NodeStep.FINISHING):
             return _finish_node(rollout, active, node, seen, now)
+        case Advance(step) if active.step is NodeStep.PREPARING:
+            active = replace(active, reboots=needs_reboot(rollout, node, seen), addon_versions=_list_versions(seen))
+            return _leave_preparing(rollout, active, step, cluster, now)
         case Advance(step):
-            if active.step is NodeStep.PREPARING:
-                rollout = replace(rollout, health=start_batch(rollout, cluster))
-                reboots, updates_addons = needs_reboot(rollout, node, seen), seen.outdated_addons is not None
-                active = replace(active, reboots=reboots, updates_addons=updates_addons)
             return _disrupt_node(rollout, active, step, cluster, now)
         case Fail():
             return _fail_node(rollout, active, node, outcome, now)
         case Cancel():
-            return enter_step(rollout, active, NodeStep.FINISHING, now)
+            health = replace(
+                rollout.health, has_undone_drain=rollout.health.has_undone_drain or active.step is NodeStep.DRAINING
+            )
+            return enter_step(replace(rollout, health=health), active, NodeStep.FINISHING, now)
         case _:
             assert_never(outcome)
 
@@ -185,10 +195,10 @@ def _decide_outcome(
             return describe_wait(problems)
         return check_disruption(rollout, nodes, node, now)
 
-    if active.step is NodeStep.DRAINING:
+    if active.step is NodeStep.DRAINING and not rollout.health.has_undone_drain:
         # If a node of an earlier batch has failed late, the cluster needs this node's capacity back.
-        disrupted = list_disrupted(rollout)
-        if any(problem.node not in disrupted for problem in find_problems(rollout, cluster)):
+        failed = {problem.node for problem in find_problems(rollout, cluster)} - list_disrupted(rollout)
+        if any(name in nodes.unhealthy and not nodes[name].is_available for name in failed):
             return Cancel()
     return decide_step(
         rollout,
@@ -197,15 +207,28 @@ def _decide_outcome(
         seen,
         is_updated=has_configuration(node, nodes.groups[active.group].target, rollout),
         check_disruption=check_gate_and_budget,
-        problems=find_new_problems(rollout, node, cluster.pods) if active.step is NodeStep.APPLYING else (),
+        problems=find_new_problems(rollout, node, cluster) if active.step is NodeStep.APPLYING else (),
         now=now,
     )
+
+
+def _list_versions(seen: StepObservation) -> tuple[str, ...] | None:
+    return None if seen.outdated_addons is None else tuple(sorted({pod.version for pod in seen.outdated_addons}))
+
+
+def _leave_preparing(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
+    """Disrupt a node, unless it is part of a batch and would get an addon that no canary has run."""
+    if not set(active.addon_versions or ()) <= set(rollout.tried_addons):
+        rollout = replace(rollout, passed_canaries=())
+        if len(rollout.active) > 1:
+            return enter_step(rollout, active, NodeStep.FINISHING, now)
+    return _disrupt_node(replace(rollout, health=start_batch(rollout, cluster, now)), active, step, cluster, now)
 
 
 def _disrupt_node(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
     """Enter Draining or Applying, and record what the gate must compare the cluster with afterwards."""
     node = cluster.nodes[active.name]
-    health = record_workloads(rollout.health, node, cluster)
+    health = record_workloads(rollout.health, node, cluster.pods, now)
     if step is NodeStep.APPLYING:
         health = record_change(health, node, cluster.nodes.groups[active.group].target, cluster.pods)
     else:
@@ -224,8 +247,11 @@ def _finish_node(
         # The node is healthy, so the cordon that an earlier failure left on it is lifted too.
         active = replace(active, cordoned=active.cordoned or node.is_cordoned_by_rollout)
         if rollout.failure is None:
-            health = replace(rollout.health, unsoaked_node=active.name, unsoaked_group=active.group)
-            rollout = replace(rollout, health=health)
+            health = replace(
+                rollout.health, unsoaked_node=active.name, unsoaked_group=active.group, has_undone_drain=False
+            )
+            tried = tuple(sorted({*rollout.tried_addons, *(active.addon_versions or ())}))
+            rollout = replace(rollout, health=health, tried_addons=tried)
     return enter_step(rollout, active, NodeStep.FINISHING, now)
 
 

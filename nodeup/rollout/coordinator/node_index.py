@@ -24,6 +24,8 @@ class GroupNodes:
     not_ready: dict[str, ClusterNode] = field(default_factory=dict)
     #: The nodes whose agents do not support rollouts.
     unsupported: dict[str, ClusterNode] = field(default_factory=dict)
+    #: The nodes whose configuration the plan did not see, such as one from a later `kops update cluster`.
+    unplanned: dict[str, ClusterNode] = field(default_factory=dict)
 
 
 class NodeIndex:
@@ -57,9 +59,10 @@ class NodeIndex:
         return node if node is not None and node.uid == uid else None
 
     def needs_update(self, node: ClusterNode) -> bool:
-        """Return True if the node is in a group of the rollout, supports rollouts and is not up to date."""
-        group = self.groups.get(node.group)
-        return group is not None and node.applied is not None and not is_up_to_date(node, group.target, self._rollout)
+        """Return True if the node is in a group of the rollout, is covered by its plan and is not up to date."""
+        if (group := self.groups.get(node.group)) is None or not _is_planned(node, group.target):
+            return False
+        return not is_up_to_date(node, group.target, self._rollout)
 
     def update(self, name: str, node: ClusterNode | None) -> None:
         """Record the new state of a Node. None means that it was deleted."""
@@ -80,6 +83,8 @@ class NodeIndex:
         group.size += 1
         if node.applied is None:
             group.unsupported[node.name] = node
+        elif not _is_planned(node, group.target):
+            group.unplanned[node.name] = node
         if not node.is_available or node.is_scaling_down:
             group.not_ready[node.name] = node
         elif self.needs_update(node):
@@ -92,5 +97,12 @@ class NodeIndex:
             return
         group.size -= 1
         group.unsupported.pop(node.name, None)
+        group.unplanned.pop(node.name, None)
         if group.not_ready.pop(node.name, None) is None and self.needs_update(node):
             del group.outdated[bisect_left(group.outdated, node.name)]
+
+
+def _is_planned(node: ClusterNode, group: GroupTarget) -> bool:
+    if node.applied is None:
+        return False
+    return not group.source_revisions or node.applied.revision in {group.revision, *group.source_revisions}

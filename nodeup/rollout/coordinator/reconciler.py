@@ -184,7 +184,9 @@ class Reconciler:
                 step.seen = replace(step.seen, drain=drain)
                 return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL
             case UpdateAddons():
-                awaited = update_addons(self._api, node.name, replaced=step.replaced_addons)
+                awaited = update_addons(
+                    self._api, node.name, versions=node.addon_versions or (), replaced=step.replaced_addons
+                )
                 step.seen = replace(step.seen, awaited_addon=awaited)
                 step.replaced_addons.add(awaited)
                 return _POLL_INTERVAL if awaited else None

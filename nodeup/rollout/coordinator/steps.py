@@ -217,7 +217,7 @@ def _decide_after_apply(
         awaited = "report the new configuration"
     elif "NotReady" in problems:
         awaited = "become Ready"
-    elif active.updates_addons and seen.awaited_addon != "":
+    elif active.addon_versions is not None and seen.awaited_addon != "":
         awaited = f"get a ready pod of addon {seen.awaited_addon}" if seen.awaited_addon else "update its addons"
     elif problems:
         awaited = f"become healthy ({', '.join(problems)})"

@@ -32,6 +32,8 @@ class AddonPod:
     name: str
     uid: str
     daemon_set: str
+    #: Identifies the template and the configuration that a new pod would get.
+    version: str = ""
     is_outdated: bool = True
     is_ready: bool = True
     is_terminating: bool = False
@@ -64,6 +66,7 @@ def list_addon_pods(api: KubeApi, node_name: str) -> tuple[AddonPod, ...]:
             name=pod["metadata"]["name"],
             uid=pod["metadata"]["uid"],
             daemon_set=addon.name,
+            version=f"{addon.name}/{addon.generation}/{addon.reconfigured}",
             is_outdated=addon.is_outdated(pod),
             is_ready=is_pod_ready(pod),
             is_terminating="deletionTimestamp" in pod["metadata"],

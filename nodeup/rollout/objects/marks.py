@@ -15,6 +15,8 @@ from nodeup.rollout.objects.record import NodeMetadata
 _MARKS_ANNOTATION = "node-agents.kops.k8s.io/marks"
 #: Stands for a cordon that a rollout set.
 _CORDON = "cordon"
+#: The API server derives this name from our client's User-Agent.
+_FIELD_MANAGER = "node-agents"
 #: The metadata of a drained node, by field. The label takes the node out of the load balancers of Services. The
 #: annotation keeps the cluster autoscaler from deleting the node just because it is empty.
 _DRAIN_MARKS = {
@@ -25,7 +27,10 @@ _DRAIN_MARKS = {
 
 def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
     """Return True if this or an earlier rollout has cordoned a Node."""
-    return _is_cordoned(node) and _CORDON in _read_marks(node)
+    # `kubectl uncordon` leaves the mark behind, so a later `kubectl cordon` is recognized by the field's manager.
+    entries = node["metadata"].get("managedFields") or ()
+    managers = {item["manager"] for item in entries if "f:unschedulable" in item.get("fieldsV1", {}).get("f:spec", {})}
+    return _is_cordoned(node) and _CORDON in _read_marks(node) and managers <= {_FIELD_MANAGER}
 
 
 def build_drain_patch(node: Mapping[str, Any]) -> dict[str, Any]:

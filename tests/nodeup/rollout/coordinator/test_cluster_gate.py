@@ -10,9 +10,13 @@ import pytest
 
 from agents.kube.drain import set_unschedulable
 from agents.kube.node_annotations import TaskPhase, TaskStatus
+from nodeup.rollout.coordinator.decide import Observations, decide
+from nodeup.rollout.coordinator.node_index import NodeIndex
+from nodeup.rollout.coordinator.steps import StepObservation
 from nodeup.rollout.coordinator.transitions import force_resume, resume, succeed
+from nodeup.rollout.objects.addons import AddonPod
 from nodeup.rollout.objects.record import NodeMetadata, NodeStep, RolloutPhase
-from nodeup.rollout.objects.task import Preview, TaskKind
+from nodeup.rollout.objects.task import Preview, TaskKind, TaskResult
 from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import Simulation
@@ -88,7 +92,7 @@ def test_pod_in_a_crash_loop_never_passes_the_soak_and_runs_into_the_timeout() -
     simulation = Simulation(ZONES, soak_time=SOAK)
     simulation.run()
 
-    for is_ready in [False, True] * 25:
+    for is_ready in [False, True] * 50:
         simulation.put_pod("cni", "zone-a-0", "DaemonSet/cni", is_ready=is_ready, is_critical=True)
         simulation.run()
 
@@ -139,7 +143,6 @@ def test_resume_continues_after_the_operator_has_removed_the_broken_node() -> No
 
     simulation.change(resume)
     simulation.run()
-    simulation.run(after=SOAK)
 
     assert applied(simulation) == ["zone-a-0", "zone-b-0"]
 
@@ -325,7 +328,7 @@ def test_planned_removal_of_a_healthy_updated_node_does_not_stop_the_rollout(ann
     simulation.run()
     simulation.api.delete(f"{NODES}/zone-a-0")
 
-    assert simulation.run(after=SOAK).phase is RolloutPhase.RUNNING
+    assert simulation.run().phase is RolloutPhase.RUNNING
     assert applied(simulation) == ["zone-a-0", "zone-b-0"]
 
 
@@ -409,3 +412,98 @@ def test_node_stays_cordoned_if_it_rolls_back_a_change_that_needed_a_reboot() ->
 
     assert "reboot the node" in simulation.run().failure.details[1]
     assert simulation.nodes["web-0"].is_cordoned
+
+
+@pytest.mark.parametrize(("desired", "expected"), [(1, RolloutPhase.STOPPED), (0, RolloutPhase.COMPLETE)])
+def test_missing_critical_pod_counts_while_its_daemon_set_asks_for_it(desired: int, expected: RolloutPhase) -> None:
+    simulation = Simulation({"web": (1, "1")}, soak_time=SOAK)
+    daemon_set = {"metadata": {"name": "cni"}, "status": {"desiredNumberScheduled": desired}}
+    simulation.api.create("/apis/apps/v1/namespaces/default/daemonsets", daemon_set)
+    simulation.put_pod("cni", "web-0", "DaemonSet/cni", is_critical=True)
+    simulation.run()
+
+    simulation.api.delete(f"{PODS}/cni")
+    simulation.run()
+
+    assert simulation.run(after=HOUR).phase is expected
+
+
+def test_application_that_fails_after_the_next_batch_has_started_stops_the_rollout() -> None:
+    simulation = Simulation({"web": (4, "1")})
+    simulation.api.create(STATEFUL_SETS, {"metadata": {"name": "db"}, "spec": {"replicas": 1}})
+    simulation.put_pod("db-0", "web-1", "StatefulSet/db")
+    simulation.run(is_in(NodeStep.APPLYING, "web-2"))
+
+    simulation.put_pod("db-0", "web-1", "StatefulSet/db", is_ready=False)
+
+    assert "db has 0 of 1 pods ready" in simulation.run().message
+    assert applied(simulation) == ["web-0", "web-1", "web-2"]
+
+
+def test_node_that_joins_with_a_configuration_that_the_plan_did_not_see_is_left_alone() -> None:
+    simulation = Simulation({"cp": (2, "1")})
+    change_groups(simulation, source_revisions=("old",))
+    newer = replace(simulation.nodes["cp-1"].applied, revision="newer")
+    simulation.agents.report("cp-1", TaskStatus(task="", phase=TaskPhase.SUCCEEDED), newer)
+
+    assert "node cp-1: the plan did not see" in simulation.run().failure.message
+    assert applied(simulation) == ["cp-0"]
+
+
+def test_group_gets_another_canary_if_the_autoscaler_removes_the_first() -> None:
+    simulation = Simulation({"web": (4, "3")}, soak_time=SOAK)
+    simulation.run()
+    simulation.api.patch(f"{NODES}/web-0", SCALE_DOWN)
+
+    assert "after the update of web-1" in simulation.run(after=SOAK).message
+    assert applied(simulation) == ["web-0", "web-1"]
+
+
+def test_flapping_node_undoes_a_drain_only_once() -> None:
+    simulation = Simulation(ZONES, reboot=True)
+    for _ in range(2):
+        simulation.set_ready("zone-a-0", is_ready=True)
+        simulation.run(is_in(NodeStep.DRAINING, "zone-b-0"))
+        simulation.set_ready("zone-a-0", is_ready=False)
+        rollout = simulation.run()
+
+    assert is_in(NodeStep.DRAINING, "zone-b-0")(rollout)
+    assert (simulation.run(after=HOUR).phase, simulation.nodes["zone-b-0"].is_cordoned) == (RolloutPhase.STOPPED, False)
+
+
+def test_short_problems_during_a_long_soak_do_not_add_up_to_an_outage() -> None:
+    simulation = Simulation({"web": (1, "1")}, soak_time=HOUR)
+    for _ in range(3):
+        simulation.run()
+        simulation.run(after=HOUR / 2)
+        simulation.set_ready("web-0", is_ready=False)
+        simulation.run()
+        simulation.set_ready("web-0", is_ready=True)
+
+    assert simulation.rollout.phase is RolloutPhase.RUNNING
+
+
+def test_stale_taint_of_the_autoscaler_stops_the_rollout_with_advice() -> None:
+    simulation = Simulation({"web": (2, "1")})
+    simulation.api.patch(f"{NODES}/web-1", SCALE_DOWN)
+    simulation.run()
+
+    assert "kubectl taint" in simulation.run(after=HOUR).failure.details[0]
+
+
+def test_addon_that_changes_during_a_rollout_gets_a_canary() -> None:
+    simulation = Simulation({"web": (4, "3")})
+    rollout = simulation.run(is_in(NodeStep.PREPARING, "web-1"))
+    for node in rollout.active:
+        simulation.agents.report(node.name, TaskStatus(task=node.task, phase=TaskPhase.SUCCEEDED))
+    outdated = (AddonPod(name="cilium-x", uid="1", daemon_set="cilium", version="cilium/2/"),)
+    seen = StepObservation(result=TaskResult(task="", preview=Preview()), outdated_addons=outdated)
+    observations = Observations(steps={node.uid: seen for node in rollout.active})
+    nodes = NodeIndex(rollout, simulation.nodes.values())
+
+    untried = decide(rollout, nodes, observations, simulation.clock.now())
+    tried = decide(replace(rollout, tried_addons=("cilium/2/",)), nodes, observations, simulation.clock.now())
+
+    assert NodeStep.DRAINING not in [node.step for node in untried.active]
+    assert untried.passed_canaries == ()
+    assert [node.step for node in tried.active] == [NodeStep.DRAINING] * 3

@@ -27,6 +27,7 @@ from agents.kube.node_annotations import ROLLOUT_SECRET
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
 from agents.pki.keypair import generate_rsa_key
 from agents.secret import Secret
+from nodeup.rollout.coordinator.cleanup import take_out_of_service
 from nodeup.rollout.coordinator.leadership import LEASE_NAME
 from nodeup.rollout.coordinator.loop import run_coordinator, run_with_current_credentials
 from nodeup.rollout.coordinator.node_cache import list_nodes
@@ -238,6 +239,16 @@ def test_drain_honors_a_disruption_budget_and_waits_until_the_pods_are_gone(admi
     assert evict_pods(admin, "a", previous=progress).is_complete
     kept = [pod["metadata"]["name"] for pod in admin.iter_objects(PODS)]
     assert kept == ["daemon", "elsewhere", "finished", "static", "tolerates-the-cordon"]
+
+
+def test_cordon_of_an_operator_is_not_mistaken_for_that_of_an_earlier_rollout(admin: KubeApi) -> None:
+    take_out_of_service(admin, "a", uid=admin.create(NODES, build_node("a", "web"))["metadata"]["uid"])
+    assert list_nodes(admin)[0].is_cordoned_by_rollout
+
+    for value in (None, True):
+        admin.patch(f"{NODES}/a", {"spec": {"unschedulable": value}}, query={"fieldManager": "kubectl"})
+
+    assert not list_nodes(admin)[0].is_cordoned_by_rollout
 
 
 def test_drain_deletes_a_pod_only_if_all_of_its_budgets_are_ignored(admin: KubeApi) -> None:
