@@ -1,7 +1,8 @@
 """Find the files that control plane components read only at startup, so that a change requires a restart.
 
 kubelet watches a static pod's manifest, but not the files that the manifest refers to. Files that are not listed here
-are either reloaded by the components themselves, such as trusted CAs, or handled by `nodeup.certificates.consumers`.
+are either reloaded by the components themselves, such as most trusted CAs, or handled by
+`nodeup.certificates.consumers`.
 
 Source: the options of the API server, the controller manager and the scheduler in Kubernetes 1.36.
 """
@@ -26,9 +27,11 @@ _READ_ONCE_FLAGS = frozenset(
         "--authentication-token-webhook-config-file", "--authorization-webhook-config-file",
         "--encryption-provider-config", "--oidc-ca-file", "--service-account-key-file",
         "--service-account-signing-key-file", "--token-auth-file", "--root-ca-file",
-        "--service-account-private-key-file", "--config",
+        "--service-account-private-key-file", "--config", "--etcd-cafile",
     }
 )  # fmt: skip
+#: The components reload these files. But a file that is mounted on its own keeps its old content when it is replaced.
+_RELOADED_FLAGS = frozenset({"--client-ca-file", "--requestheader-client-ca-file"})
 
 
 def find_planned_read_once_containers(plan: Collection[AnyResource]) -> tuple[ReadOnceContainer, ...]:
@@ -57,9 +60,13 @@ def find_read_once_containers_in_manifests(
 
 
 def _find_read_once_containers_in_pod(pod: Section, files: Collection[str]) -> Iterator[ReadOnceContainer]:
+    mounts = {volume.section("hostPath").text("path") for volume in pod.section("spec").sections("volumes")}
     for container in pod.section("spec").sections("containers"):
         flags = [argument.partition("=") for argument in container.texts("args")]
-        if paths := sorted({path for flag, _, path in flags if flag in _READ_ONCE_FLAGS and path in files}):
+        read_once = {
+            path for flag, _, path in flags if flag in _READ_ONCE_FLAGS or (flag in _RELOADED_FLAGS and path in mounts)
+        }
+        if paths := sorted(path for path in read_once if path in files):
             yield ReadOnceContainer(
                 pod=pod.section("metadata").text("name"), container=container.text("name"), files=tuple(paths)
             )

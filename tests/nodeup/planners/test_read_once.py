@@ -45,7 +45,9 @@ def test_files_that_are_read_at_startup_only_are_listed_for_each_control_plane_c
     assert readers["kube-apiserver"].pod == "kube-apiserver"
     assert readers["kube-apiserver"].files == (
         POLICY,
+        "/srv/kubernetes/ca.crt",
         "/srv/kubernetes/kube-apiserver/encryptionconfig.yaml",
+        "/srv/kubernetes/kube-apiserver/etcd-ca.crt",
         "/srv/kubernetes/kube-apiserver/service-account.key",
         "/srv/kubernetes/kube-apiserver/service-account.pub",
     )
