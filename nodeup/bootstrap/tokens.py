@@ -154,11 +154,6 @@ class MetalAuthenticator:
 
     def token(self, body: bytes) -> Secret:
         """Return a token that contains the machine's identity claim, signed with the machine's private key."""
-        from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePrivateKey
-        from cryptography.hazmat.primitives.hashes import SHA256
-
-        from agents.pki.keypair import export_public_key_pem, load_private_key
-
         try:
             pem = Secret(self._machine.host.read(MACHINE_KEY))
         except NotFoundError as error:
@@ -168,16 +163,25 @@ class MetalAuthenticator:
             raise SpecError(
                 f"this machine has no machine key at {MACHINE_KEY}", code="bootstrap-no-key", hint=hint
             ) from error
-        key = load_private_key(pem)
-        if not isinstance(key, EllipticCurvePrivateKey):
-            raise SpecError(
-                f"{MACHINE_KEY} is not an EC key, and kops-controller accepts only EC keys", code="bootstrap-wrong-key"
-            )
-        subject = {"instance": self._machine.hostname, "keyID": export_public_key_pem(pem).decode()}
-        claim = _build_claim(subject, body, self._machine.now())
-        return _json_token(
-            "x-pki-tpm", {"signature": _encode_base64(key.sign(claim, ECDSA(SHA256()))), "data": _encode_base64(claim)}
+        return sign_machine_token(pem, self._machine.hostname, body, self._machine.now())
+
+
+def sign_machine_token(pem: Secret, name: str, body: bytes, now: datetime) -> Secret:
+    """Return the token with which the bare-metal machine `name` proves that it sent a request."""
+    from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePrivateKey
+    from cryptography.hazmat.primitives.hashes import SHA256
+
+    from agents.pki.keypair import export_public_key_pem, load_private_key
+
+    key = load_private_key(pem)
+    if not isinstance(key, EllipticCurvePrivateKey):
+        raise SpecError(
+            f"{MACHINE_KEY} is not an EC key, and kops-controller accepts only EC keys", code="bootstrap-wrong-key"
         )
+    claim = _build_claim({"instance": name, "keyID": export_public_key_pem(pem).decode()}, body, now)
+    return _json_token(
+        "x-pki-tpm", {"signature": _encode_base64(key.sign(claim, ECDSA(SHA256()))), "data": _encode_base64(claim)}
+    )
 
 
 class GceAuthenticator:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import re
 import shlex
@@ -10,7 +11,7 @@ import signal
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from agents.cli.confirm import CommandPlan, get_confirmation_mode, show_plan_or_confirm
@@ -23,6 +24,7 @@ from agents.host.local import LocalHost
 from agents.kube.api import KubeApi
 from agents.kube.options import open_cluster_api
 from agents.values.durations import parse_human_duration
+from agents.values.names import format_names
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
 from nodeup.commands.rollout_control import follow_to_end, print_status
 from nodeup.load import load_boot_config
@@ -32,11 +34,14 @@ from nodeup.rollout.objects.store import read_rollout
 from nodeup.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
 from nodeup.rollout.operator.agents_release import resolve_agents_release
 from nodeup.rollout.operator.groups import compute_plan_digest
+from nodeup.rollout.operator.pending_addons import wait_for_addons
 from nodeup.rollout.operator.plan import RolloutPlan, find_refusal, format_rollout_id
 from nodeup.rollout.operator.plan_text import format_plan
 from nodeup.rollout.operator.record import can_be_replaced, start_rollout
 from nodeup.rollout.operator.selection import resolve_cluster_name
 from nodeup.rollout.operator.survey import Survey, label_nodes, make_plan, survey_cluster
+
+log = logging.getLogger(__name__)
 
 _DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
 #: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
@@ -102,8 +107,14 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
     get_confirmation_mode(arguments, cluster)
     environment = read_unit_environment(LocalHost(), os.environ)
     source = _locate_cluster(arguments.state, cluster, environment)
+    pending_addons = wait_for_addons(api, clock, source, environment)
     survey = survey_cluster(
-        api, nodes, source=source, cluster=cluster, requested=arguments.instance_group, environment=environment
+        api,
+        list_nodes(api),
+        source=source,
+        cluster=cluster,
+        requested=arguments.instance_group,
+        environment=environment,
     )
     agents = resolve_agents_release(arguments.agents, environment) if arguments.agents else None
     digest = compute_plan_digest(survey.groups.values(), agents)
@@ -132,6 +143,10 @@ def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, pr
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
+    if pending_addons:
+        line = f"the control plane has not applied addon {format_names(pending_addons)}"
+        log.warning("%s", line)
+        plan = replace(plan, rollout=replace(plan.rollout, left_out=(*plan.rollout.left_out, line)))
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
 
 

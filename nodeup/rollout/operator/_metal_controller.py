@@ -10,9 +10,8 @@ import logging
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, NotFoundError, TransientError
@@ -22,12 +21,8 @@ from agents.secret import Secret
 from nodeup.bootstrap.client import ControllerClient, ControllerEndpoint
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.bootstrap.messages import BootstrapRequest, NodeConfig
-from nodeup.bootstrap.tokens import IdentitySources, MetalAuthenticator
+from nodeup.bootstrap.tokens import sign_machine_token
 from nodeup.rollout.objects.nodes import HOSTS_PATH
-
-if TYPE_CHECKING:
-    from agents.clouds.protocol import Metadata
-    from agents.host.protocol import Host
 
 log = logging.getLogger(__name__)
 
@@ -40,23 +35,13 @@ _RETRY_FOR = timedelta(seconds=20)
 _RETRY_DELAY = timedelta(milliseconds=500)
 
 
-@dataclass(frozen=True, slots=True)
-class _KeyFile:
-    """The only part of a `Host` that `MetalAuthenticator` uses."""
-
-    key: Secret
-
-    def read(self, _path: str) -> bytes:
-        return self.key.reveal()
-
-
 def request_worker_config(api: KubeApi, clock: Clock, endpoint: ControllerEndpoint, group: str) -> NodeConfig:
     """Return the configuration that a worker of `group` would get now. No certificate is requested."""
     client, request = ControllerClient(endpoint, now=clock.now), BootstrapRequest(include_node_config=True)
     body, deadline = request.serialize(), clock.monotonic() + _RETRY_FOR.total_seconds()
-    with _temporary_host(api, clock, group) as authenticator:
+    with _temporary_host(api, clock, group) as (name, key):
         while True:
-            response = client.ask(endpoint.servers[0], request, body, authenticator.token(body))
+            response = client.ask(endpoint.servers[0], request, body, sign_machine_token(key, name, body, clock.now()))
             if not isinstance(response, BootstrapFailure):
                 return cast("NodeConfig", response.node_config)
             if response.reason not in _RETRIED or clock.monotonic() >= deadline:
@@ -75,7 +60,7 @@ def _suggest_fix(failure: BootstrapFailure) -> str:
 
 
 @contextmanager
-def _temporary_host(api: KubeApi, clock: Clock, group: str) -> Iterator[MetalAuthenticator]:
+def _temporary_host(api: KubeApi, clock: Clock, group: str) -> Iterator[tuple[str, Secret]]:
     name, key = f"nodeup-rollout-{secrets.token_hex(8)}", generate_ec_key()
     host = {
         "apiVersion": "kops.k8s.io/v1alpha2",
@@ -90,15 +75,7 @@ def _temporary_host(api: KubeApi, clock: Clock, group: str) -> Iterator[MetalAut
         error.hint = "use an admin kubeconfig, and check that the Host resource type and namespace kops-system exist"
         raise
     try:
-        yield MetalAuthenticator(
-            IdentitySources(
-                host=cast("Host", _KeyFile(key)),
-                metadata=cast("Metadata", None),
-                now=clock.now,
-                hostname=name,
-                environment={},
-            )
-        )
+        yield name, key
     finally:
         try:
             api.delete(f"{HOSTS_PATH}/{name}")

@@ -8,8 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from agents.clock import SystemClock
-from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
+from agents.errors import AgentError, NotFoundError, SpecError
 from agents.kube.api import KubeApi
 from agents.stores.url import open_blob, open_store
 from agents.values.versions import Version
@@ -17,6 +16,7 @@ from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
 from nodeup.rollout.objects.configuration import compute_revision
 from nodeup.rollout.objects.record import GroupTarget
+from nodeup.rollout.operator._documents import read_object
 from nodeup.rollout.operator._metal import MetalCluster, generate_configs
 from nodeup.rollout.operator.groups import StoredGroup, resolve_max_unavailable
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
@@ -72,7 +72,7 @@ def read_groups(
     """
     cluster, names = _read_cluster(url, cluster_name, environment), sorted(names)
     with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="groups") as pool:
-        objects = pool.map(lambda name: _read_object(f"{url}/instancegroup/{name}", environment), names)
+        objects = pool.map(lambda name: read_object(f"{url}/instancegroup/{name}", environment), names)
         specs = {name: found.section("spec") for name, found in zip(names, objects, strict=True) if found}
         specs = specs or dict.fromkeys(names, Section("spec", {}))
         groups = pool.map(lambda name: _read_group(cluster, name, specs[name], environment), specs)
@@ -102,7 +102,7 @@ def read_groups(
 
 def _read_cluster(url: str, name: str, environment: Mapping[str, str]) -> _Cluster:
     """Read the completed spec, which `kops update cluster` writes together with the groups' configurations."""
-    document = _read_object(f"{url}/cluster-completed.spec", environment) or _read_object(f"{url}/config", environment)
+    document = read_object(f"{url}/cluster-completed.spec", environment) or read_object(f"{url}/config", environment)
     spec = document.section("spec")
     # kops marks bare metal with a label, and leaves cloudProvider empty.
     cloud = document.section("metadata").section("labels").text("alpha.kops.k8s.io/cloud") or spec.text("cloudProvider")
@@ -183,18 +183,11 @@ def _read_etcd_version(manifest: EtcdManifest, environment: Mapping[str, str]) -
         return Version.parse(manifest.static.etcd_version) if manifest.static.etcd_version else None
     url = f"{manifest.flag('backup-store').rstrip('/')}/control/etcd-cluster-spec"
     try:
-        version = _read_object(url, environment).text("etcdVersion")
+        version = read_object(url, environment).text("etcdVersion")
         return Version.parse(version) if version else None
     except AgentError as error:
         log.warning("cannot check the upgrade path of etcd cluster %s: %s", manifest.cluster, error)
         return None
-
-
-def _read_object(url: str, environment: Mapping[str, str]) -> Section:
-    """Return a kops API object, or an empty section if it does not exist."""
-    store, key = open_blob(url, environment=environment)
-    content = none_on_error(NotFoundError, lambda: store.read(key))
-    return Section("", {} if content is None else as_mapping(load_yaml(content, where=url), where=url))
 
 
 def _exists(url: str, environment: Mapping[str, str]) -> bool:
