@@ -6,7 +6,7 @@ more members than that, or if a spare machine takes its place. Otherwise the lea
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from urllib.parse import urlsplit
@@ -160,6 +160,29 @@ def choose_member_action(cluster: EtcdCluster) -> MemberAction:
     if 0 < cluster.desired < cluster.voters:
         return MemberAction.REMOVE
     return MemberAction.REPLACE if cluster.spares else MemberAction.KEEP
+
+
+def find_quorum_risk(cluster: EtcdCluster, member: EtcdPeer, others: Sequence[MemberEvidence]) -> str:
+    """Return why quorum would depend on a member that has no Node, or "". `others` are the other control-plane nodes.
+
+    An earlier removal may have kept such a member. It still serves, but its machine can be stopped at any time.
+    """
+    action = choose_member_action(cluster)
+    if not member.serves and action is not MemberAction.KEEP:
+        return ""
+    serving = [peer for peer in cluster.peers if peer.role == "voter" and peer.serves and peer != member]
+    unmatched = [peer.name for peer in serving if not any(_runs_on_node(peer, node) for node in others)]
+    # A Ready node whose peer is unknown can account for one of the unmatched members.
+    free = sum(node.is_ready and not any(_runs_on_node(peer, node) for peer in cluster.peers) for node in others)
+    without_node = len(unmatched) - free
+    remaining = len(serving) - without_node
+    quorum = (cluster.voters - (action is MemberAction.REMOVE)) // 2 + 1
+    if without_node <= 0 or remaining >= quorum:
+        return ""
+    return (
+        f"a member without a Node counts as stopped ({(' or ' if free else ', ').join(unmatched)}), "
+        f"so {remaining} voter(s) would keep serving, and quorum requires {quorum}"
+    )
 
 
 def _runs_on_node(peer: EtcdPeer, evidence: MemberEvidence) -> bool | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -19,6 +19,7 @@ from nodeup.removal.etcd_manager import EtcdManager
 from nodeup.removal.members import (
     MemberEvidence,
     find_node_member,
+    find_quorum_risk,
     normalize_addresses,
     parse_hosts,
     parse_member_groups,
@@ -54,9 +55,10 @@ def observe_removal(api: KubeApi, name: str, *, cluster: str, state: str, member
     if document is None or not parse_node(document, {}).is_control_plane or not others:
         return removal
     etcd = EtcdManager(cluster=removal.cluster, state=state)
+    own, *rest = _collect_evidence([document, *others], etcd)
     return replace(
         removal,
-        members=_plan_member_changes(etcd, _collect_evidence(document, others, etcd, members)),
+        members=tuple(_plan_member_changes(etcd, replace(own, named=frozenset(members)), rest)),
         uses_own_api_server=_uses_own_api_server(api, document),
     )
 
@@ -84,29 +86,34 @@ def _resolve_cluster_name(given: str, control_plane: Sequence[ClusterNode]) -> s
     return given or reported
 
 
-def _plan_member_changes(etcd: EtcdManager, evidence: MemberEvidence) -> tuple[MemberChange, ...]:
+def _plan_member_changes(
+    etcd: EtcdManager, evidence: MemberEvidence, others: Sequence[MemberEvidence]
+) -> Iterator[MemberChange]:
     clusters = etcd.list_clusters()
     known = {peer.name for cluster in clusters for peer in cluster.peers}
     if unknown := sorted(evidence.named - known):
         raise NotFoundError(f"etcd member {unknown[0]} not found; known members: {', '.join(sorted(known))}")
-    found = [(cluster, find_node_member(cluster, evidence)) for cluster in clusters]
-    return tuple(etcd.plan_change(cluster, member) for cluster, member in found if member is not None)
+    for cluster in clusters:
+        if (member := find_node_member(cluster, evidence)) is not None:
+            change, risk = etcd.plan_change(cluster, member), find_quorum_risk(cluster, member, others)
+            yield replace(change, safe=False, reason=risk) if change.safe and risk else change
 
 
-def _collect_evidence(
-    document: Document, others: Sequence[Document], etcd: EtcdManager, members: Collection[str]
-) -> MemberEvidence:
-    node = parse_node(document, {})
-    ready = [item for item in others if parse_node(item, {}).is_ready]
-    return MemberEvidence(
-        named=frozenset(members),
-        addresses=_get_addresses(document).difference(*map(_get_addresses, ready)),
-        hosts=parse_hosts(_read_local_file("/etc/hosts")),
-        member_groups=_read_member_groups(etcd.state, etcd.cluster) if etcd.state else {},
-        group=node.group,
-        has_ready_sibling=any(parse_node(item, {}).group == node.group for item in ready),
-        is_ready=node.is_ready,
-    )
+def _collect_evidence(documents: Sequence[Document], etcd: EtcdManager) -> Iterator[MemberEvidence]:
+    """Yield the evidence for each of the control-plane Nodes."""
+    hosts = parse_hosts(_read_local_file("/etc/hosts"))
+    member_groups = _read_member_groups(etcd.state, etcd.cluster) if etcd.state else {}
+    for document in documents:
+        node = parse_node(document, {})
+        ready = [item for item in documents if item is not document and parse_node(item, {}).is_ready]
+        yield MemberEvidence(
+            addresses=_get_addresses(document).difference(*map(_get_addresses, ready)),
+            hosts=hosts,
+            member_groups=member_groups,
+            group=node.group,
+            has_ready_sibling=any(parse_node(item, {}).group == node.group for item in ready),
+            is_ready=node.is_ready,
+        )
 
 
 def _get_addresses(node: Document) -> frozenset[str]:

@@ -269,8 +269,14 @@ def test_control_plane_node_is_replaced_in_etcd_by_spare_machine(cluster: Cluste
         asyncio.run(replace(group, names=group.names[:3]).until_healthy())
         cluster.add_node("control-c", control_plane_address=group.address("etcd-c"))
 
+        def plan() -> str:
+            return cluster.start("control-c", "--state", state).communicate()[0]
+
+        wait_until(lambda: "a member without a Node counts as stopped" in plan())
+        cluster.add_node("control-b", control_plane_address=group.address("etcd-b"))
+
         def plans_replacement() -> bool:
-            output = cluster.start("control-c", "--state", state).communicate()[0]
+            output = plan()
             return "replace member etcd-c of etcd main with etcd-d" in output and "To confirm" in output
 
         wait_until(plans_replacement)

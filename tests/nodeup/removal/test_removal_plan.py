@@ -15,6 +15,7 @@ from nodeup.removal.members import (
     MemberEvidence,
     choose_member_action,
     find_node_member,
+    find_quorum_risk,
     parse_etcd_cluster,
     parse_hosts,
     parse_member_groups,
@@ -108,6 +109,33 @@ def test_member_groups_have_the_names_for_clouds_and_bare_metal() -> None:
 )
 def test_member_leaves_only_if_leader_would_not_add_it_again(cluster: EtcdCluster, expected: MemberAction) -> None:
     assert choose_member_action(cluster) is expected
+
+
+NODE_A, NODE_B = (MemberEvidence(addresses=frozenset({f"10.0.0.{n}"}), hosts=HOSTS) for n in (1, 2))
+UNKNOWN = MemberEvidence()
+D, E = replace(A, name="etcd-d", hosts=()), replace(A, name="etcd-e", hosts=())
+
+
+@pytest.mark.parametrize(
+    ("cluster", "others", "without_node"),
+    [
+        (etcd(C, A, B), [NODE_A, NODE_B], ""),
+        (etcd(C, A, B), [NODE_A, replace(NODE_B, is_ready=False)], ""),
+        (etcd(C, A, B), [NODE_A], "etcd-b"),
+        (etcd(C, A, B, desired=1), [NODE_A], "etcd-b"),
+        (etcd(C, A, B), [UNKNOWN, UNKNOWN], ""),
+        (etcd(C, A, B), [UNKNOWN], "etcd-a or etcd-b"),
+        pytest.param(etcd(DEAD_C, A, B, SPARE), [NODE_A], "", id="replacing a dead member is a repair"),
+        pytest.param(etcd(C, A, B, D, E, voters=5, desired=5), [NODE_A, NODE_B, UNKNOWN], "", id="second of five"),
+        pytest.param(etcd(C, A, B, D, E, voters=5, desired=5), [NODE_A, NODE_B], "etcd-d, etcd-e", id="third of five"),
+    ],
+)
+def test_member_without_node_counts_as_stopped(
+    cluster: EtcdCluster, others: list[MemberEvidence], without_node: str
+) -> None:
+    risk = find_quorum_risk(cluster, cluster.peers[0], others)
+
+    assert f"({without_node})" in risk if without_node else risk == ""
 
 
 def test_stale_report_is_not_used() -> None:
