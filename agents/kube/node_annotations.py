@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from enum import Enum
 from typing import Any, TypeVar
 
@@ -60,6 +61,8 @@ class NodeKeys:
     keysets: Mapping[str, KeyUse] = field(default_factory=dict)
     #: By resource, such as "secrets" or "*.*". Empty if the node has no API server.
     encryption: Mapping[str, KeyUse] = field(default_factory=dict)
+    #: When the node switched to its present service account key, or None if it has never signed with another one.
+    token_signer_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

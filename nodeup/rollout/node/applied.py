@@ -25,6 +25,7 @@ from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import compute_config_hash, read_certificates
 from nodeup.load import restrict_to_role
 from nodeup.resources.certificate import BootstrapCertificates
+from nodeup.rollout.keys._signer import date_token_signer
 from nodeup.rollout.keys.conflicts import find_own_conflict
 from nodeup.rollout.keys.fingerprints import describe_keys
 from nodeup.rollout.node.journal import read_journal
@@ -103,6 +104,7 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
     executable = os.environ.get("NODE_AGENTS_EXECUTABLE")
     digest = session.context.digest(executable) if executable else ""
     session.context.digests.save()
+    keys = none_on_error(VerificationError, lambda: _read_keys(session))
     return AppliedConfiguration(
         cluster=session.spec.cluster_name,
         instance_group=boot.instance_group,
@@ -111,7 +113,7 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
         agents_version=get_project_version() or "",
         agents_digest=digest,
         rollout="" if previous is None else previous.rollout,
-        keys=none_on_error(VerificationError, lambda: _read_keys(session)),
+        keys=keys and date_token_signer(keys, previous.keys if previous else None, session.clock.now()),
     )
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime, timedelta
 
 from agents.kube.node_annotations import NodeKeys
 from agents.pki.keyset import Keyset
+from agents.values.timestamps import format_second
 from nodeup.rollout.keys.conflicts import KeyChange, KeyStep, find_key_changes
 from nodeup.rollout.keys.fingerprints import SERVICE_ACCOUNT, describe_keys, fingerprint_certificate
 from nodeup.rollout.objects.nodes import ClusterNode
@@ -19,6 +21,9 @@ from nodeup.spec.node import CLUSTER_CA
 
 _WORKER_KEYSETS = (CLUSTER_CA, "etcd-clients-ca-cilium")
 _MAX_LISTED_NODES = 3
+#: A pod's default token lasts an hour, and the kubelet replaces it at 80% of that. The rest is for the pod to read it.
+#: Source: kubernetes pkg/kubelet/token/token_manager.go, requiresRefresh.
+_TOKEN_REFRESH_TIME = timedelta(hours=1)
 #: The settings in a preview that select a signer or encryption keys.
 _KEY_SETTINGS = re.compile(r"KeypairIDs\..+|secrets\[encryptionconfig\]|.*\.encryptionProviderConfig", re.IGNORECASE)
 _REPLACE_WORKERS = (
@@ -40,18 +45,10 @@ def find_key_violations(
     `previews` has the preview of each updated node's cohort, by node name. For a node that does not report its keys,
     nothing else shows whether they change.
     """
-    before = {node.name: keys for node in nodes if (keys := _get_keys(node))}
-    changing = [node for node in nodes if node.name in updated]
-    targets = {name: describe_keys(stored[name].config) for name in {n.group for n in changing if n.name in before}}
-    after = {
-        node.name: _predict_keys(before[node.name], targets[node.group], stored[node.group].target.role)
-        for node in changing
-        if node.name in before
-    }
-    unknown = [node for node in nodes if node.name not in before]
+    unknown = [node for node in nodes if _get_keys(node) is None]
     workers = {node.name for node in nodes if _is_worker(node)}
     violations = []
-    for change in find_key_changes(before, after):
+    for change in _find_changes(stored, nodes, updated):
         if change.blockers:
             violations.append(f"{change.describe(_list_nodes(change.blockers))}: {_explain_fix(change, workers)}")
         concerns_workers = not change.purpose.is_encryption and change.purpose.name in _WORKER_KEYSETS
@@ -61,6 +58,22 @@ def find_key_violations(
     if silent := [n.name for n in unknown if n.name in previews and _changes_keys(previews[n.name], stored[n.group])]:
         violations.append(_describe_unknown(silent))
     return tuple(dict.fromkeys(violations))
+
+
+def drops_token_key(stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], updated: Collection[str]) -> bool:
+    """Return True if the rollout distrusts a service account key, which invalidates the tokens that it has signed."""
+    changes = _find_changes(stored, nodes, updated)
+    return any(change.step is KeyStep.DROP and change.purpose.name == SERVICE_ACCOUNT for change in changes)
+
+
+def find_token_violations(nodes: Sequence[ClusterNode], now: datetime) -> tuple[str, ...]:
+    """Return why it is too early to distrust a service account key. `nodes` has all Nodes of the cluster."""
+    reports = (_get_keys(node) for node in nodes if not _is_worker(node))
+    since = max((keys.token_signer_since for keys in reports if keys and keys.token_signer_since), default=None)
+    if since is None or now >= since + _TOKEN_REFRESH_TIME:
+        return ()
+    reason = f"a key of {SERVICE_ACCOUNT} would be distrusted, but pods may still hold tokens that it has signed"
+    return (f"{reason}: wait until {format_second(since + _TOKEN_REFRESH_TIME)}, when the kubelets have replaced them",)
 
 
 def find_unfinished_key_changes(
@@ -90,6 +103,19 @@ def find_unfinished_key_changes(
             )
         )
     return tuple(unfinished)
+
+
+def _find_changes(
+    stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], updated: Collection[str]
+) -> Iterator[KeyChange]:
+    before = {node.name: keys for node in nodes if (keys := _get_keys(node))}
+    changing = [node for node in nodes if node.name in updated and node.name in before]
+    targets = {name: describe_keys(stored[name].config) for name in {node.group for node in changing}}
+    after = {
+        node.name: _predict_keys(before[node.name], targets[node.group], stored[node.group].target.role)
+        for node in changing
+    }
+    return find_key_changes(before, after)
 
 
 def _get_keys(node: ClusterNode) -> NodeKeys | None:

@@ -49,13 +49,16 @@ def can_run(pod_spec: Mapping[str, Any], name: str, marks: NodeMarks, *, is_cord
     """Return True if a Ready node's labels and taints admit a pod. Resources, volumes and other pods are ignored."""
     taints = [text for text in marks.taints if not text.startswith(_CONDITION_TAINT_PREFIX)]
     taints += [_CORDON_TAINT] * is_cordoned
+    is_tolerated = all(_is_tolerated(split_taint(text), pod_spec) for text in taints)
+    return is_tolerated and matches_node(pod_spec, name, marks.labels)
+
+
+def matches_node(pod_spec: Mapping[str, Any], name: str, labels: Mapping[str, str]) -> bool:
+    """Return True if a node meets a pod's nodeSelector and required node affinity."""
     affinity = (pod_spec.get("affinity") or {}).get("nodeAffinity") or {}
     terms = (affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}).get("nodeSelectorTerms") or [{}]
-    return (
-        all(_is_tolerated(split_taint(text), pod_spec) for text in taints)
-        and matches_selector({"matchLabels": pod_spec.get("nodeSelector")}, marks.labels)
-        and any(_matches_term(term, name, marks.labels) for term in terms)
-    )
+    is_selected = matches_selector({"matchLabels": pod_spec.get("nodeSelector")}, labels)
+    return is_selected and any(_matches_term(term, name, labels) for term in terms)
 
 
 def _matches_term(term: Mapping[str, Any], name: str, labels: Mapping[str, str]) -> bool:

@@ -15,7 +15,12 @@ from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import GroupTarget, NodeMetadata, Rollout
 from nodeup.rollout.objects.task import Preview
 from nodeup.rollout.operator._budgets import BudgetProblem
-from nodeup.rollout.operator._keys import find_key_violations, find_unfinished_key_changes
+from nodeup.rollout.operator._keys import (
+    drops_token_key,
+    find_key_violations,
+    find_token_violations,
+    find_unfinished_key_changes,
+)
 from nodeup.rollout.operator._node_metadata import plan_node_metadata
 from nodeup.rollout.operator._scheduling import NodeMarks
 from nodeup.rollout.operator._versions import (
@@ -115,6 +120,10 @@ class RolloutPlan:
     edited_specs: tuple[str, ...] = ()
     #: The control-plane nodes whose coordinator is too old to check the health of the cluster.
     old_coordinators: tuple[str, ...] = ()
+    #: True if the rollout distrusts a service account key.
+    invalidates_tokens: bool = False
+    #: The pods that require other labels than their node has during or after the rollout. Any of them prevents it.
+    misplaced_pods: tuple[str, ...] = ()
 
 
 def build_plan(  # noqa: PLR0913
@@ -159,15 +168,18 @@ def build_plan(  # noqa: PLR0913
         *(text for group, item in cohorts if item.preview for text in find_etcd_violations(group, item.preview)),
         *find_missing_executables(rollout, nodes),
     )
+    invalidates_tokens = drops_token_key(stored, nodes, updated)
     plan = RolloutPlan(
         rollout=rollout,
         groups=groups,
         skipped=(*skipped, *unreachable, *find_unfinished_key_changes(stored, nodes)),
         violations=tuple(dict.fromkeys(violations)),
         held_back=find_held_back_groups(stored),
-        key_violations=find_key_violations(
-            stored, nodes, updated, {name: item for name, item in updated.items() if item}
+        key_violations=(
+            *find_key_violations(stored, nodes, updated, {name: item for name, item in updated.items() if item}),
+            *(find_token_violations(nodes, draft.started) if invalidates_tokens else ()),
         ),
+        invalidates_tokens=invalidates_tokens,
         edited_specs=edited,
         old_coordinators=tuple(
             node.name for node in nodes if included and node.is_control_plane and has_old_agents(node)
@@ -200,18 +212,7 @@ def _list_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
             code="rollout-versions",
             hint="change the versions with kops, or the selection with --instance-group",
         )
-    if unsafe := [reason for group in plan.groups for reason in group.unsafe_reasons]:
-        yield RefusedError(
-            f"cannot start the rollout: {unsafe[0]}",
-            code="rollout-unsafe",
-            hint="correct the cluster spec and run kops update cluster --yes; new machines would cause the same outage",
-        )
-    if plan.key_violations:
-        yield RefusedError(
-            f"cannot start the rollout: {plan.key_violations[0]}",
-            code="rollout-keys",
-            hint="change a CA or key in steps, and finish each step on all nodes before the next one",
-        )
+    yield from _list_outage_refusals(plan)
     if plan.old_coordinators and plan.rollout.agents is None:
         yield RefusedError(
             f"cannot start the rollout: the agents on {format_names(plan.old_coordinators)} are older than "
@@ -238,6 +239,28 @@ def _list_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
             "cannot start the rollout: no instance group can be updated in place",
             code="rollout-needs-new-machines",
             hint="replace the machines with kops rolling-update cluster",
+        )
+
+
+def _list_outage_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
+    if unsafe := [reason for group in plan.groups for reason in group.unsafe_reasons]:
+        yield RefusedError(
+            f"cannot start the rollout: {unsafe[0]}",
+            code="rollout-unsafe",
+            hint="correct the cluster spec and run kops update cluster --yes; new machines would cause the same outage",
+        )
+    if plan.misplaced_pods:
+        yield RefusedError(
+            "cannot start the rollout: a restart of the kubelet would fail pods that require other node labels: "
+            f"{format_names(plan.misplaced_pods)}",
+            code="rollout-unsafe",
+            hint="first move these pods, or make their nodeSelector and node affinity accept the old and new labels",
+        )
+    if plan.key_violations:
+        yield RefusedError(
+            f"cannot start the rollout: {plan.key_violations[0]}",
+            code="rollout-keys",
+            hint="change a CA or key in steps, and finish each step on all nodes before the next one",
         )
 
 

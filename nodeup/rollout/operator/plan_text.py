@@ -16,6 +16,13 @@ from nodeup.rollout.operator.plan import CohortPreview, GroupPlan, RolloutPlan, 
 from nodeup.rollout.operator.text import join_lines
 
 _EDITED_SPECS_HEADING = "These edits are not part of the plan, because kops update cluster --yes has not run since:"
+_MISPLACED_PODS_HEADING = "These pods require other node labels. A restart of the kubelet fails them, despite budgets:"
+_TOKEN_NOTE = (
+    "A service account key is distrusted, so all tokens that it has signed stop working. After a promotion, kubelets",
+    "replace default tokens within an hour, and projected tokens with a longer expirationSeconds within 24 hours.",
+    "Nothing replaces the tokens in Secrets. Recreate those that are older than the promotion first:",
+    "  kubectl get secrets --all-namespaces --field-selector type=kubernetes.io/service-account-token",
+)
 _MACHINE_NOTE = (
     "A rollout never changes a machine's image, instance type or disks. Nodes do not report their image or disk types,",
     "so a change to those is listed only for machines that are older than an earlier rollout.",
@@ -42,6 +49,8 @@ def format_plan(plan: RolloutPlan, *, source: str, stopped: Rollout | None = Non
         tuple(_format_skipped(plan)),
         _format_list("Version checks failed:", plan.violations),
         _format_list("Checks of CAs and encryption keys failed:", plan.key_violations),
+        _TOKEN_NOTE if plan.invalidates_tokens else (),
+        _format_list(_MISPLACED_PODS_HEADING, plan.misplaced_pods),
         _format_list("These PodDisruptionBudgets can never be met:", _describe_budgets(plan, is_permanent=True)),
         _format_list("These PodDisruptionBudgets may hold up a drain:", _describe_budgets(plan, is_permanent=False)),
         _format_list(_EDITED_SPECS_HEADING, plan.edited_specs),

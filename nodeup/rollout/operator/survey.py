@@ -10,15 +10,16 @@ from datetime import timedelta
 from agents.clock import Clock
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import NotFoundError, none_on_error
-from agents.kube.api import KubeApi
+from agents.kube.api import Document, KubeApi
 from agents.stores.url import open_blob
 from nodeup.load import PARALLEL_READS
 from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain, note_outdated_addons
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import Rollout
-from nodeup.rollout.operator._budgets import BudgetProblem, Drains, find_budget_problems, find_owned_workloads
+from nodeup.rollout.operator._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.rollout.operator._leftovers import find_leftovers
 from nodeup.rollout.operator._membership import find_missing_groups, write_group_labels
+from nodeup.rollout.operator._misplaced_pods import is_misplaced, list_decisive_labels
 from nodeup.rollout.operator._node_metadata import apply_node_metadata
 from nodeup.rollout.operator._scheduling import NodeMarks, parse_node_marks
 from nodeup.rollout.operator._spec_edits import find_edited_fields, is_cluster_edited
@@ -89,7 +90,7 @@ def make_plan(
         find_leftovers(api, previous, [node for node in survey.selected if node.name not in listed], marks)
     )
     plan = build_plan(draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs)
-    return replace(plan, budgets=_check_budgets(api, plan, survey, marks))
+    return _check_pods(api, plan, survey, marks)
 
 
 def label_nodes(api: KubeApi, survey: Survey, rollout: Rollout) -> None:
@@ -118,27 +119,40 @@ def _add_addons(api: KubeApi, cohort: CohortPreview, marked: Collection[str]) ->
     return replace(cohort, addons=names, other_drain_reasons=reasons)
 
 
-def _check_budgets(
-    api: KubeApi, plan: RolloutPlan, survey: Survey, marks: Mapping[str, NodeMarks]
-) -> tuple[BudgetProblem, ...]:
-    cohorts = [(group, cohort) for group in plan.groups if group.is_included for cohort in group.cohorts]
-    drained = frozenset(name for _, cohort in cohorts if cohort.drain_reasons for name in cohort.nodes)
-    if not drained or not (budgets := list(api.iter_objects("/apis/policy/v1/poddisruptionbudgets"))):
-        return ()
-    changed = {
-        name: apply_node_metadata(marks[name], group.target.node_metadata)
-        for group, cohort in cohorts
+def _check_pods(api: KubeApi, plan: RolloutPlan, survey: Survey, marks: Mapping[str, NodeMarks]) -> RolloutPlan:
+    """Add the budget problems and the misplaced pods to a plan. The pods are listed at most once, and are not kept."""
+    updates = [
+        (name, cohort, apply_node_metadata(marks[name], group.target.node_metadata))
+        for group in plan.groups
+        if group.is_included
+        for cohort in group.cohorts
         for name in cohort.nodes
         if name in marks
-    }
+    ]
+    labels = {name: list_decisive_labels(cohort, marks[name].labels, after.labels) for name, cohort, after in updates}
+    drained = frozenset(name for name, cohort, _ in updates if cohort.drain_reasons)
+    budgets = list(api.iter_objects("/apis/policy/v1/poddisruptionbudgets")) if drained else []
+    if not budgets and not any(labels.values()):
+        return plan
+    misplaced = []
+
+    def read_pods() -> Iterator[Document]:
+        for pod in api.iter_objects("/api/v1/pods"):
+            if is_misplaced(pod, labels):
+                misplaced.append(
+                    f"{pod['metadata']['namespace']}/{pod['metadata']['name']} on {pod['spec']['nodeName']}"
+                )
+            yield pod
+
     drains = Drains(
         drained=drained,
         nodes=survey.nodes,
-        marks={**marks, **changed},
-        owned_workloads=find_owned_workloads(api.iter_objects),
+        marks={**marks, **{name: after for name, _, after in updates}},
+        owned_workloads=find_owned_workloads(api.iter_objects) if budgets else frozenset(),
         can_add_nodes=any(map(has_autoscaler, survey.groups.values())),
     )
-    return find_budget_problems(budgets, api.iter_objects("/api/v1/pods"), drains, plan.rollout.ignored_budgets)
+    problems = find_budget_problems(budgets, read_pods(), drains, plan.rollout.ignored_budgets)
+    return replace(plan, budgets=problems, misplaced_pods=tuple(misplaced))
 
 
 def _read_object(url: str, environment: Mapping[str, str]) -> Section:

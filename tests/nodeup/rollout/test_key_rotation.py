@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache
 
 import pytest
@@ -23,13 +23,16 @@ from agents.secret import Secret
 from agents.values.versions import Version
 from examples.state_store.keysets import make_keysets
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.rollout.keys._signer import date_token_signer
 from nodeup.rollout.keys.conflicts import find_key_changes
 from nodeup.rollout.keys.fingerprints import describe_keys
 from nodeup.rollout.objects.nodes import ClusterNode
-from nodeup.rollout.objects.record import GroupTarget
+from nodeup.rollout.objects.record import GroupTarget, Rollout
 from nodeup.rollout.objects.task import Preview, SettingChange
 from nodeup.rollout.operator._keys import find_key_violations, find_unfinished_key_changes
 from nodeup.rollout.operator.groups import StoredGroup
+from nodeup.rollout.operator.plan import CohortPreview, RolloutPlan, build_plan
+from nodeup.rollout.operator.plan_text import format_plan
 from nodeup.spec.boot import Role
 from nodeup.spec.section import Section
 from tests.nodeup.rollout.test_preview_encryption import IDENTITY, aescbc, config
@@ -171,6 +174,33 @@ def test_distrust_is_refused_while_a_worker_presents_a_certificate_of_the_old_ke
     (violation,) = store.distrust(CA).update().check([*servers, worker])
 
     assert "still in use on worker:" in violation
+
+
+def plan_update(store: Store, keys: NodeKeys, *, minutes: int) -> RolloutPlan:
+    """Plan the update of cp-a, which was booted with its keys. cp-b reports `keys`."""
+    nodes = [make_node("cp-a", replace(keys, token_signer_since=None)), make_node("cp-b", keys)]
+    draft = Rollout(
+        id="r", cluster="demo", started=NOW + timedelta(minutes=minutes), groups=(store.groups["cp"].target,)
+    )
+    cohort = CohortPreview(group="cp", revision="old", nodes=("cp-a",), previewed_on="cp-a", preview=Preview())
+    return build_plan(draft, store.groups, nodes, [cohort], ())
+
+
+def test_service_account_key_stays_trusted_until_the_kubelets_have_replaced_its_tokens(store: Store) -> None:
+    staged = describe_keys(store.stage(SERVICE_ACCOUNT).update().server_config)
+    booted = describe_keys(store.promote(SERVICE_ACCOUNT).update().server_config)
+    promoted = date_token_signer(booted, staged, NOW)
+    assert date_token_signer(booted, promoted, NOW + timedelta(minutes=5)) == promoted
+    assert plan_update(store, promoted, minutes=1).key_violations == ()
+    store.distrust(SERVICE_ACCOUNT).update()
+
+    (violation,) = plan_update(store, promoted, minutes=59).key_violations
+
+    assert "wait until 2026-01-01T01:00:00Z" in violation
+    later = plan_update(store, promoted, minutes=60)
+    assert (later.key_violations, "tokens in Secrets" in format_plan(later, source="")) == ((), True)
+    for previous in (None, booted):
+        assert plan_update(store, date_token_signer(booted, previous, NOW), minutes=1).key_violations == ()
 
 
 def test_promotion_that_broke_the_workers_can_be_undone(store: Store) -> None:

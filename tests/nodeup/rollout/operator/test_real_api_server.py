@@ -211,6 +211,26 @@ def test_budget_that_can_never_be_met_is_refused_until_it_is_ignored(cluster: Cl
         cluster.api.delete(budgets)
 
 
+def test_change_of_a_label_is_refused_while_a_pod_requires_the_old_value(cluster: Cluster) -> None:
+    namespace, old = "/api/v1/namespaces/kube-public", {"pool": "a"}
+    cluster.api.patch(f"{NODES}/worker-2", {"metadata": {"labels": old}})
+    cluster.api.create(f"{namespace}/serviceaccounts", {"metadata": {"name": "default"}})
+    spec = {"nodeName": "worker-2", "nodeSelector": old, "containers": [{"name": "web", "image": "web"}]}
+    cluster.api.create(f"{namespace}/pods", {"metadata": {"name": "web"}, "spec": spec})
+    cluster.nodes.preview = Preview(restarts=("kubelet.service",), labels=old)
+    config = next(cluster.store.glob(f"igconfig/*/{WORKERS}/nodeupconfig.yaml"))
+    edit_section(config, "KubeletConfig", nodeLabels={"pool": "b"})
+    edit_section(cluster.store / "instancegroup" / WORKERS, "spec", nodeLabels={"pool": "b"})
+    try:
+        code, _, errors = cluster.run(*YES)
+    finally:
+        cluster.api.delete(f"{namespace}/pods/web", immediately=True)
+
+    assert (code, "kube-public/web on worker-2" in errors) == (ExitCode.REFUSED, True)
+    code, output, _ = cluster.run("--plan")
+    assert (code, "set label pool=b" in output) == (ExitCode.OK, True), output
+
+
 def test_stopped_rollout_shows_its_cause_and_is_resumed_or_replaced_by_a_new_plan(cluster: Cluster) -> None:
     cluster.coordinator.set()
     cluster.set_log_level(WORKERS, 4)
