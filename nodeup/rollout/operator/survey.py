@@ -8,15 +8,13 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from agents.clock import Clock
-from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import Document, KubeApi
-from agents.stores.url import open_blob
 from nodeup.load import PARALLEL_READS
 from nodeup.rollout.objects.addons import find_outdated_pods, needs_drain, note_outdated_addons
 from nodeup.rollout.objects.nodes import ClusterNode
 from nodeup.rollout.objects.record import Rollout
 from nodeup.rollout.operator._budgets import Drains, find_budget_problems, find_owned_workloads
+from nodeup.rollout.operator._documents import read_object
 from nodeup.rollout.operator._leftovers import find_leftovers
 from nodeup.rollout.operator._membership import find_missing_groups, write_group_labels
 from nodeup.rollout.operator._misplaced_pods import is_misplaced, list_decisive_labels
@@ -28,7 +26,6 @@ from nodeup.rollout.operator.plan import CohortPreview, RolloutPlan, build_plan
 from nodeup.rollout.operator.previews import collect_previews
 from nodeup.rollout.operator.selection import find_cohorts, find_skipped_nodes, select_group_names, select_nodes
 from nodeup.rollout.operator.state_store import read_groups
-from nodeup.spec.section import Section
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +53,7 @@ def survey_cluster(
     environment: Mapping[str, str],
 ) -> Survey:
     """Read the `requested` groups, or all if it is empty. `source` is the cluster's directory in the state store."""
-    edited, completed = (_read_object(f"{source}/{key}", environment) for key in ("config", "cluster-completed.spec"))
+    edited, completed = (read_object(f"{source}/{key}", environment) for key in ("config", "cluster-completed.spec"))
     found = find_missing_groups(cluster, (completed or edited).section("spec"), nodes, environment)
     nodes = tuple(replace(node, group=found.get(node.name, node.group)) for node in note_outdated_addons(api, nodes))
     groups = read_groups(source, cluster, select_group_names(requested, nodes), environment, api=api)
@@ -103,7 +100,7 @@ def _find_edited_groups(
     source: str, groups: Mapping[str, StoredGroup], environment: Mapping[str, str]
 ) -> Iterator[str]:
     with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="groups") as pool:
-        objects = list(pool.map(lambda name: _read_object(f"{source}/instancegroup/{name}", environment), groups))
+        objects = list(pool.map(lambda name: read_object(f"{source}/instancegroup/{name}", environment), groups))
     for (name, group), document in zip(groups.items(), objects, strict=True):
         if fields := find_edited_fields(group, generation=document.section("metadata").number("generation") or 0):
             yield f"instance group {name} ({', '.join(fields)})"
@@ -153,10 +150,3 @@ def _check_pods(api: KubeApi, plan: RolloutPlan, survey: Survey, marks: Mapping[
     )
     problems = find_budget_problems(budgets, read_pods(), drains, plan.rollout.ignored_budgets)
     return replace(plan, budgets=problems, misplaced_pods=tuple(misplaced))
-
-
-def _read_object(url: str, environment: Mapping[str, str]) -> Section:
-    """Return a kops API object, or an empty section if it does not exist."""
-    store, key = open_blob(url, environment=environment)
-    content = none_on_error(NotFoundError, lambda: store.read(key))
-    return Section("", {} if content is None else as_mapping(load_yaml(content, where=url), where=url))
