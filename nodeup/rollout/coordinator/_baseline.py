@@ -6,16 +6,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 
-from nodeup.rollout.coordinator._gate import (
-    Cluster,
-    check_workloads,
-    count_unready_pods,
-    find_new_problems,
-    list_disrupted,
-    list_node_problems,
-    list_suspect_nodes,
-)
+from nodeup.rollout.coordinator._cluster import Cluster, list_disrupted
+from nodeup.rollout.coordinator._gate import find_new_problems, list_node_problems, list_suspect_nodes
 from nodeup.rollout.coordinator._pod_index import PodIndex
+from nodeup.rollout.coordinator._workloads import check_workloads, locate_unready_pods
 from nodeup.rollout.objects.nodes import UNAVAILABLE_PROBLEMS, ClusterNode
 from nodeup.rollout.objects.record import ChangedNode, GroupTarget, HealthRecord, Rollout, WatchedWorkload
 from nodeup.spec.boot import Role
@@ -23,8 +17,6 @@ from nodeup.spec.boot import Role
 #: Limits for the size of the record. The first one covers the largest batch.
 _MAX_CHANGED_NODES = 100
 _MAX_WORKLOADS = 2000
-#: These workloads have no number of replicas to return to.
-_UNREPLICATED_KINDS = ("Job ", "Pod ")
 
 
 def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthRecord:
@@ -33,8 +25,7 @@ def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> Healt
     changed = {name: entry for name, entry in health.changed.items() if _is_watched(rollout, cluster, name)}
     unavailable = tuple(sorted(name for name, node in nodes.unhealthy.items() if not node.is_available))
     if health.is_resumed:
-        damaged = dict(check_workloads(replace(rollout, active=()), cluster))
-        health = replace(health, damaged_workloads=tuple(damaged))
+        health = replace(health, damaged_workloads=_list_damaged(replace(rollout, active=()), cluster))
         # The change of a worker does not explain why another node has failed in the meantime.
         if not health.follows_control_plane:
             health = replace(health, unavailable_nodes=tuple(name for name in unavailable if name not in changed))
@@ -47,10 +38,11 @@ def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> Healt
     if health.measured is not None:
         return health
     health = replace(health, measured=now)
+    unready = locate_unready_pods(replace(rollout, health=health), cluster)
     return replace(
         health,
         unavailable_nodes=unavailable,
-        unready_pods=dict(count_unready_pods(replace(rollout, health=health), cluster)),
+        unready_pods={name: len(places) for name, places in unready.items()},
     )
 
 
@@ -58,21 +50,23 @@ def start_batch(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthReco
     """Forget the problems that are gone, so that they do not excuse new ones. The gate must be open."""
     if list_disrupted(rollout):
         return rollout.health
-    health, unready = rollout.health, count_unready_pods(rollout, cluster)
+    health, unready = rollout.health, locate_unready_pods(rollout, cluster)
     # A pod can fail some time after its node's change. But in a busy cluster, some workload is always short of pods.
     oldest = now - rollout.soak_time - rollout.health_timeout
-    damaged = dict(check_workloads(rollout, cluster))
+    damaged = _list_damaged(rollout, cluster)
     workloads = {
-        name: entry if name in damaged else replace(entry, ready=cluster.pods.ready[name])
+        name: entry if name in damaged else _count_pods(name, cluster.pods, entry.since)
         for name, entry in health.workloads.items()
         if name in damaged or entry.since >= oldest
     }
     return replace(
         health,
         unavailable_nodes=tuple(name for name in health.unavailable_nodes if name in cluster.nodes.unhealthy),
-        unready_pods={name: min(count, unready[name]) for name, count in health.unready_pods.items() if unready[name]},
+        unready_pods={
+            name: min(count, len(unready[name])) for name, count in health.unready_pods.items() if name in unready
+        },
         workloads=workloads,
-        damaged_workloads=tuple(damaged),
+        damaged_workloads=damaged,
     )
 
 
@@ -80,10 +74,9 @@ def record_workloads(health: HealthRecord, node: ClusterNode, pods: PodIndex, no
     """Record how many pods are ready in each workload that the drain or the change of a node could affect."""
     workloads = dict(health.workloads)
     for pod in pods.list_on_node(node.name):
-        if pod.is_ready and not (pod.is_bound_to_node or pod.workload.startswith(_UNREPLICATED_KINDS)):
-            earlier = workloads.pop(pod.workload, None)
-            ready = pods.ready[pod.workload] if earlier is None else earlier.ready
-            workloads[pod.workload] = WatchedWorkload(ready=ready, since=now)
+        if pod.is_ready and pod.is_replica:
+            before = workloads.pop(pod.workload, None) or _count_pods(pod.workload, pods, now)
+            workloads[pod.workload] = replace(before, since=now)
     return replace(health, workloads=dict(list(workloads.items())[-_MAX_WORKLOADS:]))
 
 
@@ -103,6 +96,14 @@ def record_change(health: HealthRecord, node: ClusterNode, group: GroupTarget, p
     return replace(
         health, changed={**_drop_oldest(others), node.name: entry}, follows_control_plane=group.role is not Role.NODE
     )
+
+
+def _count_pods(workload: str, pods: PodIndex, since: datetime) -> WatchedWorkload:
+    return WatchedWorkload(ready=pods.ready[workload], unready=pods.total[workload] - pods.ready[workload], since=since)
+
+
+def _list_damaged(rollout: Rollout, cluster: Cluster) -> tuple[str, ...]:
+    return tuple(sorted({problem.workload for problem in check_workloads(rollout, cluster)}))
 
 
 def _describe(node: ClusterNode, revision: str, known_problems: tuple[str, ...], pods: PodIndex) -> ChangedNode:

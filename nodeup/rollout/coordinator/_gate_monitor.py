@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
 from agents.clock import Clock
 from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import KubeApi
-from nodeup.rollout.coordinator._gate import Cluster, find_problems, list_doubtful_workloads
+from nodeup.rollout.coordinator._cluster import Cluster
+from nodeup.rollout.coordinator._gate import find_problems, list_doubtful_workloads
 from nodeup.rollout.coordinator._pod_index import PodIndex
 from nodeup.rollout.coordinator._soak import HEARTBEAT_INTERVAL, GateObservation
 from nodeup.rollout.coordinator.node_index import NodeIndex
@@ -39,9 +40,10 @@ class GateMonitor:
         """Forget everything that was measured."""
         #: The monotonic time since which the gate has been open, or None.
         self._open_since: float | None = None
-        #: The time of the previous observation if the gate was closed then, and otherwise None.
-        self._closed_at: float | None = None
-        self._closed_seconds = 0.0
+        #: The time and the problems of the previous observation, and the total duration of each problem.
+        self._observed = 0.0
+        self._problems: set[tuple[str, ...]] = set()
+        self._closed_for: dict[tuple[str, ...], timedelta] = {}
         self._replicas: Mapping[str, int] = {}
         self._first_heartbeat: str | None = None
         self._has_heartbeat = False
@@ -55,30 +57,31 @@ class GateMonitor:
             self.restart()
         now = self._clock.monotonic()
         self._refresh_replicas(rollout, now)
-        self._closed_seconds += 0.0 if self._closed_at is None else now - self._closed_at
-        if find_problems(rollout, Cluster(nodes=self._nodes, pods=self._pods, replicas=self._replicas)):
-            self._open_since, self._closed_at = None, now
-            self._first_heartbeat, self._has_heartbeat = None, False
+        for key in self._problems:
+            self._closed_for[key] = self._closed_for.get(key, timedelta()) + timedelta(seconds=now - self._observed)
+        problems = find_problems(rollout, Cluster(nodes=self._nodes, pods=self._pods, replicas=self._replicas))
+        self._observed, self._problems = now, {problem.key for problem in problems}
+        if problems:
+            self._open_since, self._first_heartbeat, self._has_heartbeat = None, None, False
         elif self._open_since is None:
-            self._open_since, self._closed_at = now, None
+            self._open_since = now
         open_for = timedelta(seconds=0.0 if self._open_since is None else now - self._open_since)
         # A pod in a crash loop opens the gate for moments, which must not restart the timeout.
         if open_for > rollout.soak_time:
-            self._closed_seconds = 0.0
+            self._closed_for = {}
         if self._open_since is not None and open_for >= rollout.soak_time - HEARTBEAT_INTERVAL:
             self._refresh_heartbeat(rollout, now)
         return GateObservation(
             pods=self._pods,
             replicas=self._replicas,
             open_for=open_for,
-            closed_for=timedelta(seconds=self._closed_seconds),
+            closed_for=self._closed_for,
             has_heartbeat=self._has_heartbeat,
         )
 
     def _refresh_replicas(self, rollout: Rollout, now: float) -> None:
         if now >= self._replicas_due:
-            doubtful = list_doubtful_workloads(rollout, self._pods)
-            self._replicas = {name: read_replicas(self._api, name, self._pods) for name in doubtful}
+            self._replicas = read_replicas(self._api, list_doubtful_workloads(rollout, self._pods))
             self._replicas_due = now + _REPLICAS_INTERVAL.total_seconds()
 
     def _refresh_heartbeat(self, rollout: Rollout, now: float) -> None:
@@ -95,11 +98,13 @@ class GateMonitor:
         self._heartbeat_due = now + _HEARTBEAT_POLL_INTERVAL.total_seconds()
 
 
-def read_replicas(api: KubeApi, workload: str, pods: PodIndex) -> int:
-    """Return how many pods a workload asks for. For an unknown kind, that is how many it has created."""
-    kind, _, name = workload.partition(" ")
-    if kind not in _WORKLOAD_PATHS:
-        return pods.total[workload]
+def read_replicas(api: KubeApi, workloads: Iterable[str]) -> dict[str, int]:
+    """Return how many pods the workloads ask for. A workload of another kind is left out, so it must get all back."""
+    known = (workload.split(" ", 1) for workload in workloads)
+    return {f"{kind} {name}": _read_desired(api, kind, name) for kind, name in known if kind in _WORKLOAD_PATHS}
+
+
+def _read_desired(api: KubeApi, kind: str, name: str) -> int:
     found = none_on_error(NotFoundError, lambda: api.get(_WORKLOAD_PATHS[kind].format(*name.split("/", 1))))
     if found is None:
         return 0

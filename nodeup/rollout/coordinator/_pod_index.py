@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from agents.kube.pods import has_finished, is_bound_to_node, is_pod_ready, name_workload
+from agents.kube.pods import get_controller, has_finished, is_bound_to_node, is_pod_ready, name_workload
 
 #: The pods that `kops validate cluster` checks (pkg/validation/validate_cluster.go).
 _CRITICAL_CLASSES = frozenset({"system-cluster-critical", "system-node-critical"})
@@ -26,6 +26,10 @@ class ClusterPod:
     is_bound_to_node: bool
     #: True if the pod is being deleted or has finished. A DaemonSet's failed pod is still meant to run.
     is_ending: bool
+    #: True if a controller keeps the pod running, and recreates it on another node after an eviction.
+    is_replica: bool
+    #: When the pod was created, in RFC 3339 format.
+    created: str
 
 
 def parse_pod(pod: Mapping[str, Any]) -> ClusterPod:
@@ -37,6 +41,10 @@ def parse_pod(pod: Mapping[str, Any]) -> ClusterPod:
         is_critical=pod["spec"].get("priorityClassName") in _CRITICAL_CLASSES,
         is_bound_to_node=is_bound_to_node(pod),
         is_ending=(has_finished(pod) and not is_bound_to_node(pod)) or "deletionTimestamp" in pod["metadata"],
+        is_replica=bool(get_controller(pod))
+        and not is_bound_to_node(pod)
+        and pod["spec"].get("restartPolicy", "Always") == "Always",
+        created=pod["metadata"].get("creationTimestamp") or "",
     )
 
 
@@ -50,7 +58,6 @@ class PodIndex:
         #: The number of pods of each workload, and how many of them are ready.
         self.total: Counter[str] = Counter()
         self.ready: Counter[str] = Counter()
-        #: The unready pods that are critical or bound to their node.
         self.unready: dict[str, ClusterPod] = {}
 
     def list_on_node(self, name: str) -> Iterable[ClusterPod]:
@@ -74,5 +81,5 @@ class PodIndex:
             self._placements[pod.node, pod.workload] += 1
             self.total[pod.workload] += 1
             self.ready[pod.workload] += pod.is_ready
-            if (pod.is_critical or pod.is_bound_to_node) and not pod.is_ready:
+            if not pod.is_ready:
                 self.unready[key] = pod

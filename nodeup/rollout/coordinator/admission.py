@@ -24,7 +24,8 @@ from datetime import datetime
 from itertools import islice
 
 from agents.values.names import format_names
-from nodeup.rollout.coordinator._gate import list_disrupted, list_retries, was_changed
+from nodeup.rollout.coordinator._cluster import list_disrupted, was_changed
+from nodeup.rollout.coordinator._gate import list_retries
 from nodeup.rollout.coordinator.node_index import GroupNodes, NodeIndex
 from nodeup.rollout.objects.nodes import LOST_AFTER, ClusterNode
 from nodeup.rollout.objects.record import Rollout
@@ -80,6 +81,8 @@ def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: 
         return Admission()
     control_planes = (node for node in nodes.control_planes.values() if node.uid not in rollout.failed_repairs)
     if outdated := [node for node in control_planes if nodes.needs_update(node)]:
+        if leaving := [node for node in outdated if node.is_scaling_down]:
+            return Admission(message=_format_wait(leaving), stuck_advice="check the finalizers and taints of the Node")
         # A NotReady node goes first, because it is the only one that the cluster can spare.
         node = min(outdated, key=lambda node: (node.is_ready, node.name not in rollout.health.changed, node.name))
         message = _check_other_control_planes(rollout, nodes, node)

@@ -12,7 +12,7 @@ from agents.kube.api import Document, KubeApi
 from nodeup.rollout.coordinator.transitions import abort
 from nodeup.rollout.objects.delivery import withdraw_task
 from nodeup.rollout.objects.marks import build_drain_patch, build_release_patch
-from nodeup.rollout.objects.record import NodeMetadata, NodeStep, Rollout, RolloutPhase
+from nodeup.rollout.objects.record import ActiveNode, NodeMetadata, NodeStep, Rollout, RolloutPhase
 from nodeup.rollout.objects.store import delete_configurations, read_rollout, write_rollout
 
 _ATTEMPTS = 20
@@ -43,7 +43,7 @@ def release_node(
 def force_abort(api: KubeApi, clock: Clock) -> Rollout:
     """Abort the rollout without waiting for a coordinator or for any node, and return its final record.
 
-    A node that is applying a configuration still finishes, or rolls itself back.
+    A node that is applying a configuration still finishes, or rolls itself back. If it was drained, it stays cordoned.
 
     Raises:
         NotFoundError: If the cluster never had a rollout.
@@ -63,13 +63,25 @@ def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
     if rollout.phase.is_final:
         return rollout
     # The record changes first, so that a running coordinator does not deliver a withdrawn task again.
-    finishing = tuple(replace(node, step=NodeStep.FINISHING, task="") for node in rollout.active)
+    finishing = tuple(
+        replace(
+            node, step=NodeStep.FINISHING, task="", stays_cordoned=node.stays_cordoned or _is_in_disruptive_task(node)
+        )
+        for node in rollout.active
+    )
     stored = write_rollout(api, replace(rollout, active=finishing), replaces=stored)
-    for node in rollout.active:
+    for node in finishing:
         release_node(api, node.name, uid=node.uid, uncordon=node.cordoned, stays_cordoned=node.stays_cordoned)
     delete_configurations(api, rollout_id=rollout.id)
-    aborted = replace(rollout, phase=RolloutPhase.ABORTED, active=(), message="", finished=clock.now())
+    cordoned = " ".join(node.name for node in finishing if node.stays_cordoned)
+    message = f"once their tasks have ended and they are healthy, run: kubectl uncordon {cordoned}" if cordoned else ""
+    aborted = replace(rollout, phase=RolloutPhase.ABORTED, active=(), message=message, finished=clock.now())
     return write_rollout(api, aborted, replaces=stored).rollout
+
+
+def _is_in_disruptive_task(node: ActiveNode) -> bool:
+    """Return True if a drained node has a task that could still disrupt any pod that it gets."""
+    return node.cordoned and node.step is NodeStep.APPLYING
 
 
 def _patch_node(api: KubeApi, name: str, uid: str, build_patch: Callable[[Document], Document]) -> None:

@@ -12,14 +12,8 @@ from datetime import datetime
 from typing import assert_never
 
 from nodeup.rollout.coordinator._baseline import record_change, record_workloads, refresh_baseline, start_batch
-from nodeup.rollout.coordinator._gate import (
-    Cluster,
-    Problem,
-    find_new_problems,
-    find_problems,
-    list_disrupted,
-    list_troubled_nodes,
-)
+from nodeup.rollout.coordinator._cluster import Cluster, Problem, list_disrupted
+from nodeup.rollout.coordinator._gate import find_new_problems, find_problems, list_troubled_nodes
 from nodeup.rollout.coordinator._record_edits import (
     enter_step,
     record_failure,
@@ -28,7 +22,13 @@ from nodeup.rollout.coordinator._record_edits import (
     shorten,
     start_node,
 )
-from nodeup.rollout.coordinator._soak import GateObservation, decide_closed_gate, decide_soak, describe_wait
+from nodeup.rollout.coordinator._soak import (
+    GateObservation,
+    decide_closed_gate,
+    decide_soak,
+    describe_wait,
+    has_proven_change,
+)
 from nodeup.rollout.coordinator.admission import admit_nodes, check_disruption, choose_rehearsal_node
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.steps import (
@@ -108,9 +108,10 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
     ):
         if (outcome := decide_soak(rollout, gate)) is not None:
             return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
+        passed = (health.unsoaked_group,) if has_proven_change(rollout, cluster) else ()
         rollout = replace(
             rollout,
-            passed_canaries=tuple(dict.fromkeys((*rollout.passed_canaries, health.unsoaked_group))),
+            passed_canaries=tuple(dict.fromkeys((*rollout.passed_canaries, *passed))),
             health=replace(health, unsoaked_node="", unsoaked_group=""),
         )
         admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)

@@ -136,8 +136,9 @@ class ChangedNode:
 class WatchedWorkload:
     """A workload that had a pod on a node when that node was drained or changed."""
 
-    #: The number of ready pods before the latest batch.
+    #: The numbers of ready and unready pods before the latest batch.
     ready: int
+    unready: int = 0
     since: datetime
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from agents.kube.api import KubeApi
-from nodeup.rollout.coordinator.aftermath import find_damaged_nodes
+from nodeup.rollout.coordinator.aftermath import find_damage
 from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
 from nodeup.rollout.objects.record import NodeMetadata, Rollout, RolloutPhase
 from nodeup.rollout.operator._node_metadata import apply_node_metadata
 from nodeup.rollout.operator._scheduling import NodeMarks
 from nodeup.rollout.operator.selection import SkippedNodes
+
+_FIX = "if that change is the cause, restore the previous spec and roll it out; otherwise repair the damage"
 
 
 def find_leftovers(
@@ -19,11 +21,16 @@ def find_leftovers(
     """Yield what `previous` left on `nodes`, which the new rollout does not update."""
     if previous is None or previous.phase is RolloutPhase.COMPLETE or not previous.health.changed:
         return
-    for name, problems in find_damaged_nodes(api, previous, nodes).items():
+    damage = find_damage(api, previous, nodes)
+    if damage.workloads and (kept := tuple(node.name for node in nodes if node.name in previous.health.changed)):
+        yield SkippedNodes(
+            nodes=kept, reason=f"since rollout {previous.id} changed them, {damage.workloads[0]}", fix=_FIX
+        )
+    for name, problems in damage.nodes.items():
         yield SkippedNodes(
             nodes=(name,),
             reason=f"the node has been unhealthy since rollout {previous.id} changed it: {', '.join(problems)}",
-            fix="if that change is the cause, restore the previous spec and roll it out; otherwise repair the node",
+            fix=_FIX,
         )
     for group in previous.groups:
         updated = (node.name for node in nodes if node.group == group.name and has_configuration(node, group, previous))

@@ -13,6 +13,7 @@ from nodeup.rollout.objects.task import Preview
 from nodeup.rollout.operator._node_metadata import describe_node_metadata
 from nodeup.rollout.operator._versions import GATED_AGENTS_VERSION
 from nodeup.rollout.operator.plan import CohortPreview, GroupPlan, RolloutPlan, changes_control_plane
+from nodeup.rollout.operator.status import describe_failure
 from nodeup.rollout.operator.text import join_lines
 
 _EDITED_SPECS_HEADING = "These edits are not part of the plan, because kops update cluster --yes has not run since:"
@@ -206,7 +207,7 @@ def _format_held_back(groups: Sequence[str]) -> tuple[str, ...]:
 
 
 def _format_stopped(stopped: Rollout, *, is_replaced: bool) -> tuple[str, ...]:
-    cause = f" at node {stopped.failure.node}: {stopped.failure.message}" if stopped.failure else ""
+    cause = f": {describe_failure(stopped.failure)}" if stopped.failure else ""
     advice = (
         "This plan replaces that rollout. To retry it instead, run: nodeup rollout resume"
         if is_replaced

@@ -324,11 +324,25 @@ def test_node_that_an_autoscaler_drains_counts_as_unavailable() -> None:
 def test_planned_removal_of_a_healthy_updated_node_does_not_stop_the_rollout(announcement: dict[str, object]) -> None:
     simulation = Simulation(ZONES, soak_time=SOAK)
     simulation.run()
+    simulation.run(after=SOAK)
     simulation.api.patch(f"{NODES}/zone-a-0", announcement)
     simulation.run()
     simulation.api.delete(f"{NODES}/zone-a-0")
 
-    assert simulation.run().phase is RolloutPhase.RUNNING
+    assert simulation.run(after=SOAK).phase is RolloutPhase.RUNNING
+    assert applied(simulation) == ["zone-a-0", "zone-b-0", "zone-c-0"]
+
+
+def test_canary_that_something_else_cordons_stops_the_rollout() -> None:
+    simulation = Simulation(ZONES, soak_time=SOAK)
+    simulation.run()
+    set_unschedulable(simulation.api, "zone-a-0", value=True)
+    simulation.run()
+
+    assert "something else has cordoned it" in simulation.run(after=HOUR).failure.message
+    simulation.change(force_resume)
+    simulation.run()
+    simulation.run(after=SOAK)
     assert applied(simulation) == ["zone-a-0", "zone-b-0"]
 
 
@@ -436,7 +450,7 @@ def test_application_that_fails_after_the_next_batch_has_started_stops_the_rollo
 
     simulation.put_pod("db-0", "web-1", "StatefulSet/db", is_ready=False)
 
-    assert "db has 0 of 1 pods ready" in simulation.run().message
+    assert "StatefulSet default/db has" in simulation.run().message
     assert applied(simulation) == ["web-0", "web-1", "web-2"]
 
 
@@ -507,3 +521,51 @@ def test_addon_that_changes_during_a_rollout_gets_a_canary() -> None:
     assert NodeStep.DRAINING not in [node.step for node in untried.active]
     assert untried.passed_canaries == ()
     assert [node.step for node in tried.active] == [NodeStep.DRAINING] * 3
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+def test_empty_canary_is_tested_by_the_pods_of_one_more_drain(*, is_pinned: bool) -> None:
+    simulation = Simulation({"web": (4, "3")}, reboot=True)
+    for number in range(2):
+        simulation.put_pod(f"app-{number}", f"web-{number}", "Custom/app")
+    assert "app has 1 of 2 pods ready" in simulation.run().message
+    simulation.put_pod("app-0", "web-3", "Custom/app")
+    assert [node.name for node in simulation.run(is_in(NodeStep.DRAINING, "web-1")).active] == ["web-1"]
+
+    simulation.put_pod("app-2", "web-0", "Custom/app", is_ready=False)
+    if is_pinned:
+        # This pod can only return to the drained node, and the other one may depend on it.
+        simulation.put_pod("app-3", "", "Custom/app", is_ready=False)
+    simulation.run()
+
+    assert applied(simulation) == (["web-0", "web-1"] if is_pinned else ["web-0"])
+    assert (simulation.run(after=HOUR).phase, simulation.nodes["web-1"].is_cordoned) == (RolloutPhase.STOPPED, False)
+
+
+def test_scale_up_does_not_hide_a_pod_that_the_change_broke() -> None:
+    simulation = Simulation(ZONES, soak_time=SOAK)
+    simulation.put_pod("app-0", "zone-a-0", "Custom/app")
+    simulation.run()
+    simulation.put_pod("app-0", "zone-a-0", "Custom/app", is_ready=False)
+    simulation.put_pod("app-1", "zone-c-0", "Custom/app")
+
+    assert "has a pod on node zone-a-0 that is not ready" in simulation.run(after=SOAK).message
+
+
+def test_slow_rolling_update_of_a_critical_daemon_set_does_not_time_out() -> None:
+    simulation = Simulation({"cp": (1, "1"), "web": (3, "1")}, soak_time=SOAK)
+    simulation.run()
+
+    for name in ("web-0", "web-1", "web-2"):
+        FAULTS["DaemonSet default/cni"](simulation, name)
+        simulation.run()
+        assert simulation.run(after=timedelta(minutes=10)).phase is RolloutPhase.RUNNING
+        simulation.put_pod(f"cni-{name}", name, "DaemonSet/cni", is_critical=True)
+
+
+def test_control_plane_node_that_is_being_deleted_gets_no_task() -> None:
+    simulation = Simulation({"cp": (3, "1")})
+    simulation.api.patch(f"{NODES}/cp-0", {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
+
+    assert simulation.run().task_count == 0
+    assert simulation.run(after=HOUR).phase is RolloutPhase.STOPPED

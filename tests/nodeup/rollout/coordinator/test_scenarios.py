@@ -270,13 +270,15 @@ def test_node_that_waits_for_etcd_shows_its_message_and_does_not_delay_an_abort(
     assert simulation.run().phase is RolloutPhase.ABORTED
 
 
-def test_force_abort_cleans_up_without_a_coordinator() -> None:
+@pytest.mark.parametrize(("step", "cordoned"), [(NodeStep.DRAINING, []), (NodeStep.APPLYING, ["web-0"])])
+def test_force_abort_cleans_up_except_for_the_cordon_of_a_busy_node(step: NodeStep, cordoned: list[str]) -> None:
     simulation = Simulation({"web": (2, "1")}, reboot=True)
-    simulation.run(is_in(NodeStep.APPLYING, "web-0"))
+    simulation.run(is_in(step, "web-0"))
 
     rollout = force_abort(simulation.api, simulation.clock)
 
-    assert (rollout.phase, rollout.needs_coordinator, simulation.list_leftovers()) == (RolloutPhase.ABORTED, False, [])
+    assert (rollout.phase, rollout.needs_coordinator) == (RolloutPhase.ABORTED, False)
+    assert (simulation.list_leftovers(), "kubectl uncordon web-0" in rollout.message) == (cordoned, bool(cordoned))
 
 
 def test_force_abort_is_not_undone_by_a_running_coordinator() -> None:
