@@ -30,7 +30,7 @@ _REPLACE_WORKERS = (
     "replace these workers with kops rolling-update cluster --instance-group-roles=node --yes "
     "(on bare metal, drain them, run nodeup reset and enroll them again)"
 )
-_UPGRADE_AGENTS = "upgrade their agents before you change keys (nodeup rollout --agents), or use kops rolling-update"
+_UPGRADE_AGENTS = "upgrade their agents first (nodeup rollout --agents URL), or use kops rolling-update"
 
 
 def find_key_violations(
