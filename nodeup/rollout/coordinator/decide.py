@@ -9,41 +9,29 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import assert_never
 
-from nodeup.rollout.coordinator._baseline import record_change, record_workloads, refresh_baseline, start_batch
-from nodeup.rollout.coordinator._cluster import Cluster, Problem, list_disrupted
-from nodeup.rollout.coordinator._gate import find_new_problems, find_problems, list_troubled_nodes
+from nodeup.rollout.coordinator._advance import advance_node
+from nodeup.rollout.coordinator._baseline import refresh_baseline
+from nodeup.rollout.coordinator._cluster import Cluster, Problem
+from nodeup.rollout.coordinator._gate import find_problems, list_troubled_nodes
 from nodeup.rollout.coordinator._record_edits import (
-    enter_step,
     record_failure,
-    replace_node,
-    set_message,
-    shorten,
     start_node,
 )
 from nodeup.rollout.coordinator._soak import (
     GateObservation,
     decide_closed_gate,
     decide_soak,
-    describe_wait,
     has_proven_change,
 )
-from nodeup.rollout.coordinator.admission import admit_nodes, check_disruption, choose_rehearsal_node
+from nodeup.rollout.coordinator.admission import admit_nodes, choose_rehearsal_node
 from nodeup.rollout.coordinator.node_index import NodeIndex
 from nodeup.rollout.coordinator.steps import (
-    Advance,
-    Cancel,
     Fail,
     StepObservation,
-    StepOutcome,
     Wait,
-    decide_step,
-    is_repair,
-    needs_reboot,
 )
-from nodeup.rollout.objects.nodes import ClusterNode, has_configuration
-from nodeup.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
+from nodeup.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.spec.boot import Role
 
 
@@ -66,7 +54,7 @@ def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime
     had_active_nodes = bool(rollout.active)
     # A failure must be known before any other node of the batch takes its next step.
     for active in sorted(rollout.active, key=lambda active: active.step is not NodeStep.APPLYING):
-        rollout = _advance_node(rollout, active, cluster, seen.steps.get(active.uid, StepObservation()), now)
+        rollout = advance_node(rollout, active, cluster, seen.steps.get(active.uid, StepObservation()), now)
     if rollout.phase is RolloutPhase.ABORTING:
         return rollout if rollout.active else _end(rollout, RolloutPhase.ABORTED, seen, now)
     if rollout.phase is RolloutPhase.STOPPED or (rollout.phase is RolloutPhase.PAUSED and not rollout.active):
@@ -100,12 +88,8 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
     health, troubled = rollout.health, list_troubled_nodes(cluster)
     admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     # A canary that is being removed proves nothing, so its group gets another one.
-    is_watched = health.unsoaked_node in health.changed or admission.is_finished
-    if (
-        health.unsoaked_node
-        and is_watched
-        and (admission.is_finished or health.unsoaked_group not in rollout.passed_canaries)
-    ):
+    is_canary = health.unsoaked_group not in rollout.passed_canaries and health.unsoaked_node in health.changed
+    if health.unsoaked_node and (is_canary or admission.is_finished):
         if (outcome := decide_soak(rollout, gate)) is not None:
             return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
         passed = (health.unsoaked_group,) if has_proven_change(rollout, cluster) else ()
@@ -144,131 +128,3 @@ def _start_rehearsal(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Rollo
     if (node := choose_rehearsal_node(nodes)) is None:
         return replace(rollout, message="waiting for a Ready control-plane node that can run the rehearsal")
     return start_node(replace(rollout, message=""), node, NodeStep.REHEARSING, now)
-
-
-def _advance_node(
-    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
-) -> Rollout:
-    if active.step is NodeStep.FINISHING:
-        if seen.is_released:
-            return replace(rollout, active=tuple(item for item in rollout.active if item.uid != active.uid))
-        return set_message(rollout, active, seen.error)
-    if (node := cluster.nodes.find(active.name, active.uid)) is None:
-        return enter_step(rollout, active, NodeStep.FINISHING, now)
-    if active.step is NodeStep.DRAINING and not (active.cordoned or node.is_cordoned):
-        active = replace(active, cordoned=True)
-        rollout = replace_node(rollout, active)
-    return _record_outcome(rollout, active, cluster, seen, now)
-
-
-def _record_outcome(
-    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
-) -> Rollout:
-    node = cluster.nodes[active.name]
-    match outcome := _decide_outcome(rollout, active, cluster, seen, now):
-        case Wait(message):
-            return set_message(rollout, active, message)
-        case Advance(NodeStep.FINISHING):
-            return _finish_node(rollout, active, node, seen, now)
-        case Advance(step) if active.step is NodeStep.PREPARING:
-            active = replace(active, reboots=needs_reboot(rollout, node, seen), addon_versions=_list_versions(seen))
-            return _leave_preparing(rollout, active, step, cluster, now)
-        case Advance(step):
-            return _disrupt_node(rollout, active, step, cluster, now)
-        case Fail():
-            return _fail_node(rollout, active, node, outcome, now)
-        case Cancel():
-            health = replace(
-                rollout.health, has_undone_drain=rollout.health.has_undone_drain or active.step is NodeStep.DRAINING
-            )
-            return enter_step(replace(rollout, health=health), active, NodeStep.FINISHING, now)
-        case _:
-            assert_never(outcome)
-
-
-def _decide_outcome(
-    rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
-) -> StepOutcome:
-    nodes, node = cluster.nodes, cluster.nodes[active.name]
-
-    def check_gate_and_budget() -> str:
-        if problems := find_problems(rollout, cluster):
-            return describe_wait(problems)
-        return check_disruption(rollout, nodes, node, now)
-
-    if active.step is NodeStep.DRAINING and not rollout.health.has_undone_drain:
-        # If a node of an earlier batch has failed late, the cluster needs this node's capacity back.
-        failed = {problem.node for problem in find_problems(rollout, cluster)} - list_disrupted(rollout)
-        if any(name in nodes.unhealthy and not nodes[name].is_available for name in failed):
-            return Cancel()
-    return decide_step(
-        rollout,
-        active,
-        node,
-        seen,
-        is_updated=has_configuration(node, nodes.groups[active.group].target, rollout),
-        check_disruption=check_gate_and_budget,
-        problems=find_new_problems(rollout, node, cluster) if active.step is NodeStep.APPLYING else (),
-        now=now,
-    )
-
-
-def _list_versions(seen: StepObservation) -> tuple[str, ...] | None:
-    return None if seen.outdated_addons is None else tuple(sorted({pod.version for pod in seen.outdated_addons}))
-
-
-def _leave_preparing(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
-    """Disrupt a node, unless it is part of a batch and would get an addon that no canary has run."""
-    if not set(active.addon_versions or ()) <= set(rollout.tried_addons):
-        rollout = replace(rollout, passed_canaries=())
-        if len(rollout.active) > 1:
-            return enter_step(rollout, active, NodeStep.FINISHING, now)
-    return _disrupt_node(replace(rollout, health=start_batch(rollout, cluster, now)), active, step, cluster, now)
-
-
-def _disrupt_node(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster: Cluster, now: datetime) -> Rollout:
-    """Enter Draining or Applying, and record what the gate must compare the cluster with afterwards."""
-    node = cluster.nodes[active.name]
-    health = record_workloads(rollout.health, node, cluster.pods, now)
-    if step is NodeStep.APPLYING:
-        health = record_change(health, node, cluster.nodes.groups[active.group].target, cluster.pods)
-    else:
-        # The cordon is recorded before it is set, so that any later coordinator lifts it.
-        active = replace(active, cordoned=not node.is_cordoned)
-    return enter_step(replace(rollout, health=health), active, step, now)
-
-
-def _finish_node(
-    rollout: Rollout, active: ActiveNode, node: ClusterNode, seen: StepObservation, now: datetime
-) -> Rollout:
-    if active.step is NodeStep.REHEARSING:
-        report = () if seen.result is None else shorten(seen.result.details)
-        rollout = replace(rollout, needs_rehearsal=False, rehearsal_report=report)
-    else:
-        # The node is healthy, so the cordon that an earlier failure left on it is lifted too.
-        active = replace(active, cordoned=active.cordoned or node.is_cordoned_by_rollout)
-        if rollout.failure is None:
-            health = replace(
-                rollout.health, unsoaked_node=active.name, unsoaked_group=active.group, has_undone_drain=False
-            )
-            tried = tuple(sorted({*rollout.tried_addons, *(active.addon_versions or ())}))
-            rollout = replace(rollout, health=health, tried_addons=tried)
-    return enter_step(rollout, active, NodeStep.FINISHING, now)
-
-
-def _fail_node(rollout: Rollout, active: ActiveNode, node: ClusterNode, outcome: Fail, now: datetime) -> Rollout:
-    """Stop the rollout. The group needs a new canary after a resume."""
-    if is_repair(rollout, node):
-        rollout = replace(rollout, failed_repairs=(*rollout.failed_repairs, node.uid))
-        # The node was down before and has not been changed, so its failure says nothing about the configuration.
-        if active.step is NodeStep.PREPARING:
-            return enter_step(rollout, active, NodeStep.FINISHING, now)
-    if outcome.is_unhealthy or (active.step is NodeStep.APPLYING and not node.is_available):
-        advice = f"the node stays cordoned until a rollout updates it, or until: kubectl uncordon {node.name}"
-        active, outcome = replace(active, stays_cordoned=True), replace(outcome, details=(advice, *outcome.details))
-    rollout = replace(
-        rollout,
-        passed_canaries=tuple(name for name in rollout.passed_canaries if name != active.group),
-        health=replace(rollout.health, unsoaked_node="", unsoaked_group=""),
-    )
-    return enter_step(record_failure(rollout, active.name, active.step, outcome), active, NodeStep.FINISHING, now)
