@@ -204,6 +204,8 @@ def _decide_drain(rollout: Rollout, node: ClusterNode, seen: StepObservation, no
         return Advance(NodeStep.APPLYING)
     if seen.waited < rollout.drain_timeout or not message:
         return Wait(message)
+    # Evictions pause while the health gate is closed, so the gate's message is then the cause.
+    message = rollout.message or message
     return Fail(
         f"the drain did not finish within {format_age(rollout.drain_timeout)}: {message}",
         () if drain is None else tuple(f"{pod}: {pod.refusal or 'still terminating'}" for pod in drain.remaining),
