@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,6 +17,7 @@ from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from etcdmanager.backups.key_files import key_to_path
 from etcdmanager.backups.keyspace import StoredValue, format_key
+from etcdmanager.commands.contents._stale_references import defuse_references
 from etcdmanager.commands.contents.data_source import (
     add_optional_backup_argument,
     add_source_options,
@@ -35,6 +38,8 @@ from etcdmanager.objects.names import ObjectKey, parse_object_key
 
 if TYPE_CHECKING:
     from etcdmanager.timeline.timeline import KeyState
+
+log = logging.getLogger(__name__)
 
 INDEX = "index.json"
 #: The directory for cluster-scoped objects. It sorts before lowercase names, so that `kubectl apply --recursive`
@@ -130,12 +135,18 @@ def _build_manifests(
     objects = [(key, name) for key in names if (name := parse_object_key(key))]
     if not objects:
         raise SpecError("the selected keys do not store Kubernetes objects", code="usage", hint="use --output raw")
+    changed: defaultdict[str, list[ObjectKey]] = defaultdict(list)
     with open_object_decoder(arguments) as decoder:
         for start in range(0, len(objects), _BATCH_SIZE):
             batch = objects[start : start + _BATCH_SIZE]
             values = [keys.get(key) for key, _ in batch]
             for (_, name), stored, document in zip(batch, values, decoder.decode(values), strict=True):
-                yield stored, _manifest_path(name), format_yaml(omit_server_fields(document)).encode(errors="replace")
+                manifest, changes = defuse_references(omit_server_fields(document))
+                for change in changes:
+                    changed[change].append(name)
+                yield stored, _manifest_path(name), format_yaml(manifest).encode(errors="replace")
+    for change, (first, *others) in changed.items():
+        log.warning("%s%s: %s", first, f" and {len(others)} more" if others else "", change)
 
 
 def _manifest_path(name: ObjectKey) -> str:
