@@ -4,5 +4,6 @@
     live        reads the live cluster   plan                      selection, ordering, rewrite and volumes decide
     executor    creates the objects      report                    formats the plan and the result
 
-`terminating` handles deletions that have not finished.
+`_survey` inspects a deletion that has not finished. `_endangered` saves its volumes, `_survivors` saves its intact
+dependents, and `terminating` finishes it.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import timedelta
 from typing import Self, TypeVar
 
@@ -49,6 +49,11 @@ class ParallelClient:
     def map(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> Iterator[_Result]:
         """Call `function` for all items in parallel, and yield the results in order."""
         return self._pool.map(function, items)
+
+    def run_all(self, function: Callable[[_Item], object], items: Iterable[_Item]) -> None:
+        """Call `function` for all items in parallel, even if some calls fail. Then raise one of the errors."""
+        for future in wait([self._pool.submit(function, item) for item in items]).done:
+            future.result()
 
     def call(self, request: Callable[[KubeApi], _Result]) -> _Result:
         """Run a request with this thread's connection. After HTTP 429, wait as long as the server asks and repeat."""

@@ -19,8 +19,8 @@ DEFINITIONS = "customresourcedefinitions.apiextensions.k8s.io"
 CLAIMS = "persistentvolumeclaims"
 VOLUMES = "persistentvolumes"
 
-#: Marks an object that was created before its owners. The update that adds the owner references removes the mark, so
-#: the next run can finish the work of an interrupted one without changing any object that it did not create.
+#: Marks an object that was created before its owners, or detached from them. The update that adds the owner references
+#: removes the mark, so the next run can finish the work of an interrupted one without changing any other object.
 PENDING_OWNERS = "etcd-manager.kops.k8s.io/undelete-pending-owners"
 
 

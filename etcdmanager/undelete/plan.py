@@ -33,15 +33,16 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     for candidate in candidates:
         if candidate.key not in skipped:
             steps.append(_build_step(candidate, Action.CREATE, available, live))
-        elif skipped[candidate.key].reason is SkipReason.EXISTS:
-            step, current = _build_step(candidate, Action.COMPLETE, available, live), live.objects[candidate.key]
-            is_recreated = get_uid(current) != candidate.uid
-            if is_recreated and (
-                has_pending_owners(current) or step.volume or build_account_patch(step.manifest, current)
+        elif (current := live.objects.get(candidate.key)) is not None:
+            step = _build_step(candidate, Action.COMPLETE, available, live)
+            exists = skipped[candidate.key].reason is SkipReason.EXISTS
+            is_recreated = exists and get_uid(current) != candidate.uid
+            if (has_pending_owners(current) and (is_recreated or candidate.owners)) or (
+                is_recreated and (step.volume or build_account_patch(step.manifest, current))
             ):
                 steps.append(step)
                 del skipped[candidate.key]
-            elif candidate.role is Role.PREREQUISITE:
+            elif exists and candidate.role is Role.PREREQUISITE:
                 del skipped[candidate.key]
     return Plan(
         stages=order_steps(steps),

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
 from agents.cli.core import format_table
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._survivors import Survivor
 from etcdmanager.undelete.executor import Outcome
 from etcdmanager.undelete.model import Action, Plan, SkipReason, format_time, sort_key
 from etcdmanager.undelete.search import SearchResult
 from etcdmanager.undelete.terminating import StuckDeletion
+from etcdmanager.undelete.volumes import RETAIN_PATCH
 
 #: Lists that are only informative are cut after this many entries. The JSON output is complete.
 _MAX_LISTED = 8
@@ -75,11 +78,48 @@ def format_stuck_deletions(stuck: Sequence[StuckDeletion], *, will_finish: bool)
             "",
             (
                 f"The deletion {verb} finished first with --finish-deletion. This removes the finalizers without their "
-                "cleanup, and removes Pods without waiting for them to stop. The volumes of remaining claims are set "
-                "to the reclaim policy Retain."
+                "cleanup, and removes Pods without waiting for them to stop."
             ),
         )
     return "".join(f"\n{line}" for line in lines)
+
+
+def build_rescue_document(volumes: Sequence[ObjectKey], survivors: Sequence[Survivor]) -> dict[str, object]:
+    """Return the JSON fields for the existing objects that are changed in order to save them."""
+    return {
+        "volumesToRetain": [key.name for key in volumes],
+        "detached": [_identify(each.key) for each in survivors],
+    }
+
+
+def format_endangered_volumes(volumes: Sequence[ObjectKey]) -> str:
+    """Return a warning about volumes that have not been retained yet, with the command that retains them."""
+    names = [key.name for key in volumes]
+    command = shlex.join(("kubectl", "patch", "persistentvolume", *names, "--patch", json.dumps(RETAIN_PATCH)))
+    return (
+        f"the data of {', '.join(map(str, volumes))} will be erased as the deletion proceeds. Once confirmed, undelete "
+        f"first sets the reclaim policy to Retain. To do that now, run: {command}"
+    )
+
+
+def format_rescue_plan(volumes: Sequence[ObjectKey], survivors: Sequence[Survivor]) -> str:
+    """Return the part of the plan that saves volumes and dependents, or "" if none are in danger."""
+    lines = _section(
+        "Moved from their old owners to the new ones, so that the garbage collector does not delete them",
+        (_label(each.key) for each in survivors),
+    )
+    if volumes:
+        lines += ("", f"Warning: {format_endangered_volumes(volumes)}")
+    return "".join(f"\n{line}" for line in lines)
+
+
+def format_rescue_result(volumes: Sequence[ObjectKey], survivors: Sequence[Survivor]) -> str:
+    """Return the lines that precede the result if volumes or dependents were saved, or "" if none were."""
+    lines = [
+        *_section("Set to the reclaim policy Retain, which stays in effect", map(str, volumes)),
+        *_section("Kept, and detached from their old owners", (_label(each.key) for each in survivors)),
+    ]
+    return "".join(f"{line}\n" for line in (*lines[1:], "")) if lines else ""
 
 
 def build_result_document(outcomes: Collection[Outcome]) -> dict[str, object]:

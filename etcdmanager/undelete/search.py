@@ -126,6 +126,11 @@ class HistorySearch:
             ),
         )
 
+    def read_cluster_uid(self, *, now: datetime) -> str:
+        """Return the latest recorded UID of `CLUSTER_IDENTITY`, or "" if it is unknown. Nothing is decoded."""
+        with self._timeline.open_state(self._timeline.resolve("latest", now=now), scratch=self._scratch) as state:
+            return _read_cluster_uid(state)
+
     def _read_before(
         self, chosen: Mapping[ObjectSelector, Sequence[Deletion]], deletions: Deletions, *, is_last_try: bool
     ) -> SearchResult | None:
@@ -213,8 +218,7 @@ class HistorySearch:
         result.points.append(point)
         result.nearby |= find_nearby_deletions(deletions, began or point.time)
         result.nearby -= result.candidates.keys()
-        if CLUSTER_IDENTITY.etcd_key in state and (identity := read_metadata(read(CLUSTER_IDENTITY).value)):
-            result.cluster_uid = identity.uid
+        result.cluster_uid = _read_cluster_uid(state) or result.cluster_uid
 
     def _read_changes(
         self, since: datetime | None, select: Callable[[bytes], bool], gaps: list[HistoryGap]
@@ -224,6 +228,11 @@ class HistorySearch:
                 yield item
             elif item.loses_changes and item not in gaps and (since is None or item.kind is not GapKind.BEFORE_HISTORY):
                 gaps.append(item)
+
+
+def _read_cluster_uid(state: KeyState) -> str:
+    key = CLUSTER_IDENTITY.etcd_key
+    return identity.uid if key in state and (identity := read_metadata(state.get(key).value)) else ""
 
 
 def _add_roots(roots: dict[ObjectKey, Role], selector: ObjectSelector, keys: Sequence[ObjectKey]) -> None:

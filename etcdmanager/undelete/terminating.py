@@ -5,7 +5,8 @@ A name cannot be reused while its object is terminating, and Kubernetes cannot c
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import logging
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -14,9 +15,11 @@ from agents.errors import DeadlineError, NotFoundError, TransientError
 from agents.kube.api import KubeApi
 from agents.kube.resources import ApiResource
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._endangered import retain_volumes
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.model import CLAIMS, DEFINITIONS, NAMESPACES, Document, get_field, get_uid, volume_key
-from etcdmanager.undelete.volumes import RETAIN_PATCH, is_retained
+
+log = logging.getLogger(__name__)
 
 #: The namespace controller retries with a growing delay, so it may not notice for minutes that a namespace is empty.
 _CONTROLLER_PATIENCE = timedelta(seconds=10)
@@ -65,7 +68,7 @@ class StuckDeletion:
 def inspect_deletion(client: ParallelClient, key: ObjectKey, document: Document) -> StuckDeletion:
     """List what remains of a terminating object."""
     if key.qualified_resource == NAMESPACES:
-        resources, namespace = client.call(lambda api: list(_iter_namespaced_resources(api))), key.name
+        resources, namespace = [each for each in _discover(client) if each.is_namespaced], key.name
     elif key.qualified_resource == DEFINITIONS:
         spec = document["spec"]
         bases = [f"/apis/{spec['group']}/{version['name']}" for version in spec["versions"] if version["served"]]
@@ -74,20 +77,35 @@ def inspect_deletion(client: ParallelClient, key: ObjectKey, document: Document)
     else:
         return StuckDeletion(key=key, document=document, remaining={key: document})
 
-    def list_objects(resource: ApiResource) -> dict[ObjectKey, Document]:
-        version = resource.base.split("/", 2)[2]
-        return {
-            ObjectKey(
-                resource.plural,
-                version.rpartition("/")[0],
-                item["metadata"].get("namespace", ""),
-                item["metadata"]["name"],
-            ): {**item, "apiVersion": version}
-            for item in client.call(lambda api: list(api.iter_objects(resource.path(namespace))))
-        }
-
-    remaining = {each: item for found in client.map(list_objects, resources) for each, item in found.items()}
+    listed = client.map(lambda resource: _list_objects(client, resource, namespace), resources)
+    remaining = {each: item for found in listed for each, item in found.items()}
     return StuckDeletion(key=key, document=document, remaining=remaining)
+
+
+def list_possible_dependents(
+    client: ParallelClient, owners: Collection[ObjectKey], recorded: Collection[ObjectKey]
+) -> dict[ObjectKey, Document]:
+    """Return the objects that have an owner, in the scope of `owners`. A cluster-scoped owner can own any object.
+
+    Raises:
+        TransientError: If a type in the core API group, or in the group of a `recorded` object, cannot be listed.
+    """
+    namespaces = {key.namespace for key in owners}
+    namespace = namespaces.pop() if len(namespaces) == 1 else ""
+    groups = {"", *(key.group for key in recorded)}
+
+    def list_owned(resource: ApiResource) -> dict[ObjectKey, Document]:
+        try:
+            listed = _list_objects(client, resource, namespace)
+        except TransientError as error:
+            if _api_version(resource).rpartition("/")[0] in groups:
+                raise
+            log.warning("cannot check whether any %s depend on the terminating objects: %s", resource.plural, error)
+            return {}
+        return {key: item for key, item in listed.items() if item["metadata"].get("ownerReferences")}
+
+    resources = [each for each in _discover(client) if each.is_namespaced or not namespace]
+    return {key: item for found in client.map(list_owned, resources) for key, item in found.items()}
 
 
 def is_gone(client: ParallelClient, key: ObjectKey, document: Document) -> bool:
@@ -99,13 +117,13 @@ def is_gone(client: ParallelClient, key: ObjectKey, document: Document) -> bool:
 def finish_deletion(client: ParallelClient, stuck: StuckDeletion, timeout: timedelta) -> None:
     """Remove the objects that block a deletion, without waiting for their finalizers.
 
+    The garbage collector then deletes their dependents, so the caller must detach those first.
+
     Raises:
         DeadlineError: If the object still exists after `timeout`.
     """
     # Once its claim is gone, a volume with the reclaim policy Delete would be erased.
-    for volume in stuck.claimed_volumes:
-        with suppress(NotFoundError):
-            client.update(object_path(volume), lambda current: None if is_retained(current) else RETAIN_PATCH)
+    retain_volumes(client, stuck.claimed_volumes)
     list(client.map(lambda item: _remove(client, *item), stuck.remaining.items()))
 
     def has_finished() -> bool:
@@ -148,7 +166,25 @@ def _finalize(client: ParallelClient, stuck: StuckDeletion) -> None:
             client.call(lambda api: api.replace(f"{path}/finalize", {**current, "spec": {"finalizers": []}}))
 
 
-def _iter_namespaced_resources(api: KubeApi) -> Iterator[ApiResource]:
+def _list_objects(client: ParallelClient, resource: ApiResource, namespace: str) -> dict[ObjectKey, Document]:
+    version = _api_version(resource)
+    return {
+        ObjectKey(
+            resource.plural, version.rpartition("/")[0], item["metadata"].get("namespace", ""), item["metadata"]["name"]
+        ): {**item, "apiVersion": version}
+        for item in client.call(lambda api: list(api.iter_objects(resource.path(namespace))))
+    }
+
+
+def _api_version(resource: ApiResource) -> str:
+    return resource.base.split("/", 2)[2]
+
+
+def _discover(client: ParallelClient) -> list[ApiResource]:
+    return client.call(lambda api: list(_iter_stored_resources(api)))
+
+
+def _iter_stored_resources(api: KubeApi) -> Iterator[ApiResource]:
     groups = api.get("/apis")["groups"]
     seen = set()
     versions = [("", "/api/v1")]
@@ -161,6 +197,6 @@ def _iter_namespaced_resources(api: KubeApi) -> Iterator[ApiResource]:
             continue
         for entry in entries:
             is_stored = {"list", "delete"} <= set(entry["verbs"]) and entry["name"] != "events"
-            if entry["namespaced"] and is_stored and (group, entry["name"]) not in seen:
+            if is_stored and (group, entry["name"]) not in seen:
                 seen.add((group, entry["name"]))
-                yield ApiResource(base=base, plural=entry["name"], is_namespaced=True)
+                yield ApiResource(base=base, plural=entry["name"], is_namespaced=entry["namespaced"])

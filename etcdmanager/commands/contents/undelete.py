@@ -10,7 +10,13 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from agents.cli.confirm import CommandPlan, add_confirmation_options, get_confirmation_mode, show_plan_or_confirm
+from agents.cli.confirm import (
+    CommandPlan,
+    ConfirmationMode,
+    add_confirmation_options,
+    get_confirmation_mode,
+    show_plan_or_confirm,
+)
 from agents.cli.core import get_common_options, print_result
 from agents.cli.progress import StepReporter
 from agents.errors import AgentError, RefusedError, SpecError
@@ -26,15 +32,17 @@ from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.objects.names import ObjectKey, ObjectSelector, join_object_arguments, resolve_selector
 from etcdmanager.timeline.timeline import Timeline, parse_bound
 from etcdmanager.undelete import report
+from etcdmanager.undelete._endangered import find_endangered_volumes, retain_volumes
+from etcdmanager.undelete._survey import Survey, inspect_obstacles, take_survey, wait_for_deletions
+from etcdmanager.undelete._survivors import detach_survivors, include_survivors
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.executor import Executor
 from etcdmanager.undelete.live import read_live_objects, read_revision
-from etcdmanager.undelete.model import Action, Candidate, Document, LiveObjects, Plan, Role, SkipReason, get_uid
+from etcdmanager.undelete.model import Action, Document, LiveObjects, Plan, Role, SkipReason, get_uid
 from etcdmanager.undelete.plan import build_plan
 from etcdmanager.undelete.rewrite import attach_owners, remap_owners
 from etcdmanager.undelete.search import CLUSTER_IDENTITY, HistorySearch, SearchResult
-from etcdmanager.undelete.terminating import StuckDeletion, finish_deletion, inspect_deletion, is_gone
-from etcdmanager.undelete.volumes import assume_retained
+from etcdmanager.undelete.terminating import StuckDeletion, finish_deletion
 
 log = logging.getLogger(__name__)
 
@@ -86,23 +94,24 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = resolve_target(arguments, arguments.etcd)
     if arguments.output:
         return _export(arguments, target)
-    get_confirmation_mode(arguments, target.cluster)
+    mode = get_confirmation_mode(arguments, target.cluster)
     with ParallelClient(open_cluster_api(arguments)) as client:
-        found = _search(arguments, target, client)
-        _require_same_cluster(client, found, target)
-        plan, stuck = _plan_against_cluster(client, found, parse_human_duration(arguments.wait))
-        refused = _find_refusal(found, plan, () if arguments.finish_deletion else stuck)
-        command_plan = CommandPlan(
-            kind="UndeletePlan",
-            document={**target.identity_fields, **report.build_plan_document(found, plan, stuck)},
-            text=report.format_plan(found, plan)
-            + report.format_stuck_deletions(stuck, will_finish=arguments.finish_deletion),
-            refused=refused,
-            is_empty=not plan.steps and refused is None,
-        )
+        selectors = _resolve_selectors(arguments, client)
+        retained = _retain_before_search(arguments, target, client, selectors, mode)
+        found = _search(arguments, target, client, selectors)
+        _require_same_cluster(client, found.cluster_uid, target)
+        survey = take_survey(client, list(found.candidates.values()))
+        if not survey.endangered:
+            survey = _await_deletions(arguments, client, survey)
+        command_plan = _build_command_plan(arguments, target, client, found, survey, mode)
         if (code := show_plan_or_confirm(arguments, target.cluster, command_plan)) is not None:
             return code
-        return _execute(arguments, target, client, found, plan, stuck)
+        # Any amount of time may have passed at the prompt.
+        survey = take_survey(client, survey.candidates) if mode is ConfirmationMode.ASK else survey
+        if survey.endangered:
+            retained += _retain(arguments, target, client, survey.endangered)
+            survey = _await_deletions(arguments, client, take_survey(client, survey.candidates))
+        return _execute(arguments, target, client, found, survey, retained)
 
 
 def _validate(arguments: argparse.Namespace) -> None:
@@ -126,15 +135,50 @@ def _validate(arguments: argparse.Namespace) -> None:
         )
 
 
-def _search(arguments: argparse.Namespace, target: Target, client: ParallelClient | None) -> SearchResult:
+def _resolve_selectors(arguments: argparse.Namespace, client: ParallelClient | None) -> list[ObjectSelector]:
     def list_definitions() -> Iterable[Document]:
         path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
         return client.call(lambda api: list(api.iter_objects(path))) if client else ()
 
-    selectors: list[ObjectSelector] = [
+    return [
         resolve_selector(text, namespace=arguments.namespace, custom_resources=list_definitions)
         for text in join_object_arguments(arguments.objects)
     ]
+
+
+def _retain_before_search(
+    arguments: argparse.Namespace,
+    target: Target,
+    client: ParallelClient,
+    selectors: Sequence[ObjectSelector],
+    mode: ConfirmationMode,
+) -> list[ObjectKey]:
+    """Retain endangered volumes, or warn about them if there is no consent yet. They may not outlast the search."""
+    volumes = find_endangered_volumes(client, lambda key: any(each.matches(key.etcd_key) for each in selectors))
+    if not volumes:
+        return []
+    if mode is not ConfirmationMode.GIVEN:
+        log.warning("%s", report.format_endangered_volumes(volumes))
+        return []
+    with open_object_decoder(arguments) as decoder:
+        search = HistorySearch(Timeline(target.backups), decoder.decode, scratch=Path(arguments.scratch).absolute())
+        _require_same_cluster(client, search.read_cluster_uid(now=target.now()), target)
+    return _retain(arguments, target, client, volumes)
+
+
+def _retain(
+    arguments: argparse.Namespace, target: Target, client: ParallelClient, volumes: Sequence[ObjectKey]
+) -> list[ObjectKey]:
+    retain_volumes(client, volumes)
+    text = f"set the reclaim policy of {', '.join(map(str, volumes))} to Retain"
+    log.warning("%s", text)
+    target.record_event("undelete", text, arguments.reason)
+    return list(volumes)
+
+
+def _search(
+    arguments: argparse.Namespace, target: Target, client: ParallelClient | None, selectors: Sequence[ObjectSelector]
+) -> SearchResult:
     timeline = Timeline(target.backups)
     if client is not None:
         # The latest deletions may not be in the store yet. Heartbeats are stored much later, so a timeout is normal.
@@ -150,10 +194,10 @@ def _search(arguments: argparse.Namespace, target: Target, client: ParallelClien
         return search.read_before_deletion(selectors, now=now)
 
 
-def _require_same_cluster(client: ParallelClient, found: SearchResult, target: Target) -> None:
+def _require_same_cluster(client: ParallelClient, recorded_uid: str, target: Target) -> None:
     """Refuse to copy objects, and especially Secrets, into whichever cluster the current context selects."""
     live_uid = get_uid(client.call(lambda api: api.get(object_path(CLUSTER_IDENTITY))))
-    if found.cluster_uid not in {"", live_uid}:
+    if recorded_uid not in {"", live_uid}:
         raise RefusedError(
             f"the kubeconfig selects {client.server}, which is not the cluster that {target.store.url} records: their "
             "kube-system namespaces have different UIDs",
@@ -162,31 +206,43 @@ def _require_same_cluster(client: ParallelClient, found: SearchResult, target: T
         )
 
 
-def _plan_against_cluster(
-    client: ParallelClient, found: SearchResult, wait: timedelta
-) -> tuple[Plan, Sequence[StuckDeletion]]:
-    """Return the plan, and the deletions that still stand in its way after `wait`."""
-    candidates = list(found.candidates.values())
-    live, blocking = _read_blocking(client, candidates)
-    if blocking:
-        # A deletion that began longer ago than `wait` is stuck, and waiting for it would only delay the explanation.
-        newest = max(datetime.fromisoformat(each["metadata"]["deletionTimestamp"]) for each in blocking.values())
-        StepReporter().show(f"waiting for the deletion of {next(iter(blocking))} to finish")
-        client.wait_until(
-            lambda: all(is_gone(client, *item) for item in blocking.items()),
-            min(wait, newest + wait - datetime.now(UTC)),
-        )
-        live, blocking = _read_blocking(client, candidates)
-    stuck = [inspect_deletion(client, key, document) for key, document in blocking.items()]
-    return build_plan(candidates, assume_retained(live, {key for each in stuck for key in each.claimed_volumes})), stuck
+def _await_deletions(arguments: argparse.Namespace, client: ParallelClient, survey: Survey) -> Survey:
+    """Give the deletions that block the plan time to finish, and return the state after that."""
+    if not (blocking := survey.blocking):
+        return survey
+    StepReporter().show(f"waiting for the deletion of {next(iter(blocking))} to finish")
+    wait_for_deletions(client, blocking, parse_human_duration(arguments.wait))
+    return take_survey(client, survey.candidates)
 
 
-def _read_blocking(
-    client: ParallelClient, candidates: Sequence[Candidate]
-) -> tuple[LiveObjects, dict[ObjectKey, Document]]:
-    live = read_live_objects(client, candidates)
-    steps = build_plan(candidates, live).steps
-    return live, {step.key: live.terminating[step.key] for step in steps if step.key in live.terminating}
+def _build_command_plan(
+    arguments: argparse.Namespace,
+    target: Target,
+    client: ParallelClient,
+    found: SearchResult,
+    survey: Survey,
+    mode: ConfirmationMode,
+) -> CommandPlan:
+    will_finish: bool = arguments.finish_deletion
+    stuck, survivors = inspect_obstacles(client, survey, will_finish=will_finish)
+    # Volumes are worth retaining even if the deletion then turns out to be stuck.
+    can_start = will_finish or (survey.endangered and mode is not ConfirmationMode.PLAN)
+    refused = _find_refusal(found, survey.plan, () if can_start else stuck)
+    # A refused plan saves nothing, so it must not promise that.
+    plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(survivors), survivors)
+    return CommandPlan(
+        kind="UndeletePlan",
+        document={
+            **target.identity_fields,
+            **report.build_plan_document(found, plan, stuck),
+            **report.build_rescue_document(survey.endangered, survivors),
+        },
+        text=report.format_plan(found, plan)
+        + report.format_stuck_deletions(stuck, will_finish=will_finish)
+        + report.format_rescue_plan(survey.endangered, survivors),
+        refused=refused,
+        is_empty=not plan.steps and refused is None,
+    )
 
 
 def _find_refusal(found: SearchResult, plan: Plan, stuck: Sequence[StuckDeletion]) -> RefusedError | None:
@@ -211,9 +267,13 @@ def _execute(
     target: Target,
     client: ParallelClient,
     found: SearchResult,
-    plan: Plan,
-    stuck: Sequence[StuckDeletion],
+    survey: Survey,
+    retained: Sequence[ObjectKey],
 ) -> ExitCode:
+    stuck, survivors = inspect_obstacles(client, survey, will_finish=arguments.finish_deletion)
+    if refused := _find_refusal(found, survey.plan, () if arguments.finish_deletion else stuck):
+        raise refused
+    plan = survey.predict_plan(survivors)
     subject = " ".join(arguments.objects) + (f" in namespace {arguments.namespace}" if arguments.namespace else "")
     subject += f" as of revision {', '.join(str(point.revision) for point in found.points)}"
     forced = "".join(f", after removing the finalizers that block {each.key}" for each in stuck)
@@ -222,8 +282,15 @@ def _execute(
         "undelete", f"{subject}: started to recreate {report.count_objects(len(plan.steps))}{forced}", arguments.reason
     )
     wait = parse_human_duration(arguments.wait)
+    if survey.endangered:
+        retained = [*retained, *_retain(arguments, target, client, survey.endangered)]
+    detach_survivors(client, survivors)
     for each in stuck:
         finish_deletion(client, each, wait)
+    if stuck or survivors:
+        # A deletion can take more than was predicted. For example, the API server deletes a Service's Endpoints.
+        candidates = include_survivors(survey.candidates, survivors)
+        plan = build_plan(candidates, read_live_objects(client, candidates))
     executor = Executor(client, plan, report_progress=StepReporter().show)
     outcomes = executor.outcomes.values()
     try:
@@ -239,9 +306,10 @@ def _execute(
         {
             **target.identity_fields,
             **report.build_plan_document(found, plan, stuck),
+            **report.build_rescue_document(retained, survivors),
             **report.build_result_document(outcomes),
         },
-        report.format_result(found, plan, outcomes),
+        report.format_rescue_result(retained, survivors) + report.format_result(found, plan, outcomes),
     )
     return ExitCode.ERROR if any(outcome.error for outcome in outcomes) else ExitCode.OK
 
@@ -256,11 +324,11 @@ def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
         except AgentError as error:
             log.warning("cannot read the live cluster, so the manifests include objects that still exist: %s", error)
             client = None
-        found = _search(arguments, target, client)
+        found = _search(arguments, target, client, _resolve_selectors(arguments, client))
         candidates, live = list(found.candidates.values()), LiveObjects(is_known=False)
         if client is not None:
             try:
-                _require_same_cluster(client, found, target)
+                _require_same_cluster(client, found.cluster_uid, target)
                 live = read_live_objects(client, candidates)
             except RefusedError as error:
                 log.warning("ignoring the live cluster: %s", error)

@@ -20,6 +20,7 @@ _VERSIONS = {
     "ValidatingWebhookConfiguration": "admissionregistration.k8s.io/v1",
     "Widget": "example.com/v1",
     "Gadget": "example.com/v1",
+    "Gizmo": "example.com/v1",
 }
 
 

@@ -11,6 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._survivors import assume_detached, find_survivors
 from etcdmanager.undelete.model import (
     PENDING_OWNERS,
     Action,
@@ -201,6 +202,24 @@ def test_stateful_set_requires_its_claims_and_quota_comes_last() -> None:
 
     assert [step.key.name for step in plan.steps] == ["shop", "data-db-0", "data-db-backup-0", "limits", "db", "quota"]
     assert plan.steps[4].requires == (SHOP.key, claim.key)
+
+
+def test_intact_dependent_loses_only_its_old_owner_and_is_attached_to_the_new_one() -> None:
+    deployment, other = replace(named("Deployment", "web"), role=Role.NAMED), named("Widget", "other")
+    replicas = named("ReplicaSet", "replicas", deployment, other)
+    leaving = named("Secret", "leaving", deployment, metadata={"deletionTimestamp": "2026-11-20T00:00:00Z"})
+    live = LiveObjects(objects={each.key: each.document for each in (SHOP, replicas)})
+
+    (survivor,) = find_survivors({**live.objects, leaving.key: leaving.document}, {deployment.uid})
+    plan = build_plan([deployment, replicas], assume_detached(live, [survivor]))
+
+    assert survivor.build_patch(replicas.document) == {
+        "metadata": {"ownerReferences": [replicas.owners[1]], "annotations": {PENDING_OWNERS: "true"}}
+    }
+    assert [(step.key, step.action, step.owners) for step in plan.steps] == [
+        (replicas.key, Action.COMPLETE, replicas.owners[:1]),
+        (deployment.key, Action.CREATE, ()),
+    ]
 
 
 def test_default_account_gets_its_settings_only_while_it_is_blank() -> None:

@@ -147,6 +147,10 @@ def owner_uids(document: Document) -> list[str]:
     return [owner["uid"] for owner in document["metadata"].get("ownerReferences", ())]
 
 
+def reclaim_policy(volume: Document) -> str:
+    return volume["spec"]["persistentVolumeReclaimPolicy"]
+
+
 def test_deleted_namespace_comes_back_with_its_contents(cluster: Cluster) -> None:  # noqa: PLR0915
     """One scenario covers many types, because each run of the command starts a scratch API server."""
     create = cluster.create
@@ -240,8 +244,15 @@ def test_stuck_namespace_is_explained_and_finished_only_with_consent(cluster: Cl
     cluster.api.delete(cluster.path(namespace))
     wait_until(lambda: cluster.get(namespace)["status"].get("conditions"))
 
+    output = cluster.undelete("namespace/stuck", "--wait", "10m", code=4)
+
+    assert "the data of persistentvolume/held will be erased" in output
+    assert "retained volume" not in output
+    assert reclaim_policy(cluster.get(volume)) == "Delete"
+
     output = cluster.undelete("namespace", "stuck", "--wait", "1s", *CONFIRM, code=4)
 
+    assert reclaim_policy(cluster.get(volume)) == "Retain"
     assert "widgets.example.com/held has the finalizers example.com/cleanup" in output
     assert cluster.get(widget)["metadata"]["uid"] == widget["metadata"]["uid"]
 
@@ -254,7 +265,61 @@ def test_stuck_namespace_is_explained_and_finished_only_with_consent(cluster: Cl
     assert content(cluster.get(widget)) == content(widget)
     assert content(cluster.get(settings)) == content(settings)
     assert cluster.wait_until_bound(claim)["spec"]["volumeName"] == "held"
-    assert cluster.get(volume)["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+    assert reclaim_policy(cluster.get(volume)) == "Retain"
+
+
+def test_finishing_a_deletion_keeps_intact_dependents_and_unrelated_volumes(cluster: Cluster) -> None:
+    """The CRD's objects own objects in a live namespace, so the garbage collector would reach beyond the CRD."""
+    create = cluster.create
+
+    def bind(name: str, metadata: Document) -> tuple[Document, Document]:
+        volume = create(samples.volume(name, "Delete"))
+        claim = manifest("PersistentVolumeClaim", name, "ledger", metadata=metadata, spec=samples.claim_spec(name))
+        return volume, cluster.wait_until_bound(create(claim))
+
+    create(manifest("Namespace", "ledger"))
+    definition = create(samples.definition("Gizmo"))
+    owner = create(manifest("Gizmo", "main", "ledger", metadata=HELD))
+    secret = create(samples.secret("login", "ledger", owned_by(owner)))
+    middle = create(manifest("ConfigMap", "middle", "ledger", metadata=owned_by(owner)))
+    volume, claim = bind("indirect", owned_by(middle))
+    unrelated_volume, unrelated_claim = bind("unrelated", HELD)
+    cluster.api.delete(cluster.path(unrelated_claim))
+    cluster.api.delete(cluster.path(definition))
+    wait_until(lambda: "deletionTimestamp" in cluster.get(owner)["metadata"])
+    late = create(manifest("Role", "late", "ledger", metadata=owned_by(owner)))
+
+    output = cluster.undelete("crd/gizmos.example.com", "--finish-deletion", "--wait", "5s", *CONFIRM)
+
+    new_uid = cluster.get(owner)["metadata"]["uid"]
+    assert new_uid != owner["metadata"]["uid"]
+    for old, owners in ((secret, [new_uid]), (middle, [new_uid]), (claim, owner_uids(claim)), (late, [new_uid])):
+        new = cluster.get(old)
+        assert (new["metadata"]["uid"], owner_uids(new)) == (old["metadata"]["uid"], owners)
+        assert content(new) == content(old)
+    assert "role.rbac.authorization.k8s.io/late in ledger" in output
+    assert reclaim_policy(cluster.get(volume)) == "Retain"
+    assert reclaim_policy(cluster.get(unrelated_volume)) == "Delete"
+
+
+def test_volume_is_retained_first_and_bound_again_if_the_deletion_finishes_by_itself(cluster: Cluster) -> None:
+    cluster.create(manifest("Namespace", "running"))
+    owner = cluster.create(manifest("Widget", "main", "running", metadata=HELD))
+    volume = cluster.create(samples.volume("running", "Delete"))
+    claim = manifest(
+        "PersistentVolumeClaim", "data", "running", metadata=owned_by(owner), spec=samples.claim_spec("running")
+    )
+    cluster.wait_until_bound(cluster.create(claim))
+    cluster.api.delete(cluster.path(owner))
+
+    with cluster.start_undelete("widget/main", "-n", "running", "--wait", "5m", *CONFIRM) as process:
+        wait_until(lambda: reclaim_policy(cluster.get(volume)) == "Retain")
+        cluster.api.patch(cluster.path(owner), {"metadata": {"finalizers": None}})
+        output = process.communicate(timeout=300)
+
+    assert process.returncode == 0, output
+    assert cluster.wait_until_bound(claim)["spec"]["volumeName"] == "running"
+    assert owner_uids(cluster.get(claim)) == [cluster.get(owner)["metadata"]["uid"]]
 
 
 def test_deleted_crd_comes_back_with_its_objects_in_all_namespaces(cluster: Cluster) -> None:
