@@ -8,7 +8,7 @@ references afterwards, because the garbage collector deletes an object whose own
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from etcdmanager.objects.names import ObjectKey
@@ -64,12 +64,35 @@ def order_steps(steps: Sequence[Step]) -> tuple[tuple[Step, ...], ...]:
     for key in sorted(planned, key=sort_key):
         if key.qualified_resource == CLAIMS:
             claims_by_prefix[key.namespace, key.name.rpartition("-")[0]].append(key)
+    claims = {
+        step.key: [key for prefix in _claim_prefixes(step) for key in claims_by_prefix[step.key.namespace, prefix]]
+        for step in steps
+    }
+    state = _find_owned_state(steps, claims)
     stages: defaultdict[int, list[Step]] = defaultdict(list)
     for step in sorted(steps, key=lambda each: sort_key(each.key)):
         containers = (key for key in container_keys(step.key) if key in planned)
-        claims = (key for prefix in _claim_prefixes(step) for key in claims_by_prefix[step.key.namespace, prefix])
-        stages[_find_stage(step)].append(replace(step, requires=(*containers, *claims)))
+        stages[_find_stage(step)].append(replace(step, requires=(*containers, *sorted(state[step.key], key=sort_key))))
     return tuple(tuple(stages[number]) for number in sorted(stages))
+
+
+def _find_owned_state(
+    steps: Sequence[Step], claims: Mapping[ObjectKey, Sequence[ObjectKey]]
+) -> defaultdict[ObjectKey, set[ObjectKey]]:
+    """Return the Secrets and claims that each object owns, directly or not. `claims` has those of StatefulSets."""
+    by_uid = {step.old_uid: step for step in steps}
+    pending = [(step, key) for step in steps for key in claims[step.key]]
+    pending += ((step, step.key) for step in steps if step.key.qualified_resource in {"secrets", CLAIMS})
+    seen, state = set(), defaultdict[ObjectKey, set[ObjectKey]](set)
+    while pending:
+        step, key = pending.pop()
+        if (step.key, key) not in seen:
+            seen.add((step.key, key))
+            pending += ((by_uid[owner["uid"]], key) for owner in step.owners if owner["uid"] in by_uid)
+            # An owner that is created no later than Secrets and claims, such as a namespace, cannot wait for them.
+            if _find_stage(step) > _STAGE_NUMBERS[_OTHER_BUILT_IN]:
+                state[step.key].add(key)
+    return state
 
 
 def _find_stage(step: Step) -> int:

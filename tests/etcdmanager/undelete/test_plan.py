@@ -204,6 +204,22 @@ def test_stateful_set_requires_its_claims_and_quota_comes_last() -> None:
     assert plan.steps[4].requires == (SHOP.key, claim.key)
 
 
+def test_owner_requires_the_secrets_and_claims_that_it_owns_directly_or_not() -> None:
+    top = named("Widget", "top")
+    middle = named("Widget", "middle", top)
+    login, claim = named("Secret", "login", middle, SHOP), named("PersistentVolumeClaim", "data-db-0", spec={})
+    database = named("StatefulSet", "db", top, spec={"volumeClaimTemplates": [{"metadata": {"name": "data"}}]})
+
+    plan = plan_for(top, middle, login, claim, database, named("ConfigMap", "settings", top))
+
+    requires = {step.key.name: {key.name for key in step.requires} - {"shop"} for step in plan.steps}
+    assert {name: needed for name, needed in requires.items() if needed} == {
+        "db": {"data-db-0"},
+        "middle": {"login"},
+        "top": {"login", "data-db-0"},
+    }
+
+
 def test_intact_dependent_loses_only_its_old_owner_and_is_attached_to_the_new_one() -> None:
     deployment, other = replace(named("Deployment", "web"), role=Role.NAMED), named("Widget", "other")
     replicas = named("ReplicaSet", "replicas", deployment, other)
