@@ -51,6 +51,13 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
     )
 
 
+def is_present(client: ParallelClient, key: ObjectKey) -> bool:
+    """Return True if an object whose API version is unknown exists and is not terminating."""
+    group = client.find(f"/apis/{key.group}") if key.group else None
+    versions = [each["groupVersion"] for each in group["versions"]] if group else [""]
+    return any((found := client.find(object_path(key, each))) and not is_terminating(found) for each in versions)
+
+
 def read_revision(client: ParallelClient) -> int:
     """Return the current revision of the cluster's main etcd, which is the resourceVersion of any list."""
     page = client.call(lambda api: api.get("/api/v1/namespaces", {"limit": "1"}))

@@ -34,6 +34,9 @@ def build_plan_document(found: SearchResult, plan: Plan, stuck: Sequence[StuckDe
         "skipped": [
             {**_identify(each.key), "reason": each.reason.value, "detail": each.detail} for each in plan.skipped
         ],
+        "unreadable": [
+            {**_identify(key), "error": found.unreadable[key]} for key in sorted(found.unreadable, key=sort_key)
+        ],
         "deletedNearby": [_identify(key) for key in sorted(found.nearby, key=sort_key)],
         "terminating": [{**_identify(each.key), "causes": each.causes} for each in stuck],
         "gaps": [str(gap) for gap in found.gaps],
@@ -55,7 +58,7 @@ def format_plan(found: SearchResult, plan: Plan) -> str:
     lines += (f"Warning: {gap}." for gap in found.gaps)
     lines += ("", *_format_steps(plan))
     lines += _section("Notes", (f"{_label(step.key)} {note}" for step in plan.steps for note in step.notes))
-    lines += _section("Will not come back", _list_losses(plan))
+    lines += _section("Will not come back", _list_losses(found, plan))
     for reason, title in (
         (SkipReason.EXISTS, "Already exist, and are not changed"),
         (SkipReason.CONTROLLER, "Left to their controllers"),
@@ -152,7 +155,7 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
     lines = [
         *_section("Warnings", map(str, found.gaps)),
         *_section("Notes", notes),
-        *_section("Did not come back", _list_losses(plan)),
+        *_section("Did not come back", _list_losses(found, plan)),
         *_format_nearby(found.nearby),
         *_section("Failed", (f"{_label(each.step.key)}: {each.error}" for each in outcomes if each.error)),
         "",
@@ -193,8 +196,9 @@ def _format_steps(plan: Plan) -> list[str]:
     return [f"Bring back {count_objects(len(plan.steps))}, in this order, with new UIDs and without status:", table]
 
 
-def _list_losses(plan: Plan) -> list[str]:
+def _list_losses(found: SearchResult, plan: Plan) -> list[str]:
     return [
+        *(f"{_label(key)}: {found.unreadable[key]}" for key in sorted(found.unreadable, key=sort_key)),
         *(f"{_label(step.key)}: {loss}" for step in plan.steps for loss in step.losses),
         *(f"{_label(each.key)}: {each.detail}" for each in plan.skipped if each.reason is SkipReason.STAYS_DELETED),
     ]

@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from agents.errors import NotFoundError, SpecError
+from agents.errors import AgentError, NotFoundError, SpecError
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.objects.metadata import read_metadata
 from etcdmanager.objects.names import REGISTRY, ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.timeline.model import GapKind, HistoryGap, KeyState, TimedChange, TimelinePoint
 from etcdmanager.timeline.timeline import Timeline
+from etcdmanager.undelete._decoding import decode_readable
 from etcdmanager.undelete.deletions import (
     NEARBY,
     Deletion,
@@ -58,6 +59,8 @@ class SearchResult:
     #: Objects that were deleted at about the same time, but are not candidates.
     nearby: set[ObjectKey] = field(default_factory=set)
     gaps: list[HistoryGap] = field(default_factory=list)
+    #: Objects that the deletion took, but that cannot be decoded, with the reason.
+    unreadable: dict[ObjectKey, str] = field(default_factory=dict)
     #: The UID of `CLUSTER_IDENTITY`, or "" if it is unknown.
     cluster_uid: str = ""
 
@@ -171,10 +174,13 @@ class HistorySearch:
             return newer_values.get(key) or state.get(key.etcd_key)
 
         documents: dict[ObjectKey, Document] = {}
+        errors: dict[ObjectKey, AgentError] = {}
 
         def decode(keys: Collection[ObjectKey]) -> None:
             wanted = [key for key in keys if key not in documents and (key in newer_values or key.etcd_key in state)]
-            documents.update(zip(wanted, self._decode([read(key) for key in wanted]), strict=True))
+            decoded, failed = decode_readable(self._decode, {key: read(key) for key in wanted if key not in errors})
+            documents.update(decoded)
+            errors.update(failed)
 
         ownership = {}
         for key in {*roots, *filter(None, map(parse_object_key, filter(in_scope, state.keys(REGISTRY))))}:
@@ -191,6 +197,8 @@ class HistorySearch:
         needed = {each for key in roles for each in container_keys(key) if key in roots or each.resource != NAMESPACES}
         roles = {key: Role.PREREQUISITE for key in needed if key.etcd_key in state} | roles
         decode(roles)
+        result.unreadable |= _describe_unreadable(roles, errors)
+        roles = {key: role for key, role in roles.items() if key not in errors}
         volumes = {
             key: volume_key(name)
             for key in roles
@@ -217,7 +225,7 @@ class HistorySearch:
                 )
         result.points.append(point)
         result.nearby |= find_nearby_deletions(deletions, began or point.time)
-        result.nearby -= result.candidates.keys()
+        result.nearby -= result.candidates.keys() | result.unreadable.keys()
         result.cluster_uid = _read_cluster_uid(state) or result.cluster_uid
 
     def _read_changes(
@@ -228,6 +236,16 @@ class HistorySearch:
                 yield item
             elif item.loses_changes and item not in gaps and (since is None or item.kind is not GapKind.BEFORE_HISTORY):
                 gaps.append(item)
+
+
+def _describe_unreadable(
+    roles: Mapping[ObjectKey, Role], errors: Mapping[ObjectKey, AgentError]
+) -> dict[ObjectKey, str]:
+    """Return the errors of the candidates as text. Raise the error of an object that the command cannot do without."""
+    for key, error in errors.items():
+        if roles.get(key) in {Role.NAMED, Role.PREREQUISITE}:
+            raise error
+    return {key: str(error) for key, error in errors.items() if key in roles}
 
 
 def _read_cluster_uid(state: KeyState) -> str:

@@ -37,7 +37,7 @@ from etcdmanager.undelete._survey import Survey, inspect_obstacles, take_survey,
 from etcdmanager.undelete._survivors import detach_survivors, include_survivors
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.executor import Executor
-from etcdmanager.undelete.live import read_live_objects, read_revision
+from etcdmanager.undelete.live import is_present, read_live_objects, read_revision
 from etcdmanager.undelete.model import Action, Document, LiveObjects, Plan, Role, SkipReason, get_uid
 from etcdmanager.undelete.plan import build_plan
 from etcdmanager.undelete.rewrite import attach_owners, remap_owners
@@ -100,6 +100,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         retained = _retain_before_search(arguments, target, client, selectors, mode)
         found = _search(arguments, target, client, selectors)
         _require_same_cluster(client, found.cluster_uid, target)
+        found.unreadable = {key: error for key, error in found.unreadable.items() if not is_present(client, key)}
         survey = take_survey(client, list(found.candidates.values()))
         if not survey.endangered:
             survey = _await_deletions(arguments, client, survey)
@@ -253,6 +254,12 @@ def _find_refusal(found: SearchResult, plan: Plan, stuck: Sequence[StuckDeletion
                 code="cannot-undelete",
                 hint="choose an earlier time with --at; etcd-manager log shows when the deletion began",
             )
+    if found.unreadable and not plan.steps:
+        return RefusedError(
+            f"the only missing objects are unreadable: {next(iter(found.unreadable.values()))}",
+            code="object-undecodable",
+            hint="read them with etcd-manager view, and create them with kubectl",
+        )
     if not stuck:
         return None
     return RefusedError(
@@ -311,7 +318,7 @@ def _execute(
         },
         report.format_rescue_result(retained, survivors) + report.format_result(found, plan, outcomes),
     )
-    return ExitCode.ERROR if any(outcome.error for outcome in outcomes) else ExitCode.OK
+    return ExitCode.ERROR if found.unreadable or any(outcome.error for outcome in outcomes) else ExitCode.OK
 
 
 def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
@@ -341,7 +348,7 @@ def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
     )
     document = {**target.identity_fields, **report.build_plan_document(found, plan, ()), "files": files}
     print_result(get_common_options(arguments), "UndeletePlan", document, text)
-    return ExitCode.OK
+    return ExitCode.ERROR if found.unreadable else ExitCode.OK
 
 
 def _write_manifests(plan: Plan, directory: Path) -> list[str]:

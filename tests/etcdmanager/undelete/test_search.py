@@ -81,6 +81,27 @@ def test_manifests_are_written_without_a_cluster_and_never_mixed_with_other_file
     assert export(history[0], tmp_path, "namespace", "shop") == 3
 
 
+def test_unreadable_object_is_reported_and_does_not_block_the_others(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    values = {
+        b"/registry/namespaces/shop": json.dumps(manifest("Namespace", "shop", metadata={"uid": "1"})),
+        b"/registry/configmaps/shop/good": json.dumps(manifest("ConfigMap", "good", "shop", metadata={"uid": "2"})),
+        b"/registry/configmaps/shop/corrupt": "{",
+    }
+    with recorded_etcd(tmp_path) as cluster:
+        for key, value in values.items():
+            cluster.call(cluster.client.put(key, value.encode()))
+        revision = str(cluster.sync())
+
+    assert export(cluster, tmp_path, "cm/corrupt", "-n", "shop", "--at", revision) != 0
+    assert not (tmp_path / "out").exists()
+    assert export(cluster, tmp_path, "ns/shop", "--at", revision) == 1
+
+    assert "configmap/corrupt in shop: " in capsys.readouterr().out
+    assert len(list((tmp_path / "out").iterdir())) == 2
+
+
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
