@@ -2320,6 +2320,7 @@ NAMES: dict[str, dict[str, str]] = {
         "run_stand_in": "run_upstream_program",
         "say": "print_line",
     },
+    "etcdmanager.undelete.selection": {"TOKEN_SECRET": "etcdmanager.undelete.model:TOKEN_SECRET"},
     "nodeup.assets.architecture_check": {"program_check": "make_architecture_check"},
     "nodeup.assets.archive": {
         "LARGEST_BYTES": "MAX_UNPACKED_BYTES",

@@ -35,6 +35,12 @@ _MAX_ROUND_BYTES = 8 << 20
 _REQUEST_TIMEOUT = timedelta(seconds=60)
 
 
+class DecryptionError(SpecError):
+    """The encryption configuration lacks the key of a value. It may still have the keys of other values."""
+
+    code = "encryption-config-needed"
+
+
 @contextmanager
 def open_decoder(find_setup: Callable[[], ApiServerSetup], *, scratch: Path) -> Iterator[ObjectDecoder]:
     """Yield a decoder. It calls `find_setup` and starts its servers under `scratch` when a value first needs them."""
@@ -216,9 +222,8 @@ def _find_group(api: KubeApi, group: str) -> Document | None:
 def _make_list_error(name: ObjectKey, stored: StoredValue, error: TransientError) -> SpecError | VerificationError:
     reason = str(error).partition("failed with HTTP 500: ")[2] or str(error)
     if is_encrypted(stored.value):
-        return SpecError(
+        return DecryptionError(
             f"cannot decrypt {name.resource} with {describe_value(stored.value).what}: {reason}",
-            code="encryption-config-needed",
             hint="pass --encryption-config FILE with the keys that the cluster used at that time",
         )
     return VerificationError(f"cannot decode {name.resource}: {reason}", code="object-undecodable")

@@ -2,34 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from agents.errors import AgentError
+from etcdmanager.apiserver.decoder import DecryptionError
 from etcdmanager.backups.keyspace import StoredValue
-from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete.model import Document
 
 
-def decode_readable(
-    decode: Callable[[Sequence[StoredValue]], list[Document]], values: Mapping[ObjectKey, StoredValue]
-) -> tuple[dict[ObjectKey, Document], dict[ObjectKey, AgentError]]:
-    """Return the objects that can be decoded, and the errors of the others.
+class DecodedValues:
+    """The objects of the values that were loaded, and the errors of those that cannot be decoded."""
 
-    One bad value fails a whole batch, which is then bisected. A missing encryption key is raised, because the operator
-    can supply the key.
-    """
-    documents: dict[ObjectKey, Document] = {}
-    errors: dict[ObjectKey, AgentError] = {}
-    batches = [list(values)]
-    while batches:
-        keys = batches.pop()
-        try:
-            documents.update(zip(keys, decode([values[key] for key in keys]), strict=True))
-        except AgentError as error:
-            if error.code != "object-undecodable":
-                raise
-            if len(keys) == 1:
-                errors[keys[0]] = error
-            else:
-                batches += (keys[: len(keys) // 2], keys[len(keys) // 2 :])
-    return documents, errors
+    def __init__(self, decode: Callable[[Sequence[StoredValue]], list[Document]]) -> None:
+        self._decode = decode
+        self.documents: dict[StoredValue, Document] = {}
+        self.errors: dict[StoredValue, AgentError] = {}
+
+    def load(self, values: Iterable[StoredValue]) -> None:
+        """Decode the values that are new. One bad value fails a whole batch, which is then bisected.
+
+        Raises:
+            SpecError: If a value is encrypted and there is no encryption configuration.
+        """
+        batches = [[each for each in dict.fromkeys(values) if each not in self.documents and each not in self.errors]]
+        while batches:
+            batch = batches.pop()
+            try:
+                self.documents.update(zip(batch, self._decode(batch), strict=True))
+            except AgentError as error:
+                if error.code != "object-undecodable" and not isinstance(error, DecryptionError):
+                    raise
+                if len(batch) == 1:
+                    self.errors[batch[0]] = error
+                else:
+                    batches += (batch[: len(batch) // 2], batch[len(batch) // 2 :])

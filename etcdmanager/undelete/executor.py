@@ -9,12 +9,24 @@ from datetime import timedelta
 
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError, TransientError
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._custom_resources import list_dropped_fields
 from etcdmanager.undelete.client import FIELD_MANAGER, ParallelClient, object_path
-from etcdmanager.undelete.model import DEFINITIONS, Action, Document, Plan, Step, get_field, get_uid, volume_key
+from etcdmanager.undelete.model import (
+    DEFINITIONS,
+    Action,
+    Document,
+    Plan,
+    Step,
+    get_field,
+    get_uid,
+    is_custom_resource,
+    volume_key,
+)
 from etcdmanager.undelete.rewrite import (
     attach_owners,
     build_account_patch,
     build_owner_patch,
+    has_pending_owners,
     hide_secret_text,
     release_taken_address,
     remap_owners,
@@ -24,6 +36,8 @@ from etcdmanager.undelete.volumes import build_binding_patch
 _RETRY_DELAY = timedelta(seconds=2)
 #: A CRD is normally established at once, or after five seconds if the cluster has several API servers.
 _ESTABLISH_TIMEOUT = timedelta(seconds=30)
+#: A controller needs this long only if it is down or electing a leader.
+_CONTROLLER_TIMEOUT = timedelta(seconds=30)
 
 
 @dataclass(kw_only=True)
@@ -39,6 +53,8 @@ class Outcome:
     error: str = ""
     is_retryable: bool = False
     notes: list[str] = field(default_factory=list)
+    #: What turned out to be lost, in addition to the losses that the plan predicted.
+    losses: list[str] = field(default_factory=list)
 
 
 class Executor:
@@ -78,14 +94,14 @@ class Executor:
     def _restore(self, outcome: Outcome) -> None:
         step = outcome.step
         path = object_path(step.key, step.manifest["apiVersion"])
-        for key in step.requires:
-            if not (required := self.outcomes[key]).is_present:
-                raise (TransientError if required.is_retryable else RefusedError)(f"it needs {key}, which failed")
+        self._require_others(step)
         if step.action is Action.CREATE and not outcome.is_created:
             self._create(outcome)
         if not outcome.is_created:
             self._accept_existing(step, path)
-        elif step.managed_fields:
+        if step.status:
+            self._restore_status(outcome, step.status, path)
+        if outcome.is_created and step.managed_fields:
             # The create request made this command the owner of all fields, which would make the next apply conflict.
             self._client.update(path, lambda _: {"metadata": {"managedFields": step.managed_fields}})
         if step.volume:
@@ -97,11 +113,16 @@ class Executor:
             raise TransientError(msg)
         outcome.is_present = True
 
+    def _require_others(self, step: Step) -> None:
+        for key in step.requires:
+            if not (required := self.outcomes[key]).is_present:
+                raise (TransientError if required.is_retryable else RefusedError)(f"it needs {key}, which failed")
+
     def _create(self, outcome: Outcome) -> None:
         """Create the object, unless something else has created it since the plan was made."""
         step = outcome.step
         owners = remap_owners(step.owners, self._uids)
-        is_pending = len(owners) < len(step.owners)
+        is_pending = len(owners) < len(step.owners) or step.status is not None
         manifest = attach_owners(step.manifest, owners, is_pending=is_pending)
         path = object_path(step.key, manifest["apiVersion"], collection=True)
         notes: list[str] = []
@@ -121,6 +142,36 @@ class Executor:
         self._uids[step.old_uid] = get_uid(created)
         if is_pending:
             self._awaiting_owners.add(step.key)
+        if is_custom_resource(step.key):
+            content = {name: value for name, value in manifest.items() if name not in {"metadata", "status"}}
+            if dropped := list_dropped_fields(content, created):
+                outcome.losses.append(f"the fields {', '.join(dropped)}, which the API server dropped")
+
+    def _restore_status(self, outcome: Outcome, status: Document, path: str) -> None:
+        """Write the status. After an interruption, the operator may have written newer fields, which are kept."""
+        step = outcome.step
+
+        def write(fields: Document) -> None:
+            self._client.call(lambda api: api.patch(f"{path}/status", {"status": fields}, query=FIELD_MANAGER))
+
+        def has_settled() -> bool:
+            # The first update of the StatefulSet controller can overwrite the status. Later ones preserve it.
+            current = self._client.call(lambda api: api.get(path)).get("status") or {}
+            if "observedGeneration" not in current or not status.items() <= current.items():
+                write(status)
+            return "observedGeneration" in current
+
+        known: Document = {}
+        if not outcome.is_created:
+            current = self._client.call(lambda api: api.get(path))
+            if not has_pending_owners(current) or get_uid(current) == step.old_uid:
+                return
+            known = current.get("status") or {}
+        if is_custom_resource(step.key):
+            write({name: value for name, value in status.items() if name not in known})
+        elif not self._client.wait_until(has_settled, _CONTROLLER_TIMEOUT):
+            msg = "the StatefulSet controller has not responded, so the current revision may be lost"
+            raise TransientError(msg)
 
     def _accept_existing(self, step: Step, path: str) -> None:
         """Use the object that has this name in place of the deleted one."""

@@ -8,17 +8,17 @@ from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.api import ApiServerUnreachableError
 from agents.kube.resources import ApiDiscovery
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._custom_resources import choose_served_version
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.model import (
-    CLAIMS,
     Candidate,
     Document,
     LiveObjects,
     container_keys,
-    get_field,
+    find_counterpart,
     get_uid,
+    is_custom_resource,
     is_terminating,
-    volume_key,
 )
 
 
@@ -40,9 +40,9 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
     # The contents of a missing or terminating namespace or CRD are gone, or will be.
     usable = {key for key, document in found.items() if not is_terminating(document)}
     wanted = {key for key in versions if usable.issuperset(container_keys(key))} - containers
-    for candidate in candidates:
-        if candidate.key.qualified_resource == CLAIMS and (name := get_field(candidate.document, "spec", "volumeName")):
-            wanted.add(volume_key(name))
+    wanted.update(filter(None, map(find_counterpart, candidates)))
+    for key in filter(is_custom_resource, wanted):
+        versions[key] = choose_served_version(versions[key], found[container_keys(key)[-1]])
     found |= {key: document for key, document in client.map(read, wanted) if document}
     return LiveObjects(
         objects={key: document for key, document in found.items() if not is_terminating(document)},

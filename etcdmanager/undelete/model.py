@@ -18,9 +18,10 @@ NAMESPACES = "namespaces"
 DEFINITIONS = "customresourcedefinitions.apiextensions.k8s.io"
 CLAIMS = "persistentvolumeclaims"
 VOLUMES = "persistentvolumes"
+TOKEN_SECRET = "kubernetes.io/service-account-token"  # noqa: S105
 
-#: Marks an object that was created before its owners, or detached from them. The update that adds the owner references
-#: removes the mark, so the next run can finish the work of an interrupted one without changing any other object.
+#: Marks an object that still lacks its owner references or its status. The update that adds the references comes last
+#: and removes the mark, so the next run can finish the work of an interrupted one without changing any other object.
 PENDING_OWNERS = "etcd-manager.kops.k8s.io/undelete-pending-owners"
 
 
@@ -42,9 +43,29 @@ class Candidate:
     role: Role = Role.DEPENDENT
     #: The time of a later deletion of an object with this name, or None if the name was not recreated and deleted.
     deleted_again_at: datetime | None = None
-    #: For a claim, its PersistentVolume at that time. None for other objects and for claims without a volume.
+    #: For a claim, the last recorded version of its volume. None for other objects and for claims without a volume.
     volume: Document | None = None
     notes: tuple[str, ...] = ()
+    #: Newer versions of `document`, oldest first. They are read only for types whose later state matters.
+    later: tuple[Document, ...] = ()
+    #: False if the object may have had a later version that the history lacks.
+    is_last_known: bool = True
+    #: True for a custom resource whose status cannot be set by the request that creates it.
+    has_status_subresource: bool = False
+    #: True if the operator consents to one-time work being done again.
+    may_rerun: bool = False
+    #: The reason why the object cannot be recreated, or "".
+    obstacle: str = ""
+
+    @property
+    def last(self) -> Document:
+        """The last recorded version, which may be terminating."""
+        return (self.document, *self.later)[-1]
+
+    @property
+    def last_intact(self) -> Document:
+        """The last recorded version before the deletion began."""
+        return next((each for each in reversed(self.later) if not is_terminating(each)), self.document)
 
     @property
     def uid(self) -> str:
@@ -61,7 +82,7 @@ class Candidate:
 class LiveObjects:
     """The part of the live cluster that a plan depends on."""
 
-    #: The candidates, their namespaces and CRDs, and their volumes, if they exist and are not being deleted.
+    #: The candidates, and the objects that they refer to, if they exist and are not being deleted.
     objects: Mapping[ObjectKey, Document] = field(default_factory=dict)
     #: The objects that are being deleted. A plan treats them as missing, and can run only after they are gone.
     terminating: Mapping[ObjectKey, Document] = field(default_factory=dict)
@@ -86,6 +107,8 @@ class Skipped:
     key: ObjectKey
     reason: SkipReason
     detail: str = ""
+    #: True if the result is incomplete without the object.
+    is_loss: bool = False
 
 
 class Action(Enum):
@@ -116,6 +139,8 @@ class Step:
     notes: tuple[str, ...] = ()
     #: The data that is lost although the object is recreated.
     losses: tuple[str, ...] = ()
+    #: The fields to write to the status subresource, or None if the controller rebuilds the status.
+    status: Document | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,9 +188,27 @@ def container_keys(key: ObjectKey) -> tuple[ObjectKey, ...]:
     return namespace
 
 
+def is_custom_resource(key: ObjectKey) -> bool:
+    """Return True if a CRD defines the object's type."""
+    return any(each.qualified_resource == DEFINITIONS for each in container_keys(key))
+
+
 def volume_key(name: str) -> ObjectKey:
     """Return the key of a PersistentVolume."""
     return ObjectKey(VOLUMES, "", "", name)
+
+
+def find_counterpart(candidate: Candidate) -> ObjectKey | None:
+    """Return the volume of a claim, the claim of a volume, or the service account of a token. Otherwise return None."""
+    key, document = candidate.key, candidate.last_intact
+    if key.qualified_resource == CLAIMS and (name := get_field(document, "spec", "volumeName")):
+        return volume_key(name)
+    if key.qualified_resource == VOLUMES and (claim := get_field(document, "spec", "claimRef")):
+        return ObjectKey(CLAIMS, "", claim["namespace"], claim["name"])
+    if key.qualified_resource == "secrets" and document.get("type") == TOKEN_SECRET:
+        name = get_field(document, "metadata", "annotations", "kubernetes.io/service-account.name")
+        return ObjectKey("serviceaccounts", "", key.namespace, name) if name else None
+    return None
 
 
 def sort_key(key: ObjectKey) -> tuple[str, str, str]:

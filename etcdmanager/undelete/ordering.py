@@ -20,6 +20,7 @@ from etcdmanager.undelete.model import (
     Step,
     container_keys,
     get_field,
+    is_custom_resource,
     sort_key,
 )
 
@@ -71,8 +72,8 @@ def order_steps(steps: Sequence[Step]) -> tuple[tuple[Step, ...], ...]:
     state = _find_owned_state(steps, claims)
     stages: defaultdict[int, list[Step]] = defaultdict(list)
     for step in sorted(steps, key=lambda each: sort_key(each.key)):
-        containers = (key for key in container_keys(step.key) if key in planned)
-        stages[_find_stage(step)].append(replace(step, requires=(*containers, *sorted(state[step.key], key=sort_key))))
+        needed = (key for key in (*container_keys(step.key), *step.requires) if key in planned)
+        stages[_find_stage(step)].append(replace(step, requires=(*needed, *sorted(state[step.key], key=sort_key))))
     return tuple(tuple(stages[number]) for number in sorted(stages))
 
 
@@ -96,7 +97,7 @@ def _find_owned_state(
 
 
 def _find_stage(step: Step) -> int:
-    if any(key.qualified_resource == DEFINITIONS for key in container_keys(step.key)):
+    if is_custom_resource(step.key):
         return _STAGE_NUMBERS[_OWNED_CUSTOM if step.owners else _CUSTOM]
     return _STAGE_NUMBERS.get(step.key.qualified_resource, _STAGE_NUMBERS[_OTHER_BUILT_IN])
 

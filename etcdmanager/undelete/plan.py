@@ -3,55 +3,100 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 
+from etcdmanager.undelete._custom_resources import adapt_to_definitions
+from etcdmanager.undelete._rollouts import find_rollout_state, plan_rollout
+from etcdmanager.undelete._tokens import plan_token
 from etcdmanager.undelete.model import (
     CLAIMS,
+    VOLUMES,
     Action,
     Candidate,
+    Document,
     LiveObjects,
     Plan,
     Role,
+    Skipped,
     SkipReason,
     Step,
+    find_counterpart,
     get_uid,
     sort_key,
 )
 from etcdmanager.undelete.ordering import order_steps
 from etcdmanager.undelete.rewrite import build_account_patch, build_manifest, has_pending_owners
 from etcdmanager.undelete.selection import select_skipped
-from etcdmanager.undelete.volumes import plan_claim
+from etcdmanager.undelete.volumes import plan_claim, plan_volume
 
 
 def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     """Return the steps that bring the candidates back. After those steps have run, a new plan has no steps."""
     uids = {**live.owner_uids}
     uids |= {each.uid: get_uid(live.objects[each.key]) for each in candidates if each.key in live.objects}
+    candidates = adapt_to_definitions(candidates, live.objects)
     candidates = [each for each in candidates if live.is_known or each.role is not Role.PREREQUISITE]
     skipped = select_skipped(candidates, live)
-    available = {*uids, *(each.uid for each in candidates if each.key not in skipped)}
-    steps = []
-    for candidate in candidates:
-        if candidate.key not in skipped:
-            steps.append(_build_step(candidate, Action.CREATE, available, live))
-        elif (current := live.objects.get(candidate.key)) is not None:
-            step = _build_step(candidate, Action.COMPLETE, available, live)
-            exists = skipped[candidate.key].reason is SkipReason.EXISTS
-            is_recreated = exists and get_uid(current) != candidate.uid
-            if (has_pending_owners(current) and (is_recreated or candidate.owners)) or (
-                is_recreated and (step.volume or build_account_patch(step.manifest, current))
-            ):
-                steps.append(step)
-                del skipped[candidate.key]
-            elif exists and candidate.role is Role.PREREQUISITE:
-                del skipped[candidate.key]
+    missing = [each for each in candidates if each.key not in skipped]
+    available = {*uids, *(each.uid for each in missing)}
+    outcomes: list[Step | Skipped | None] = [*_plan_missing(missing, candidates, available, live)]
+    outcomes += (
+        _plan_existing(each, skipped[each.key], available, live) if each.key in live.objects else skipped[each.key]
+        for each in candidates
+        if each.key in skipped
+    )
     return Plan(
-        stages=order_steps(steps),
-        skipped=tuple(skipped[key] for key in sorted(skipped, key=sort_key)),
+        stages=order_steps([each for each in outcomes if isinstance(each, Step)]),
+        skipped=tuple(sorted((each for each in outcomes if isinstance(each, Skipped)), key=lambda s: sort_key(s.key))),
         uids=uids,
     )
 
 
-def _build_step(candidate: Candidate, action: Action, available: Collection[str], live: LiveObjects) -> Step:
+def _plan_missing(
+    missing: Sequence[Candidate], candidates: Sequence[Candidate], available: Collection[str], live: LiveObjects
+) -> list[Step]:
+    volumes = {
+        each.key: plan_volume(_build_step(each, Action.CREATE, available), each, live)
+        for each in missing
+        if each.key.qualified_resource == VOLUMES
+    }
+    # Volumes are created before claims.
+    with_volumes = replace(live, objects={**live.objects, **{key: step.manifest for key, step in volumes.items()}})
+    rollout_state = find_rollout_state(candidates, live)
+    steps = list(volumes.values())
+    for candidate in (each for each in missing if each.key not in volumes):
+        step = _build_step(candidate, Action.CREATE, available)
+        if candidate.key.qualified_resource == CLAIMS:
+            steps.append(plan_claim(step, candidate, with_volumes))
+        elif account := find_counterpart(candidate):
+            steps.append(plan_token(step, candidate, account, live))
+        else:
+            steps.append(plan_rollout(step, candidate, rollout_state.get(candidate.key, ())))
+    return steps
+
+
+def _plan_existing(
+    candidate: Candidate, skipped: Skipped, available: Collection[str], live: LiveObjects
+) -> Step | Skipped | None:
+    """Return None for an object that is not worth mentioning."""
+    current, exists = live.objects[candidate.key], skipped.reason is SkipReason.EXISTS
+    step = _build_step(candidate, Action.COMPLETE, available)
+    if candidate.key.qualified_resource == CLAIMS:
+        step = plan_claim(step, candidate, live)
+    elif has_pending_owners(current):
+        step = replace(step, status=plan_rollout(step, candidate, ()).status)
+    if _is_unfinished(step, candidate, current, is_recreated=exists and get_uid(current) != candidate.uid):
+        return step
+    return None if exists and candidate.role is Role.PREREQUISITE else skipped
+
+
+def _is_unfinished(step: Step, candidate: Candidate, current: Document, *, is_recreated: bool) -> bool:
+    if has_pending_owners(current) and (is_recreated or candidate.owners):
+        return True
+    return is_recreated and bool(step.volume or build_account_patch(step.manifest, current))
+
+
+def _build_step(candidate: Candidate, action: Action, available: Collection[str]) -> Step:
     manifest, notes = build_manifest(candidate)
     orphaned = tuple(
         f"comes back without its owner {owner['kind']} {owner['name']}"
@@ -63,7 +108,8 @@ def _build_step(candidate: Candidate, action: Action, available: Collection[str]
     managers = tuple(
         each for each in candidate.document["metadata"].get("managedFields") or () if "subresource" not in each
     )
-    step = Step(
+    status = manifest.get("status") if candidate.has_status_subresource else None
+    return Step(
         key=candidate.key,
         action=action,
         old_uid=candidate.uid,
@@ -71,5 +117,5 @@ def _build_step(candidate: Candidate, action: Action, available: Collection[str]
         owners=tuple(owner for owner in candidate.owners if owner["uid"] in available),
         managed_fields=managers if any(each.get("operation") == "Apply" for each in managers) else (),
         notes=(*candidate.notes, *notes, *orphaned) if action is Action.CREATE else (),
+        status=status if status and isinstance(status, dict) else None,
     )
-    return plan_claim(step, candidate, live) if candidate.key.qualified_resource == CLAIMS else step

@@ -32,7 +32,8 @@ def build_plan_document(found: SearchResult, plan: Plan, stuck: Sequence[StuckDe
             for step in plan.steps
         ],
         "skipped": [
-            {**_identify(each.key), "reason": each.reason.value, "detail": each.detail} for each in plan.skipped
+            {**_identify(each.key), "reason": each.reason.value, "detail": each.detail, "isLoss": each.is_loss}
+            for each in plan.skipped
         ],
         "unreadable": [
             {**_identify(key), "error": found.unreadable[key]} for key in sorted(found.unreadable, key=sort_key)
@@ -136,7 +137,7 @@ def build_result_document(outcomes: Collection[Outcome]) -> dict[str, object]:
                 "result": "failed" if each.error else "recreated" if _is_recreated(each) else "exists",
                 "error": each.error,
                 "notes": [*each.step.notes, *each.notes],
-                "losses": each.step.losses,
+                "losses": [*each.step.losses, *each.losses],
             }
             for each in outcomes
         ],
@@ -152,10 +153,11 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
         for each in succeeded
         if not _is_recreated(each)
     )
+    losses = [f"{_label(each.step.key)}: {loss}" for each in outcomes for loss in each.losses]
     lines = [
         *_section("Warnings", map(str, found.gaps)),
         *_section("Notes", notes),
-        *_section("Did not come back", _list_losses(found, plan)),
+        *_section("Did not come back", [*_list_losses(found, plan), *losses]),
         *_format_nearby(found.nearby),
         *_section("Failed", (f"{_label(each.step.key)}: {each.error}" for each in outcomes if each.error)),
         "",
@@ -193,7 +195,7 @@ def _format_steps(plan: Plan) -> list[str]:
         names.setdefault((step.action.value, step.key.namespace, step.key.qualified_resource), []).append(step.key.name)
     rows = [(*group, len(each), ", ".join(_shorten(each))) for group, each in names.items()]
     table = format_table(("ACTION", "NAMESPACE", "RESOURCE", "COUNT", "NAMES"), rows, right=("COUNT",))
-    return [f"Bring back {count_objects(len(plan.steps))}, in this order, with new UIDs and without status:", table]
+    return [f"Bring back {count_objects(len(plan.steps))}, in this order, with new UIDs:", table]
 
 
 def _list_losses(found: SearchResult, plan: Plan) -> list[str]:

@@ -7,20 +7,22 @@ import copy
 import json
 from collections.abc import Iterable, Mapping
 
+from etcdmanager.undelete._custom_resources import choose_status
+from etcdmanager.undelete._work import describe_rerun, has_finished
 from etcdmanager.undelete.model import (
-    DEFINITIONS,
     NAMESPACES,
     PENDING_OWNERS,
     VOLUMES,
     Candidate,
     Document,
-    container_keys,
     get_field,
+    is_custom_resource,
 )
-from etcdmanager.undelete.selection import TOKEN_SECRET, has_finished
 
 _KEPT_METADATA = ("name", "generateName", "namespace", "labels", "annotations", "finalizers")
 _JOB_UID_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
+#: These annotations of Gardener request an operation, or allow a deletion.
+_REQUEST_ANNOTATIONS = ("gardener.cloud/operation", "confirmation.gardener.cloud/deletion")
 _ACCOUNT_SETTINGS = ("imagePullSecrets", "secrets", "automountServiceAccountToken")
 
 
@@ -31,21 +33,14 @@ def build_manifest(candidate: Candidate) -> tuple[Document, tuple[str, ...]]:
         name: value for name, value in manifest["metadata"].items() if name in _KEPT_METADATA
     }
     remove_keys(metadata, "annotations", (PENDING_OWNERS,))
-    # A custom resource may keep data in its status. The API server drops the field if it is a subresource.
-    if not any(key.qualified_resource == DEFINITIONS for key in container_keys(candidate.key)):
-        manifest.pop("status", None)
+    manifest.pop("status", None)
     spec = manifest.get("spec") or {}
     note = ""
     match candidate.key.qualified_resource:
         case "jobs.batch":
-            note = _rewrite_job(manifest, is_finished=has_finished(candidate))
+            note = _rewrite_job(manifest, rerun=describe_rerun(candidate))
         case "pods":
             note = _rewrite_pod(spec, candidate)
-        case "secrets" if manifest.get("type") == TOKEN_SECRET:
-            # The old token names the old UID of its service account, so the API server would reject it.
-            manifest.pop("data", None)
-            remove_keys(metadata, "annotations", ("kubernetes.io/service-account.uid",))
-            note = "gets a new token; clients that have a copy of the old token need the new one"
         case "services" if spec.get("type") == "LoadBalancer":
             note = "gets a new load balancer, whose address may differ"
         case resource if resource == VOLUMES:
@@ -53,6 +48,8 @@ def build_manifest(candidate: Candidate) -> tuple[Document, tuple[str, ...]]:
             remove_keys(spec, "claimRef", ("uid", "resourceVersion"))
         case resource if resource == NAMESPACES:
             manifest.pop("spec", None)
+        case _ if is_custom_resource(candidate.key):
+            note = _rewrite_custom_resource(manifest, candidate)
     return manifest, (note,) if note else ()
 
 
@@ -149,17 +146,35 @@ def remove_keys(parent: Document, field: str, names: Iterable[str]) -> None:
         parent.pop(field, None)
 
 
-def _rewrite_job(manifest: Document, *, is_finished: bool) -> str:
+def _rewrite_custom_resource(manifest: Document, candidate: Candidate) -> str:
+    remove_keys(manifest["metadata"], "annotations", _REQUEST_ANNOTATIONS)
+    if candidate.key.qualified_resource == "applications.argoproj.io":
+        # This field requests a sync, which can prune the objects that have just come back.
+        manifest.pop("operation", None)
+    # The API server ignores this field if it is a subresource.
+    if (status := choose_status(candidate)) is not None:
+        manifest["status"] = status
+    if not has_finished(candidate):
+        return ""
+    # Argo Workflows also records completion in a label.
+    if labels := candidate.last["metadata"].get("labels"):
+        manifest["metadata"]["labels"] = labels
+    if candidate.has_status_subresource:
+        return "had finished, and may run again before its status is restored"
+    return "had finished, and comes back with its final status"
+
+
+def _rewrite_job(manifest: Document, *, rerun: str) -> str:
     spec = manifest["spec"]
     if not spec.get("manualSelector"):
         # The API server generates the selector and these labels from the UID, and rejects other values.
         spec.pop("selector", None)
         remove_keys(manifest["metadata"], "labels", _JOB_UID_LABELS)
         remove_keys(spec["template"].get("metadata") or {}, "labels", _JOB_UID_LABELS)
-    if is_finished:
+    if rerun:
         spec["suspend"] = True
-        return "had finished, so it comes back suspended; set spec.suspend to false to run it again"
-    return "" if spec.get("suspend") else "had not finished, and runs again from the start"
+        return f"{rerun}, so it comes back suspended; set spec.suspend to false to run it again"
+    return "" if spec.get("suspend") else "runs again from the start"
 
 
 def _rewrite_pod(spec: Document, candidate: Candidate) -> str:

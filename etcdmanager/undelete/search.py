@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, SpecError
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.objects.metadata import read_metadata
-from etcdmanager.objects.names import REGISTRY, ObjectKey, ObjectSelector, parse_object_key
+from etcdmanager.objects.names import ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.timeline.model import GapKind, HistoryGap, KeyState, TimedChange, TimelinePoint
 from etcdmanager.timeline.timeline import Timeline
-from etcdmanager.undelete._decoding import decode_readable
+from etcdmanager.undelete._decoding import DecodedValues
+from etcdmanager.undelete._snapshot import Snapshot, build_scope
+from etcdmanager.undelete._versions import LaterVersions, build_stored_value
 from etcdmanager.undelete.deletions import (
     NEARBY,
     Deletion,
@@ -24,7 +26,6 @@ from etcdmanager.undelete.deletions import (
     find_repeated_deletions,
     group_by_command,
 )
-from etcdmanager.undelete.dependents import Ownership, find_cascade
 from etcdmanager.undelete.model import (
     CLAIMS,
     NAMESPACES,
@@ -32,12 +33,10 @@ from etcdmanager.undelete.model import (
     Document,
     Role,
     container_keys,
+    find_counterpart,
     format_time,
-    get_field,
     get_uid,
-    volume_key,
 )
-from etcdmanager.undelete.selection import TRANSIENT_RESOURCES
 
 #: Most deletions are recent, so the search reads older deltas only if it has to. None is the whole history.
 _SEARCH_PERIODS = (timedelta(hours=1), timedelta(days=1), None)
@@ -71,7 +70,7 @@ class HistorySearch:
     def __init__(
         self, timeline: Timeline, decode: Callable[[Sequence[StoredValue]], list[Document]], *, scratch: Path
     ) -> None:
-        self._timeline, self._decode, self._scratch = timeline, decode, scratch
+        self._timeline, self._decoded, self._scratch = timeline, DecodedValues(decode), scratch
 
     def read_at(self, selectors: Sequence[ObjectSelector], point: TimelinePoint) -> SearchResult:
         """Return the selected objects and their dependents as they were at `point`.
@@ -166,67 +165,53 @@ class HistorySearch:
         newer_values: Mapping[ObjectKey, StoredValue],
     ) -> None:
         """Add the roots, their dependents and their prerequisites to `result`."""
-        in_scope = _build_scope(roots)
-        changes = self._read_changes(point.time - NEARBY, in_scope, result.gaps)
-        deletions = find_deletions(changes, keep_value=lambda _: False)
-
-        def read(key: ObjectKey) -> StoredValue:
-            return newer_values.get(key) or state.get(key.etcd_key)
-
-        documents: dict[ObjectKey, Document] = {}
-        errors: dict[ObjectKey, AgentError] = {}
-
-        def decode(keys: Collection[ObjectKey]) -> None:
-            wanted = [key for key in keys if key not in documents and (key in newer_values or key.etcd_key in state)]
-            decoded, failed = decode_readable(self._decode, {key: read(key) for key in wanted if key not in errors})
-            documents.update(decoded)
-            errors.update(failed)
-
-        ownership = {}
-        for key in {*roots, *filter(None, map(parse_object_key, filter(in_scope, state.keys(REGISTRY))))}:
-            metadata = read_metadata(read(key).value)
-            owner_uids = tuple(owner.uid for owner in metadata.owner_references) if metadata else ()
-            ownership[key] = Ownership(uid=metadata.uid if metadata else "", owner_uids=owner_uids)
-        # The owners of an encrypted object are known only after it is decoded.
-        decode([key for key, each in ownership.items() if not each.uid and (key in roots or key in deletions)])
-        for key, document in documents.items():
-            owners = document["metadata"].get("ownerReferences") or ()
-            ownership[key] = Ownership(uid=get_uid(document), owner_uids=tuple(owner["uid"] for owner in owners))
-        roles = {key: roots.get(key, Role.DEPENDENT) for key in find_cascade(roots, ownership)}
-        # A deleted CRD does not bring back the namespaces of its objects, but a named object needs its namespace.
-        needed = {each for key in roles for each in container_keys(key) if key in roots or each.resource != NAMESPACES}
-        roles = {key: Role.PREREQUISITE for key in needed if key.etcd_key in state} | roles
-        decode(roles)
+        versions, snapshot = LaterVersions(point), Snapshot(state, newer_values, self._decoded)
+        changes = self._read_changes(point.time - NEARBY, build_scope(roots), result.gaps)
+        deletions = find_deletions(versions.observe(changes), keep_value=lambda _: False)
+        roles = snapshot.find_roles(roots, deletions)
+        documents, errors = snapshot.read(roles)
         result.unreadable |= _describe_unreadable(roles, errors)
-        roles = {key: role for key, role in roles.items() if key not in errors}
-        volumes = {
-            key: volume_key(name)
-            for key in roles
-            if key.qualified_resource == CLAIMS and (name := get_field(documents[key], "spec", "volumeName"))
-        }
-        decode(set(volumes.values()))
+        candidates = self._add_later_versions(documents, versions, result.gaps)
+        claims = {key: find_counterpart(each) for key, each in candidates.items() if key.qualified_resource == CLAIMS}
+        volumes = self._add_later_versions(snapshot.read(filter(None, claims.values()))[0], versions, result.gaps)
 
         named = [key for key, role in roots.items() if role is Role.NAMED]
         repeated = find_repeated_deletions(
-            deletions, after_revision=state.revision, named=named, old_uids={get_uid(documents[key]) for key in roles}
+            deletions, after_revision=state.revision, named=named, old_uids=set(map(get_uid, documents.values()))
         )
         first_times = _find_first_deletion_times(deletions, state.revision)
         began = min((first_times[key] for key in named if key in first_times), default=None)
-        for key, role in roles.items():
+        for key, candidate in candidates.items():
+            role, volume = roles[key], claims.get(key)
             is_earlier = role is Role.DEPENDENT and began is not None and first_times.get(key, began) < began
             if role is not Role.PREREQUISITE or key not in result.candidates:
-                result.candidates[key] = Candidate(
-                    key=key,
-                    document=documents[key],
+                result.candidates[key] = replace(
+                    candidate,
                     role=role,
                     deleted_again_at=repeated.get(key),
-                    volume=documents.get(volumes[key]) if key in volumes else None,
+                    volume=volumes[volume].last if volume and volume in volumes else None,
                     notes=(f"was deleted separately, at {format_time(first_times[key])}",) if is_earlier else (),
                 )
         result.points.append(point)
         result.nearby |= find_nearby_deletions(deletions, began or point.time)
         result.nearby -= result.candidates.keys() | result.unreadable.keys()
         result.cluster_uid = _read_cluster_uid(state) or result.cluster_uid
+
+    def _add_later_versions(
+        self, documents: Mapping[ObjectKey, Document], versions: LaterVersions, gaps: Sequence[HistoryGap]
+    ) -> dict[ObjectKey, Candidate]:
+        values = {key: versions.list_values(key, get_uid(document)) for key, document in documents.items()}
+        self._decoded.load(value for each in values.values() for value in each)
+        candidates = {}
+        for key, document in documents.items():
+            uid, decoded = get_uid(document), [self._decoded.documents.get(value) for value in values[key]]
+            candidates[key] = Candidate(
+                key=key,
+                document=document,
+                later=tuple(each for each in decoded if each and get_uid(each) == uid),
+                is_last_known=all(decoded) and versions.is_complete(key, uid, gaps),
+            )
+        return candidates
 
     def _read_changes(
         self, since: datetime | None, select: Callable[[bytes], bool], gaps: list[HistoryGap]
@@ -261,28 +246,12 @@ def _add_roots(roots: dict[ObjectKey, Role], selector: ObjectSelector, keys: Seq
         roots[key] = Role.NAMED if selector.name else roots.get(key, Role.MATCHED)
 
 
-def _build_scope(roots: Collection[ObjectKey]) -> Callable[[bytes], bool]:
-    """Return a filter for the keys that the roots can own or contain. Owner references do not cross namespaces."""
-    namespaces = {key.name if key.qualified_resource == NAMESPACES else key.namespace for key in roots}
-
-    def is_in_scope(etcd_key: bytes) -> bool:
-        key = parse_object_key(etcd_key)
-        if key is None or key.qualified_resource in TRANSIENT_RESOURCES:
-            return False
-        return not key.namespace or key.namespace in namespaces or "" in namespaces
-
-    return is_in_scope
-
-
 def _read_last_value(deletion: Deletion, state: KeyState) -> StoredValue | None:
     """Return an object's value before its own deletion, which can be newer than `state`, or None if it is unknown."""
     key = deletion.key.etcd_key
     if deletion.last_value is None:
         return state.get(key) if key in state else None
-    revision = deletion.revision - 1
-    return StoredValue(
-        key=key, value=deletion.last_value, create_revision=revision, mod_revision=revision, version=1, lease=0
-    )
+    return build_stored_value(deletion.key, deletion.last_value, deletion.revision - 1)
 
 
 def _find_first_deletion_times(deletions: Deletions, after_revision: int) -> dict[ObjectKey, datetime]:

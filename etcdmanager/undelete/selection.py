@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._rollouts import find_rollout_state
+from etcdmanager.undelete._work import describe_rerun, has_finished, is_custom_work
 from etcdmanager.undelete.model import (
     CLAIMS,
+    VOLUMES,
     Candidate,
     Document,
     LiveObjects,
@@ -15,14 +19,16 @@ from etcdmanager.undelete.model import (
     Skipped,
     SkipReason,
     container_keys,
+    find_counterpart,
     format_time,
     get_field,
+    is_custom_resource,
     is_terminating,
 )
+from etcdmanager.undelete.volumes import may_be_erased
 
 #: Records of a running cluster, which would be wrong if they came back. They are not even read from the history.
 TRANSIENT_RESOURCES = frozenset({"events", "leases.coordination.k8s.io", "ipaddresses.networking.k8s.io"})
-TOKEN_SECRET = "kubernetes.io/service-account-token"  # noqa: S105
 #: The kinds of the built-in controllers that create each resource. Operators are unknown, so their objects come back.
 _CREATED_BY = {
     "pods": {"ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "Node"},
@@ -43,8 +49,9 @@ def select_skipped(candidates: Sequence[Candidate], live: LiveObjects) -> dict[O
     dependents: defaultdict[ObjectKey, list[Candidate]] = defaultdict(list)
     for candidate in candidates:
         owners = (by_uid[owner["uid"]].key for owner in candidate.owners if owner["uid"] in by_uid)
-        for parent in (*owners, *container_keys(candidate.key)):
+        for parent in (*owners, *_list_prerequisites(candidate)):
             dependents[parent].append(candidate)
+    rollout_state = {key for keys in find_rollout_state(candidates, live).values() for key in keys}
     skipped: dict[ObjectKey, Skipped] = {}
     pending = list(reversed(candidates))
     while pending:
@@ -52,14 +59,32 @@ def select_skipped(candidates: Sequence[Candidate], live: LiveObjects) -> dict[O
         if candidate.key in skipped:
             continue
         verdict = (
-            _check_object(candidate, by_key, live)
-            or _check_containers(candidate, by_key, skipped, live)
+            (None if candidate.key in rollout_state else _check_controller(candidate, by_key, live))
+            or _check_object(candidate, live)
+            or _check_prerequisites(candidate, by_key, skipped, live)
             or _check_owners(candidate, by_uid, skipped, live)
         )
         if verdict is not None:
-            skipped[candidate.key] = Skipped(key=candidate.key, reason=verdict[0], detail=verdict[1])
+            skipped[candidate.key] = verdict
             pending += dependents[candidate.key]
     return skipped
+
+
+def hold_possible_owners(candidates: Sequence[Candidate], unreadable: Collection[ObjectKey]) -> list[Candidate]:
+    """Give an obstacle to the objects whose controllers might generate an unreadable Secret or claim anew."""
+    state = {key.namespace: key for key in sorted(unreadable, key=str) if key.qualified_resource in {"secrets", CLAIMS}}
+    claims = {key.namespace: key for key in sorted(unreadable, key=str) if key.qualified_resource == CLAIMS}
+
+    def hold(candidate: Candidate) -> Candidate:
+        key = candidate.key
+        owned = state if is_custom_resource(key) else claims if key.qualified_resource == "statefulsets.apps" else {}
+        if (missing := owned.get(key.namespace)) is None:
+            return candidate
+        return replace(
+            candidate, obstacle=f"it may own the unreadable {missing}; create that, or add --exclude {missing}"
+        )
+
+    return list(map(hold, candidates))
 
 
 def is_usually_generated(key: ObjectKey) -> bool:
@@ -67,48 +92,50 @@ def is_usually_generated(key: ObjectKey) -> bool:
     return key.qualified_resource in {*_CREATED_BY, "endpoints", "volumeattachments.storage.k8s.io"} - {CLAIMS}
 
 
-def has_finished(candidate: Candidate) -> bool:
-    """Return True for a Job or a Pod that had run to its end."""
-    status = candidate.document.get("status") or {}
-    match candidate.key.qualified_resource:
-        case "jobs.batch":
-            ends = {"Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"}
-            return any(each["type"] in ends and each["status"] == "True" for each in status.get("conditions") or ())
-        case "pods":
-            return status.get("phase") in {"Succeeded", "Failed"}
-        case _:
-            return False
+def _stay_deleted(candidate: Candidate, detail: str, *, is_loss: bool = True) -> Skipped:
+    return Skipped(key=candidate.key, reason=SkipReason.STAYS_DELETED, detail=detail, is_loss=is_loss)
 
 
-_Verdict = tuple[SkipReason, str] | None
-
-
-def _check_object(candidate: Candidate, by_key: Mapping[ObjectKey, Candidate], live: LiveObjects) -> _Verdict:
-    is_named = candidate.role is Role.NAMED
-    if not is_named and _is_recreated_by_controller(candidate, by_key):
-        return SkipReason.CONTROLLER, ""
-    if candidate.key in live.objects:
-        return SkipReason.EXISTS, ""
-    if is_terminating(candidate.document):
-        return SkipReason.STAYS_DELETED, "it was already being deleted"
-    return _check_named(candidate, live) if is_named else _check_unnamed(candidate)
-
-
-def _check_named(candidate: Candidate, live: LiveObjects) -> _Verdict:
+def _check_controller(candidate: Candidate, by_key: Mapping[ObjectKey, Candidate], live: LiveObjects) -> Skipped | None:
     """Skip a named object only if its controller still exists and replaces it. A CronJob does not replace a Job."""
-    has_controller = any(owner["uid"] in live.owner_uids for owner in _built_in_controllers(candidate))
-    return (SkipReason.CONTROLLER, "") if has_controller and candidate.key.resource != "jobs" else None
+    if candidate.role is Role.NAMED:
+        has_controller = any(owner["uid"] in live.owner_uids for owner in _built_in_controllers(candidate))
+        is_skipped = has_controller and candidate.key.resource != "jobs" and candidate.key not in live.objects
+    else:
+        is_skipped = _is_recreated_by_controller(candidate, by_key)
+    return Skipped(key=candidate.key, reason=SkipReason.CONTROLLER) if is_skipped else None
 
 
-def _check_unnamed(candidate: Candidate) -> _Verdict:
-    if candidate.deleted_again_at is not None:
-        return (
-            SkipReason.STAYS_DELETED,
-            f"it was recreated, and deleted again at {format_time(candidate.deleted_again_at)}",
-        )
-    if has_finished(candidate):
-        return SkipReason.STAYS_DELETED, "it had finished and would run again; name it to bring it back"
-    return None
+def _check_object(candidate: Candidate, live: LiveObjects) -> Skipped | None:
+    is_selected = candidate.role is not Role.DEPENDENT
+    if candidate.key in live.objects:
+        return Skipped(key=candidate.key, reason=SkipReason.EXISTS)
+    if is_terminating(candidate.document):
+        return _stay_deleted(candidate, "it was already being deleted; choose an earlier time", is_loss=is_selected)
+    if candidate.deleted_again_at is not None and candidate.role is not Role.NAMED:
+        detail = f"it was recreated, and deleted again at {format_time(candidate.deleted_again_at)}"
+        return _stay_deleted(candidate, detail, is_loss=is_selected)
+    if candidate.obstacle:
+        return _stay_deleted(candidate, candidate.obstacle)
+    if candidate.key.qualified_resource == VOLUMES and may_be_erased(candidate, live):
+        return _stay_deleted(candidate, "its reclaim policy let Kubernetes erase its disk")
+    return _check_work(candidate)
+
+
+def _check_work(candidate: Candidate) -> Skipped | None:
+    """Skip one-time work that would run again. A Job can be suspended instead."""
+    if not (rerun := describe_rerun(candidate)):
+        return None
+    if candidate.key.qualified_resource != "jobs.batch":
+        advice = "name it and add --allow-rerun if that is intended"
+    elif candidate.role is not Role.NAMED and has_finished(candidate):
+        advice = "name it to bring it back suspended"
+    else:
+        return None
+    # A finished Job or Pod is only a record. A custom resource can be more, such as the only pointer to a backup.
+    is_record = bool(candidate.owners) if is_custom_work(candidate) else has_finished(candidate)
+    detail = f"it {rerun} and would run again; {advice}"
+    return _stay_deleted(candidate, detail, is_loss=candidate.role is not Role.DEPENDENT or not is_record)
 
 
 def _built_in_controllers(candidate: Candidate) -> list[Document]:
@@ -121,45 +148,42 @@ def _built_in_controllers(candidate: Candidate) -> list[Document]:
 
 
 def _is_recreated_by_controller(candidate: Candidate, by_key: Mapping[ObjectKey, Candidate]) -> bool:
-    key, document = candidate.key, candidate.document
-
-    def find_sibling(resource: str, name: str) -> Document:
-        sibling = by_key.get(ObjectKey(resource, "", key.namespace, name))
-        return sibling.document if sibling else {}
-
+    key = candidate.key
     match key.qualified_resource:
         case "configmaps":
             return key.name == "kube-root-ca.crt"
         case "endpoints":
-            return bool(get_field(find_sibling("services", key.name), "spec", "selector"))
-        case "secrets" if document.get("type") == TOKEN_SECRET:
-            # A generated token is listed in its service account. No controller recreates one that a user requested.
-            name = get_field(document, "metadata", "annotations", "kubernetes.io/service-account.name") or ""
-            listed = find_sibling("serviceaccounts", name).get("secrets") or ()
-            return key.name.startswith(f"{name}-token-") and any(each.get("name") == key.name for each in listed)
+            service = by_key.get(ObjectKey("services", "", key.namespace, key.name))
+            return bool(service and get_field(service.document, "spec", "selector"))
         case _:
             return bool(_built_in_controllers(candidate))
+
+
+def _list_prerequisites(candidate: Candidate) -> tuple[ObjectKey, ...]:
+    """Return the objects without which Kubernetes rejects or deletes an object."""
+    account = find_counterpart(candidate) if candidate.key.qualified_resource == "secrets" else None
+    return (*container_keys(candidate.key), *filter(None, [account]))
 
 
 def _is_coming_back(key: ObjectKey, skipped: Mapping[ObjectKey, Skipped]) -> bool:
     return key not in skipped or skipped[key].reason is SkipReason.EXISTS
 
 
-def _check_containers(
+def _check_prerequisites(
     candidate: Candidate,
     by_key: Mapping[ObjectKey, Candidate],
     skipped: Mapping[ObjectKey, Skipped],
     live: LiveObjects,
-) -> _Verdict:
-    for key in container_keys(candidate.key):
+) -> Skipped | None:
+    for key in _list_prerequisites(candidate):
         if not (_is_coming_back(key, skipped) if key in by_key else key in live.objects or not live.is_known):
-            return SkipReason.STAYS_DELETED, f"{key} no longer exists; undelete it first"
+            return _stay_deleted(candidate, f"{key} no longer exists; undelete it first")
     return None
 
 
 def _check_owners(
     candidate: Candidate, by_uid: Mapping[str, Candidate], skipped: Mapping[ObjectKey, Skipped], live: LiveObjects
-) -> _Verdict:
+) -> Skipped | None:
     """Skip a dependent if none of its owners will exist, because the garbage collector would have deleted it."""
     if candidate.role is not Role.DEPENDENT or not candidate.owners:
         return None
@@ -173,6 +197,7 @@ def _check_owners(
         else:
             reasons.add(skipped[known.key].reason)
     if SkipReason.CONTROLLER in reasons:
-        return SkipReason.CONTROLLER, ""
+        return Skipped(key=candidate.key, reason=SkipReason.CONTROLLER)
     owner = candidate.owners[0]
-    return SkipReason.STAYS_DELETED, f"its owner {owner['kind']} {owner['name']} does not come back"
+    detail = f"its owner {owner['kind']} {owner['name']} does not come back"
+    return _stay_deleted(candidate, detail, is_loss=candidate.key.qualified_resource == CLAIMS)

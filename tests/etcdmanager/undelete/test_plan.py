@@ -91,9 +91,9 @@ def test_objects_of_built_in_controllers_are_skipped_but_those_of_operators_come
     )
 
     assert names(plan, SkipReason.CONTROLLER) == {
-        *("replicas", "replica", "of-replica", "kube-root-ca.crt", "selecting", "app-token-x7k2p")
+        *("replicas", "replica", "of-replica", "kube-root-ca.crt", "selecting")
     }
-    assert len(plan.skipped) == 6
+    assert len(plan.skipped) == 5
 
 
 def test_terminating_finished_and_orphaned_objects_stay_deleted_with_their_dependents() -> None:
@@ -134,14 +134,18 @@ def test_named_finished_job_comes_back_suspended_and_without_its_old_uid() -> No
     )
 
 
-def test_requested_token_secret_comes_back_empty_so_that_it_gets_a_valid_token() -> None:
-    annotations = {"kubernetes.io/service-account.name": "ci", "kubernetes.io/service-account.uid": "old"}
+@pytest.mark.parametrize("is_account_intact", [True, False])
+def test_token_is_kept_only_if_its_account_has_the_same_uid(is_account_intact: bool) -> None:
+    account = named("ServiceAccount", "ci")
+    annotations = {"kubernetes.io/service-account.name": "ci", "kubernetes.io/service-account.uid": account.uid}
     fields = {"type": "kubernetes.io/service-account-token", "data": {"token": "b2xk"}}
+    token = named("Secret", "ci", metadata={"annotations": annotations}, **fields)
 
-    step = step_for(named("Secret", "ci", metadata={"annotations": annotations}, **fields))
+    step = step_for(token, account if is_account_intact else replace(account, document=recreated(account.document)))
 
-    assert "data" not in step.manifest
-    assert step.manifest["metadata"]["annotations"] == {"kubernetes.io/service-account.name": "ci"}
+    assert ("data" in step.manifest) == is_account_intact
+    assert ("kubernetes.io/service-account.uid" in step.manifest["metadata"]["annotations"]) == is_account_intact
+    assert [(each.key, each.is_loss) for each in plan_for(token).skipped] == [(token.key, True)]
 
 
 @pytest.mark.parametrize(("fields", "expected"), [({}, None), ({"f:nodeName": {}}, "node-1")])
@@ -176,7 +180,7 @@ def test_claim_gets_its_volume_only_if_it_was_retained_and_is_not_taken(
     step = step_for(claim, *([volume] if holder else []))
 
     assert (bool(step.volume), "volumeName" in step.manifest["spec"]) == (is_bound, keeps_name)
-    assert bool(step.losses) != keeps_name
+    assert bool(step.losses) != is_bound
     assert "annotations" not in step.manifest["metadata"]
 
 
