@@ -82,7 +82,7 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
 		tests/nodeup/rollout/*/test_real_api_server.py tests/nodeup/removal/test_real_api_server.py \
 		tests/protokube/watch/test_real_api_server.py \
-		-k "not test_real_cluster or with_its_contents or second_run"
+		-k "not test_real_cluster or with_its_contents or second_run or incident"
 
 test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node Kubernetes cluster from user data (needs root)
 	$(PYTEST) -s tests/kubernetes/test_cluster.py

@@ -257,6 +257,15 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Bring back a Deployment as it was at 02:50 UTC
         etcd-manager undelete deployment/web --namespace shop --at 02:50
 
+        # Bring back everything that was deleted in the last ten minutes, except Jobs
+        etcd-manager undelete --since 10m --exclude jobs
+
+        # Undo helm uninstall
+        etcd-manager undelete --release shop --namespace shop
+
+        # Also put the old content back into objects that were recreated
+        etcd-manager undelete namespace/shop --replace
+
         # Write the manifests for review instead of creating the objects
         etcd-manager undelete crd/widgets.example.com --output manifests
         """,
@@ -302,6 +311,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "certs": "a certificate is invalid or expires within 30 days",
         "list-backups": "there is no backup, or the newest backup is empty",
         "diff": "the two states differ",
+        "undelete": "data or objects did not come back, or live objects differ from the deleted ones",
         "rehearse": "a component does not start, or objects would become unreadable",
         "check": "there is no sufficiently recent verified backup",
     }

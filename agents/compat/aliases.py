@@ -80,6 +80,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "etcdmanager.commands.check": ("etcdmanager.commands.diagnose.check",),
     "etcdmanager.commands.cluster_status": ("etcdmanager.status.read",),
     "etcdmanager.commands.configure_cluster": ("etcdmanager.commands.cluster.configure_cluster",),
+    "etcdmanager.commands.contents.object_output": ("etcdmanager.objects.formatting",),
     "etcdmanager.commands.copy_backups": ("etcdmanager.commands.backup.copy_backups",),
     "etcdmanager.commands.defrag": ("etcdmanager.commands.cluster.defrag",),
     "etcdmanager.commands.diff": ("etcdmanager.commands.contents.diff",),

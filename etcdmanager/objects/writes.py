@@ -92,6 +92,11 @@ def is_deletion(value: bytes | None) -> bool:
     return value is None or ((metadata := read_metadata(value)) is not None and metadata.deletion_time is not None)
 
 
+def is_routine(name: ObjectKey) -> bool:
+    """Return True for the objects that controllers create and delete in normal operation."""
+    return name.qualified_resource in _ROUTINE_RESOURCES or (name.qualified_resource, name.name) in _DEFAULT_OBJECTS
+
+
 class DeletionTracker:
     """Tracks the objects that are deleted or being deleted, do not exist again, and are not left to controllers."""
 
@@ -101,12 +106,16 @@ class DeletionTracker:
 
     def record(self, name: ObjectKey, action: WriteAction) -> None:
         """Record the next write."""
-        if name.qualified_resource in _ROUTINE_RESOURCES or (name.qualified_resource, name.name) in _DEFAULT_OBJECTS:
+        # A provisioner deletes a volume after it has erased the disk, so a volume is never suggested.
+        if is_routine(name) or name.qualified_resource == "persistentvolumes":
             return
         if action.is_deletion:
             self._deleted[name] = None
         else:
             self._deleted.pop(name, None)
+
+    def __contains__(self, name: ObjectKey) -> bool:
+        return name in self._deleted
 
     @property
     def most_significant(self) -> ObjectKey | None:

@@ -16,11 +16,14 @@ from etcdmanager.undelete.model import CLAIMS, Document, container_keys, get_fie
 from etcdmanager.undelete.volumes import RETAIN_PATCH, is_retained
 
 
-def find_endangered_volumes(client: ParallelClient, is_selected: Callable[[ObjectKey], bool]) -> list[ObjectKey]:
+def find_endangered_volumes(
+    client: ParallelClient, is_selected: Callable[[ObjectKey, Document | None], bool]
+) -> list[ObjectKey]:
     """Return the bound volumes that Kubernetes will erase because a selected object is deleted or terminating.
 
     That object can be the volume's claim, or anything that owns or contains the claim, directly or indirectly. A
-    Released volume is not returned, because its disk may have been erased already.
+    Released volume is not returned, because its disk may have been erased already. `is_selected` receives
+    None in place of an object that is gone.
     """
     volumes = [
         volume
@@ -33,7 +36,7 @@ def find_endangered_volumes(client: ParallelClient, is_selected: Callable[[Objec
     def is_endangered(volume: Document) -> bool:
         claim = volume["spec"]["claimRef"]
         key = ObjectKey(CLAIMS, "", claim["namespace"], claim["name"])
-        return any(map(is_selected, ancestry.iter_deleted(key, claim.get("uid", ""))))
+        return any(is_selected(*each) for each in ancestry.iter_deleted(key, claim.get("uid", "")))
 
     verdicts = zip(volumes, client.map(is_endangered, volumes), strict=True)
     return [volume_key(volume["metadata"]["name"]) for volume, verdict in verdicts if verdict]
@@ -57,7 +60,7 @@ class _Ancestry:
         self._documents: dict[ObjectKey, Document | None] = {}
         self._resources: dict[tuple[str, str], ApiResource | None] = {}
 
-    def iter_deleted(self, start: ObjectKey, start_uid: str) -> Iterator[ObjectKey]:
+    def iter_deleted(self, start: ObjectKey, start_uid: str) -> Iterator[tuple[ObjectKey, Document | None]]:
         """Yield those of an object and its ancestors that are gone or terminating."""
         pending, seen = [(start, start_uid, "")], set()
         while pending:
@@ -68,10 +71,10 @@ class _Ancestry:
             pending += ((container, "", "") for container in container_keys(key))
             document = self._read(key, api_version)
             if document is None or uid not in {"", get_uid(document)}:
-                yield key
+                yield key, None
                 continue
             if is_terminating(document):
-                yield key
+                yield key, document
             for owner in document["metadata"].get("ownerReferences") or ():
                 if resource := self._find_resource(owner):
                     namespace = key.namespace if resource.is_namespaced else ""

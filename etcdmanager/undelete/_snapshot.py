@@ -34,10 +34,12 @@ class Snapshot:
             {key: errors[value] for key, value in values.items() if value in errors},
         )
 
-    def find_roles(self, roots: Mapping[ObjectKey, Role], deleted: Collection[ObjectKey]) -> dict[ObjectKey, Role]:
+    def find_roles(
+        self, roots: Mapping[ObjectKey, Role], should_decode: Callable[[ObjectKey], bool]
+    ) -> dict[ObjectKey, Role]:
         """Return the roots, their dependents and their prerequisites.
 
-        The owners of an encrypted object are known only after it is decoded, which is done if it is among `deleted`.
+        The owners of an encrypted object are known only after it is decoded, which `should_decode` decides.
         """
         stored = filter(None, map(parse_object_key, filter(build_scope(roots), self._state.keys(REGISTRY))))
         ownership = {}
@@ -45,9 +47,7 @@ class Snapshot:
             metadata = read_metadata(self._get(key).value)
             owner_uids = tuple(owner.uid for owner in metadata.owner_references) if metadata else ()
             ownership[key] = Ownership(uid=metadata.uid if metadata else "", owner_uids=owner_uids)
-        documents, _ = self.read(
-            key for key, each in ownership.items() if not each.uid and (key in roots or key in deleted)
-        )
+        documents, _ = self.read(key for key, each in ownership.items() if not each.uid and should_decode(key))
         for key, document in documents.items():
             owners = document["metadata"].get("ownerReferences") or ()
             ownership[key] = Ownership(uid=get_uid(document), owner_uids=tuple(owner["uid"] for owner in owners))

@@ -45,7 +45,7 @@ def take_survey(client: ParallelClient, candidates: Sequence[Candidate]) -> Surv
     live = read_live_objects(client, candidates)
     plan = build_plan(candidates, live)
     missing = {step.key for step in plan.steps if step.action is Action.CREATE}
-    endangered = find_endangered_volumes(client, missing.__contains__)
+    endangered = find_endangered_volumes(client, lambda key, _: key in missing)
     return Survey(candidates=candidates, live=live, plan=plan, endangered=endangered)
 
 

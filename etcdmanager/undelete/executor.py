@@ -6,10 +6,12 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from urllib.parse import urlencode
 
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError, TransientError
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._custom_resources import list_dropped_fields
+from etcdmanager.undelete._differences import build_replacement, extract_content, list_differences
 from etcdmanager.undelete.client import FIELD_MANAGER, ParallelClient, object_path
 from etcdmanager.undelete.model import (
     DEFINITIONS,
@@ -98,7 +100,7 @@ class Executor:
         if step.action is Action.CREATE and not outcome.is_created:
             self._create(outcome)
         if not outcome.is_created:
-            self._accept_existing(step, path)
+            self._use_existing(outcome, path)
         if step.status:
             self._restore_status(outcome, step.status, path)
         if outcome.is_created and step.managed_fields:
@@ -173,14 +175,32 @@ class Executor:
             msg = "the StatefulSet controller has not responded, so the current revision may be lost"
             raise TransientError(msg)
 
-    def _accept_existing(self, step: Step, path: str) -> None:
+    def _use_existing(self, outcome: Outcome, path: str) -> None:
         """Use the object that has this name in place of the deleted one."""
+        step = outcome.step
         current = self._client.update(path, lambda current: build_account_patch(step.manifest, current))
         if current["metadata"].get("deletionTimestamp"):
             msg = "an object with this name is being deleted"
             raise TransientError(msg)
+        fields = list_differences(step.key, step.manifest, current)
+        if fields and step.replaces:
+            self._replace(step, step.replaces, current, path)
+        elif fields and step.action is Action.CREATE:
+            outcome.losses = [f"its old {', '.join(fields)}; add --replace to put the old content back"]
         self._uids[step.old_uid] = get_uid(current)
         self._awaiting_owners.add(step.key)
+
+    def _replace(self, step: Step, planned: Document, current: Document, path: str) -> None:
+        """Overwrite only the content that the plan showed. The update fails if `current` is outdated."""
+        if extract_content(current) != extract_content(planned):
+            msg = "it changed after the plan was made"
+            raise RefusedError(msg)
+        # An object keeps its live owners. If it has none, it gets its old ones at the end, with their current UIDs.
+        needs_owners = bool(step.owners) and not current["metadata"].get("ownerReferences")
+        replacement = attach_owners(build_replacement(step.key, step.manifest, current), (), is_pending=needs_owners)
+        stored = self._client.call(lambda api: api.replace(f"{path}?{urlencode(FIELD_MANAGER)}", replacement))
+        if fields := list_differences(step.key, step.manifest, stored):
+            self.outcomes[step.key].losses = [f"its old {', '.join(fields)}, which the API server changed"]
 
     def _bind_volume(self, step: Step, claim_path: str) -> None:
         claim = self._client.call(lambda api: api.get(claim_path))
@@ -213,6 +233,8 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
         text = str(error)
         cause = text.partition(" failed with ")[2] or text
         outcome.error = hide_secret_text(cause, outcome.step.manifest)
+        if outcome.step.replaces:
+            outcome.error = hide_secret_text(outcome.error, outcome.step.replaces)
         # Another API server may not have seen the new namespace or CRD yet, and a new quota has no usage at first.
         outcome.is_retryable = (
             isinstance(error, TransientError | NotFoundError | ConflictError) or "status unknown for quota" in text

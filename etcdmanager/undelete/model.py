@@ -29,7 +29,7 @@ class Role(Enum):
     """The reason why an object is a candidate for recreation."""
 
     NAMED = "named on the command line"
-    MATCHED = "of a type that is named on the command line"
+    MATCHED = "selected by its type, its labels, its release or the time of its deletion"
     DEPENDENT = "owned by or contained in another candidate"
     PREREQUISITE = "the namespace or the CRD of another candidate"
 
@@ -54,6 +54,10 @@ class Candidate:
     has_status_subresource: bool = False
     #: True if the operator consents to one-time work being done again.
     may_rerun: bool = False
+    #: True if the operator consents to a live object of this name being overwritten.
+    may_replace: bool = False
+    #: A revision at which the object had this content, or 0 if none is known.
+    revision: int = 0
     #: The reason why the object cannot be recreated, or "".
     obstacle: str = ""
 
@@ -107,7 +111,7 @@ class Skipped:
     key: ObjectKey
     reason: SkipReason
     detail: str = ""
-    #: True if the result is incomplete without the object.
+    #: True if the result is incomplete, because the object is missing or has other content.
     is_loss: bool = False
 
 
@@ -117,6 +121,8 @@ class Action(Enum):
     CREATE = "create"
     #: The object exists, but its owner references, its volume or its settings have not been restored yet.
     COMPLETE = "complete"
+    #: The object exists with other content, and is overwritten.
+    REPLACE = "replace"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,6 +147,20 @@ class Step:
     losses: tuple[str, ...] = ()
     #: The fields to write to the status subresource, or None if the controller rebuilds the status.
     status: Document | None = None
+    #: The live object that the step overwrites, or None unless the action is REPLACE.
+    replaces: Document | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeftVolume:
+    """A retained volume that has the data of a deleted claim, and that the plan does not bind."""
+
+    volume: ObjectKey
+    claim: ObjectKey
+    #: A revision at which the claim was bound to the volume.
+    revision: int
+    #: True if another claim has taken the name.
+    has_new_claim: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,6 +172,7 @@ class Plan:
     skipped: tuple[Skipped, ...]
     #: The current UIDs of objects that already exist, by their old UIDs.
     uids: Mapping[str, str]
+    left_volumes: tuple[LeftVolume, ...] = ()
 
     @property
     def steps(self) -> tuple[Step, ...]:

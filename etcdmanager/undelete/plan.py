@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
 from etcdmanager.undelete._custom_resources import adapt_to_definitions
+from etcdmanager.undelete._differences import find_replacement_obstacle, is_comparable, list_differences
+from etcdmanager.undelete._helm import is_uninstalled, parse_record_key
 from etcdmanager.undelete._rollouts import find_rollout_state, plan_rollout
 from etcdmanager.undelete._tokens import plan_token
 from etcdmanager.undelete.model import (
@@ -22,12 +24,13 @@ from etcdmanager.undelete.model import (
     Step,
     find_counterpart,
     get_uid,
+    is_terminating,
     sort_key,
 )
 from etcdmanager.undelete.ordering import order_steps
 from etcdmanager.undelete.rewrite import build_account_patch, build_manifest, has_pending_owners
 from etcdmanager.undelete.selection import select_skipped
-from etcdmanager.undelete.volumes import plan_claim, plan_volume
+from etcdmanager.undelete.volumes import describe_other_volume, find_left_volume, plan_claim, plan_volume
 
 
 def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
@@ -39,16 +42,26 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     skipped = select_skipped(candidates, live)
     missing = [each for each in candidates if each.key not in skipped]
     available = {*uids, *(each.uid for each in missing)}
-    outcomes: list[Step | Skipped | None] = [*_plan_missing(missing, candidates, available, live)]
+    steps = _plan_missing(missing, candidates, available, live)
+    # Volumes are created before claims, and a claim that has lost its volume is bound again.
+    with_volumes = _assume_volumes(live, steps)
+    outcomes: list[Step | Skipped | None] = [*steps]
     outcomes += (
-        _plan_existing(each, skipped[each.key], available, live) if each.key in live.objects else skipped[each.key]
+        _plan_existing(each, skipped[each.key], available, with_volumes) if each.key in live.objects else verdict
         for each in candidates
-        if each.key in skipped
+        if (verdict := skipped.get(each.key))
+    )
+    left = (
+        find_left_volume(each, with_volumes)
+        for each in sorted(candidates, key=lambda each: sort_key(each.key))
+        if each.key.qualified_resource == CLAIMS and each.key in skipped
+        if skipped[each.key].reason is not SkipReason.CONTROLLER
     )
     return Plan(
         stages=order_steps([each for each in outcomes if isinstance(each, Step)]),
         skipped=tuple(sorted((each for each in outcomes if isinstance(each, Skipped)), key=lambda s: sort_key(s.key))),
         uids=uids,
+        left_volumes=tuple(filter(None, left)),
     )
 
 
@@ -60,8 +73,7 @@ def _plan_missing(
         for each in missing
         if each.key.qualified_resource == VOLUMES
     }
-    # Volumes are created before claims.
-    with_volumes = replace(live, objects={**live.objects, **{key: step.manifest for key, step in volumes.items()}})
+    with_volumes = _assume_volumes(live, volumes.values())
     rollout_state = find_rollout_state(candidates, live)
     steps = list(volumes.values())
     for candidate in (each for each in missing if each.key not in volumes):
@@ -73,6 +85,11 @@ def _plan_missing(
         else:
             steps.append(plan_rollout(step, candidate, rollout_state.get(candidate.key, ())))
     return steps
+
+
+def _assume_volumes(live: LiveObjects, steps: Iterable[Step]) -> LiveObjects:
+    volumes = {step.key: step.manifest for step in steps if step.key.qualified_resource == VOLUMES}
+    return replace(live, objects={**live.objects, **volumes})
 
 
 def _plan_existing(
@@ -87,13 +104,38 @@ def _plan_existing(
         step = replace(step, status=plan_rollout(step, candidate, ()).status)
     if _is_unfinished(step, candidate, current, is_recreated=exists and get_uid(current) != candidate.uid):
         return step
-    return None if exists and candidate.role is Role.PREREQUISITE else skipped
+    if not exists or is_terminating(candidate.document):
+        return skipped
+    return None if candidate.role is Role.PREREQUISITE else _plan_difference(candidate, step, skipped, live)
+
+
+def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: LiveObjects) -> Step | Skipped:
+    key, current = candidate.key, live.objects[candidate.key]
+    if key.qualified_resource == CLAIMS and (detail := describe_other_volume(candidate, live)):
+        return replace(skipped, detail=detail, is_loss=True)
+    if candidate.may_replace and candidate.role is Role.NAMED and not is_comparable(key, current):
+        return replace(skipped, detail="objects of this type are neither compared nor replaced", is_loss=True)
+    if not (fields := list_differences(key, step.manifest, current)):
+        return skipped
+    detail = f"it differs in {', '.join(fields)}"
+    if obstacle := find_replacement_obstacle(candidate, current):
+        return replace(skipped, detail=f"{detail}, and cannot be replaced: {obstacle}", is_loss=True)
+    # `helm uninstall --keep-history` marks the record instead of deleting it.
+    if candidate.may_replace or (is_uninstalled(key, current) and get_uid(current) == candidate.uid):
+        return replace(step, action=Action.REPLACE, replaces=current, status=None)
+    return replace(skipped, detail=f"{detail}; add --replace to put the old content back", is_loss=True)
 
 
 def _is_unfinished(step: Step, candidate: Candidate, current: Document, *, is_recreated: bool) -> bool:
     if has_pending_owners(current) and (is_recreated or candidate.owners):
         return True
     return is_recreated and bool(step.volume or build_account_patch(step.manifest, current))
+
+
+def _list_record_losses(candidate: Candidate) -> tuple[str, ...]:
+    if not is_uninstalled(candidate.key, candidate.document):
+        return ()
+    return (f"the release {parse_record_key(candidate.key)}, which was already uninstalled; choose an earlier time",)
 
 
 def _build_step(candidate: Candidate, action: Action, available: Collection[str]) -> Step:
@@ -117,5 +159,6 @@ def _build_step(candidate: Candidate, action: Action, available: Collection[str]
         owners=tuple(owner for owner in candidate.owners if owner["uid"] in available),
         managed_fields=managers if any(each.get("operation") == "Apply" for each in managers) else (),
         notes=(*candidate.notes, *notes, *orphaned) if action is Action.CREATE else (),
+        losses=_list_record_losses(candidate) if action is Action.CREATE else (),
         status=status if status and isinstance(status, dict) else None,
     )

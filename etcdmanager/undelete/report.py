@@ -1,4 +1,4 @@
-"""Format the plan and the result of `undelete` as text and as JSON. Neither contains the content of any object."""
+"""Format the plan and the result of `undelete` as text and as JSON. Neither contains the values of Secrets."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from collections.abc import Collection, Iterable, Sequence
 
 from agents.cli.core import format_table
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete._report_existing import describe_left_volume, format_command, format_diff, list_undo_commands
 from etcdmanager.undelete._survivors import Survivor
 from etcdmanager.undelete.executor import Outcome
-from etcdmanager.undelete.model import Action, Plan, SkipReason, format_time, sort_key
+from etcdmanager.undelete.model import Action, Plan, SkipReason, Step, format_time, sort_key
 from etcdmanager.undelete.search import SearchResult
 from etcdmanager.undelete.terminating import StuckDeletion
 from etcdmanager.undelete.volumes import RETAIN_PATCH
@@ -28,7 +29,13 @@ def build_plan_document(found: SearchResult, plan: Plan, stuck: Sequence[StuckDe
             {**_identify(each.key), "revision": each.revision, "time": each.time} for each in found.deletions
         ],
         "objects": [
-            {**_identify(step.key), "action": step.action.value, "notes": step.notes, "losses": step.losses}
+            {
+                **_identify(step.key),
+                "action": step.action.value,
+                "notes": step.notes,
+                "losses": step.losses,
+                "diff": format_diff(step),
+            }
             for step in plan.steps
         ],
         "skipped": [
@@ -38,6 +45,10 @@ def build_plan_document(found: SearchResult, plan: Plan, stuck: Sequence[StuckDe
         "unreadable": [
             {**_identify(key), "error": found.unreadable[key]} for key in sorted(found.unreadable, key=sort_key)
         ],
+        "volumesLeftBehind": [
+            {"volume": each.volume.name, "claim": _identify(each.claim)} for each in plan.left_volumes
+        ],
+        "excluded": [_identify(key) for key in sorted(found.excluded, key=sort_key)],
         "deletedNearby": [_identify(key) for key in sorted(found.nearby, key=sort_key)],
         "terminating": [{**_identify(each.key), "causes": each.causes} for each in stuck],
         "gaps": [str(gap) for gap in found.gaps],
@@ -50,7 +61,10 @@ def format_plan(found: SearchResult, plan: Plan) -> str:
         f"The deletion of {_label(each.key)} began at {format_time(each.time)} (revision {each.revision})."
         for each in found.deletions[:_MAX_LISTED]
     ]
-    lines += (f"Objects are read as of revision {each.revision} ({format_time(each.time)})." for each in found.points)
+    lines += (
+        f"Objects are read as of revision {each.revision} ({format_time(each.time)})."
+        for each in found.points[:_MAX_LISTED]
+    )
     lines += (
         f"{_label(each.key)} was also deleted at {format_time(each.time)}. To undo that deletion instead, add "
         f"--at {each.revision - 1}."
@@ -58,16 +72,19 @@ def format_plan(found: SearchResult, plan: Plan) -> str:
     )
     lines += (f"Warning: {gap}." for gap in found.gaps)
     lines += ("", *_format_steps(plan))
+    lines += _format_diffs(plan.steps)
     lines += _section("Notes", (f"{_label(step.key)} {note}" for step in plan.steps for note in step.notes))
     lines += _section("Will not come back", _list_losses(found, plan))
-    for reason, title in (
-        (SkipReason.EXISTS, "Already exist, and are not changed"),
-        (SkipReason.CONTROLLER, "Left to their controllers"),
+    lines += _format_differences(plan)
+    unremarkable = [each for each in plan.skipped if not each.detail]
+    for title, keys in (
+        ("Already exist, and are not changed", [each.key for each in unremarkable if each.reason is SkipReason.EXISTS]),
+        ("Left to their controllers", [each.key for each in unremarkable if each.reason is SkipReason.CONTROLLER]),
+        ("Excluded", list(found.excluded)),
     ):
-        counts = Counter(each.key.qualified_resource for each in plan.skipped if each.reason is reason)
-        if counts:
+        if counts := Counter(key.qualified_resource for key in keys):
             lines += ("", f"{title}: {', '.join(f'{name} ({count})' for name, count in sorted(counts.items()))}.")
-    lines += _format_nearby(found.nearby)
+    lines += _format_nearby(found)
     return "\n".join(lines)
 
 
@@ -126,15 +143,18 @@ def format_rescue_result(volumes: Sequence[ObjectKey], survivors: Sequence[Survi
     return "".join(f"{line}\n" for line in (*lines[1:], "")) if lines else ""
 
 
-def build_result_document(outcomes: Collection[Outcome]) -> dict[str, object]:
+def build_result_document(outcomes: Collection[Outcome], undo_revision: int = 0) -> dict[str, object]:
     """Return the content of the JSON document for an executed plan."""
     return {
         "recreated": sum(map(_is_recreated, outcomes)),
+        "replaced": sum(map(_is_replaced, outcomes)),
+        "undoCommands": _list_undo_commands(outcomes, undo_revision),
         "failed": sum(bool(each.error) for each in outcomes),
         "objects": [
             {
                 **_identify(each.step.key),
-                "result": "failed" if each.error else "recreated" if _is_recreated(each) else "exists",
+                "result": _name_result(each),
+                "diff": format_diff(each.step),
                 "error": each.error,
                 "notes": [*each.step.notes, *each.notes],
                 "losses": [*each.step.losses, *each.losses],
@@ -144,35 +164,46 @@ def build_result_document(outcomes: Collection[Outcome]) -> dict[str, object]:
     }
 
 
-def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]) -> str:
+def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome], undo_revision: int = 0) -> str:
     """Return the result as text. It repeats the plan's notes, because --yes does not show the plan."""
     succeeded = [each for each in outcomes if not each.error]
     notes = [f"{_label(each.step.key)} {note}" for each in succeeded for note in (*each.step.notes, *each.notes)]
     notes += (
         f"{_label(each.step.key)} was created by something else in the meantime, and was not changed"
         for each in succeeded
-        if not _is_recreated(each)
+        if _name_result(each) == "exists"
     )
     losses = [f"{_label(each.step.key)}: {loss}" for each in outcomes for loss in each.losses]
     lines = [
         *_section("Warnings", map(str, found.gaps)),
+        *_format_diffs(each.step for each in outcomes if _is_replaced(each)),
+        *_section("To undo the replacements", _list_undo_commands(outcomes, undo_revision)),
         *_section("Notes", notes),
         *_section("Did not come back", [*_list_losses(found, plan), *losses]),
-        *_format_nearby(found.nearby),
+        *_format_differences(plan),
+        *_format_nearby(found),
         *_section("Failed", (f"{_label(each.step.key)}: {each.error}" for each in outcomes if each.error)),
         "",
         f"{summarize_result(outcomes).capitalize()}.",
     ]
     if len(succeeded) < len(outcomes):
         lines.append("Fix the causes, and run the same command again. It continues with the missing objects.")
+        lines += [f"Use --since {found.first_revision} to select the same deletions."] if found.first_revision else []
     return "\n".join(lines[1:])
 
 
 def summarize_result(outcomes: Collection[Outcome]) -> str:
     """Return a phrase that counts the recreated and the failed objects."""
-    failed = sum(bool(each.error) for each in outcomes)
-    summary = f"recreated {sum(map(_is_recreated, outcomes))} of {count_objects(len(outcomes))}"
-    return f"{summary}; {failed} failed" if failed else summary
+    failed, replaced = sum(bool(each.error) for each in outcomes), sum(map(_is_replaced, outcomes))
+    missing = sum(each.step.action is not Action.REPLACE for each in outcomes)
+    parts = (
+        [f"recreated {sum(map(_is_recreated, outcomes))} of {count_objects(missing)}"]
+        if missing or not replaced
+        else []
+    )
+    parts += [f"replaced {count_objects(replaced)}"] if replaced else []
+    parts += [f"{failed} failed"] if failed else []
+    return "; ".join(parts)
 
 
 def count_objects(count: int) -> str:
@@ -180,11 +211,25 @@ def count_objects(count: int) -> str:
     return "1 object" if count == 1 else f"{count} objects"
 
 
+def _name_result(outcome: Outcome) -> str:
+    if outcome.error:
+        return "failed"
+    return "replaced" if _is_replaced(outcome) else "recreated" if _is_recreated(outcome) else "exists"
+
+
+def _is_replaced(outcome: Outcome) -> bool:
+    return outcome.step.action is Action.REPLACE and outcome.is_present
+
+
+def _list_undo_commands(outcomes: Collection[Outcome], revision: int) -> list[str]:
+    return list_undo_commands((each.step.key for each in outcomes if _is_replaced(each)), revision)
+
+
 def _is_recreated(outcome: Outcome) -> bool:
     # The `default` service account is normally created by its controller, and then receives its old settings.
     key = outcome.step.key
     is_ours = outcome.is_created or outcome.step.action is Action.COMPLETE or str(key) == "serviceaccount/default"
-    return is_ours and outcome.is_present and not outcome.error
+    return is_ours and outcome.is_present and not outcome.error and not _is_replaced(outcome)
 
 
 def _format_steps(plan: Plan) -> list[str]:
@@ -195,7 +240,7 @@ def _format_steps(plan: Plan) -> list[str]:
         names.setdefault((step.action.value, step.key.namespace, step.key.qualified_resource), []).append(step.key.name)
     rows = [(*group, len(each), ", ".join(_shorten(each))) for group, each in names.items()]
     table = format_table(("ACTION", "NAMESPACE", "RESOURCE", "COUNT", "NAMES"), rows, right=("COUNT",))
-    return [f"Bring back {count_objects(len(plan.steps))}, in this order, with new UIDs:", table]
+    return [f"Bring back {count_objects(len(plan.steps))}, in this order:", table]
 
 
 def _list_losses(found: SearchResult, plan: Plan) -> list[str]:
@@ -206,12 +251,27 @@ def _list_losses(found: SearchResult, plan: Plan) -> list[str]:
     ]
 
 
-def _format_nearby(keys: Collection[ObjectKey]) -> list[str]:
-    commands = [
-        shlex.join(("etcd-manager", "undelete", str(key), *(("--namespace", key.namespace) if key.namespace else ())))
-        for key in sorted(keys, key=sort_key)
+def _format_diffs(steps: Iterable[Step]) -> list[str]:
+    return [
+        line
+        for step in steps
+        for line in _section(f"Changes to {_label(step.key)}", format_diff(step).split("\n")[:-1])
     ]
-    return _section("Deleted separately within a minute, and not included. To bring them back", _shorten(commands))
+
+
+def _format_differences(plan: Plan) -> list[str]:
+    different = (each for each in plan.skipped if each.reason is SkipReason.EXISTS and each.detail)
+    return [
+        *_section("Exist with other content", (f"{_label(each.key)}: {each.detail}" for each in different)),
+        *_section("Volumes left behind", map(describe_left_volume, plan.left_volumes)),
+    ]
+
+
+def _format_nearby(found: SearchResult) -> list[str]:
+    commands = _shorten([format_command([key]) for key in sorted(found.nearby, key=sort_key)])
+    if len(commands) > 1:
+        commands.append(f"or, for every deletion from then on: etcd-manager undelete --since {found.nearby_revision}")
+    return _section("Deleted separately at about the same time, and not included. To bring them back", commands)
 
 
 def _section(title: str, entries: Iterable[str]) -> list[str]:

@@ -16,6 +16,7 @@ from etcdmanager.undelete.model import (
     Action,
     Candidate,
     Document,
+    LeftVolume,
     LiveObjects,
     Step,
     find_counterpart,
@@ -84,6 +85,26 @@ def plan_volume(step: Step, candidate: Candidate, live: LiveObjects) -> Step:
         return step
     spec |= RETAIN_PATCH["spec"]
     return replace(step, notes=(*step.notes, "comes back with the reclaim policy Retain"))
+
+
+def find_left_volume(claim: Candidate, live: LiveObjects) -> LeftVolume | None:
+    """Return the retained volume of a claim that is not recreated, or None if the volume is gone or in use."""
+    key, current = find_counterpart(claim), live.objects.get(claim.key)
+    if key is None or (volume := live.objects.get(key)) is None or get_field(current, "spec", "volumeName") == key.name:
+        return None
+    if not (is_retained(volume) and _is_free_for(volume, claim.key)):
+        return None
+    return LeftVolume(volume=key, claim=claim.key, revision=claim.revision, has_new_claim=current is not None)
+
+
+def describe_other_volume(claim: Candidate, live: LiveObjects) -> str:
+    """Return how the live claim of this name differs from the recorded one, or "" if it has the same volume."""
+    key, current = find_counterpart(claim), live.objects[claim.key]
+    if key is None:
+        return ""
+    if get_field(current, "spec", "volumeName") != key.name:
+        return f"it does not have its old volume {key.name}"
+    return "" if key in live.objects else f"its volume {key.name} does not exist"
 
 
 def may_be_erased(volume: Candidate, live: LiveObjects) -> bool:

@@ -30,7 +30,7 @@ from etcdmanager.commands.contents.key_selection import (
     require_objects,
     resolve_selection,
 )
-from etcdmanager.commands.contents.object_output import format_yaml_diff
+from etcdmanager.objects.formatting import format_yaml_diff
 from etcdmanager.objects.names import parse_object_key
 from etcdmanager.objects.resource_types import built_in_type
 

@@ -32,8 +32,8 @@ from etcdmanager.commands.contents.key_selection import (
     require_objects,
     resolve_selection,
 )
-from etcdmanager.commands.contents.object_output import format_yaml, omit_server_fields
 from etcdmanager.commands.contents.open_backup import add_revision_option, require_keys_with_prefix
+from etcdmanager.objects.formatting import format_yaml, omit_server_fields
 from etcdmanager.objects.names import ObjectKey, parse_object_key
 
 if TYPE_CHECKING:

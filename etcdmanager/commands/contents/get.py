@@ -30,8 +30,8 @@ from etcdmanager.commands.contents.key_selection import (
     resolve_selection,
     suggest_log_command,
 )
-from etcdmanager.commands.contents.object_output import format_json, format_yaml
 from etcdmanager.commands.contents.open_backup import add_revision_option, require_keys_with_prefix
+from etcdmanager.objects.formatting import format_json, format_yaml
 from etcdmanager.objects.metadata import read_metadata
 from etcdmanager.objects.names import parse_object_key
 from etcdmanager.objects.resource_types import built_in_type

@@ -29,8 +29,9 @@ from etcdmanager.commands.contents.data_source import format_cluster_options, op
 from etcdmanager.commands.contents.key_selection import ChangeSelection, add_change_arguments, resolve_change_selection
 from etcdmanager.deltas.buffer import is_heartbeat_key
 from etcdmanager.objects.names import ObjectKey, parse_object_key
-from etcdmanager.objects.writes import DeletionTracker, WriteDescription, WriteInterpreter, is_deletion
+from etcdmanager.objects.writes import WriteDescription, WriteInterpreter, is_deletion
 from etcdmanager.timeline.timeline import ChangeKind, HistoryGap, TimedChange
+from etcdmanager.undelete.suggestion import Suggestion, UndeleteSuggester
 
 if TYPE_CHECKING:
     from etcdmanager.commands.contents.log_diff import VersionDiffer
@@ -59,7 +60,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     output = _JsonOutput(changes) if options.json else _TextOutput(color=options.color)
     with _open_differ(arguments, changes) if arguments.diff else nullcontext() as differ:
         items = changes.timeline.changes(since=changes.since, until=changes.until, select=keys.select)
-        first, deleted = _write_changes(items, output, differ, only_deletions=arguments.deleted)
+        first, deletions = _write_changes(items, output, differ, only_deletions=arguments.deleted)
     output.finish()
     if differ is not None and differ.error is not None:
         raise differ.error
@@ -69,8 +70,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if changes.since is None and not arguments.deleted and first.kind is not ChangeKind.CREATED:
             subject = parse_object_key(first.key) or format_key(first.key)
             _write_note(f"note: the recorded history does not include the creation of {subject}")
-        if deleted is not None and not _may_have_returned(deleted, changes):
-            _write_note(f"hint: to bring back {deleted}, run: {_build_undelete_command(deleted, arguments)}")
+        # `undelete --since` has no end and no types, so it fits only a log without them.
+        may_widen = not arguments.objects and changes.until is None
+        found = deletions.suggest(namespace=arguments.namespace or "", may_widen=may_widen)
+        if found is not None and not _may_have_returned(found.key, changes):
+            _write_note(f"hint: to bring back {found.subject}, run: {_build_undelete_command(found, arguments)}")
     return ExitCode.OK
 
 
@@ -80,9 +84,9 @@ def _write_changes(
     differ: VersionDiffer | None,
     *,
     only_deletions: bool,
-) -> tuple[TimedChange | None, ObjectKey | None]:
-    """Write the changes and gaps. Return the first change that was written, and the most significant deletion."""
-    interpreter, deletions = WriteInterpreter(), DeletionTracker()
+) -> tuple[TimedChange | None, UndeleteSuggester]:
+    """Write the changes and gaps. Return the first change that was written, and the deletions."""
+    interpreter, deletions = WriteInterpreter(), UndeleteSuggester()
     first: TimedChange | None = None
 
     def is_shown(change: TimedChange) -> bool:
@@ -93,15 +97,15 @@ def _write_changes(
             output.write_gap(item)
             if item.loses_changes:
                 # A deleted object may have come back during the gap, for example in a restore.
-                interpreter, deletions = WriteInterpreter(), DeletionTracker()
+                interpreter, deletions = WriteInterpreter(), UndeleteSuggester()
             continue
         write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)
         if (name := parse_object_key(item.key)) is not None:
-            deletions.record(name, write.action)
+            deletions.record(name, write.action, item)
         if write.action.is_deletion or not only_deletions:
             output.write_change(item, name, write, diff)
             first = first or item
-    return first, deletions.most_significant
+    return first, deletions
 
 
 class _KeyFilter:
@@ -218,11 +222,9 @@ def _may_have_returned(deleted: ObjectKey, changes: ChangeRange) -> bool:
     )
 
 
-def _build_undelete_command(deleted: ObjectKey, arguments: argparse.Namespace) -> str:
-    """Return the command for a deleted object, with the options of this command that it also needs."""
-    words = ["etcd-manager", "undelete", str(deleted)]
-    if deleted.namespace:
-        words += ["--namespace", deleted.namespace]
+def _build_undelete_command(suggestion: Suggestion, arguments: argparse.Namespace) -> str:
+    """Return the suggested command, with the options of this command that it also needs."""
+    words = ["etcd-manager", "undelete", *suggestion.arguments]
     if arguments.etcd != "main":
         words += ["--etcd", arguments.etcd]
     words += [word for path in arguments.binaries for word in ("--binaries", path)]

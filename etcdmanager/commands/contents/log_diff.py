@@ -11,7 +11,7 @@ from etcdmanager.apiserver.decoder import ObjectDecoder
 from etcdmanager.backups.keyspace import StoredValue
 from etcdmanager.backups.kubernetes_value import ValueEncoding, describe_value
 from etcdmanager.commands.contents.change_range import EarlierValues
-from etcdmanager.commands.contents.object_output import format_yaml_diff
+from etcdmanager.objects.formatting import format_yaml_diff
 from etcdmanager.objects.metadata import read_metadata
 from etcdmanager.objects.names import parse_object_key
 from etcdmanager.timeline.timeline import ChangeKind, HistoryGap, TimedChange

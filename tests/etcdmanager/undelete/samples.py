@@ -12,6 +12,7 @@ _VERSIONS = {
     "Deployment": "apps/v1",
     "ReplicaSet": "apps/v1",
     "StatefulSet": "apps/v1",
+    "DaemonSet": "apps/v1",
     "Job": "batch/v1",
     "CronJob": "batch/v1",
     "Role": "rbac.authorization.k8s.io/v1",
@@ -21,6 +22,7 @@ _VERSIONS = {
     "Widget": "example.com/v1",
     "Gadget": "example.com/v1",
     "Gizmo": "example.com/v1",
+    "Database": "example.com/v1",
 }
 
 
@@ -48,13 +50,14 @@ def plural(kind: str) -> str:
     return kind.lower() if kind == "Endpoints" else f"{kind.lower()}s"
 
 
-def definition(kind: str) -> Document:
+def definition(kind: str, *, has_status: bool = False) -> Document:
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    subresources = {"subresources": {"status": {}}} if has_status else {}
     spec = {
         "group": "example.com",
         "scope": "Namespaced",
         "names": {"kind": kind, "plural": plural(kind)},
-        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema, **subresources}],
     }
     return manifest("CustomResourceDefinition", f"{plural(kind)}.example.com", spec=spec)
 

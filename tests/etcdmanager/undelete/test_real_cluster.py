@@ -199,7 +199,7 @@ def test_deleted_namespace_comes_back_with_its_contents(cluster: Cluster) -> Non
 
     cluster.delete(namespace)
     later = create(samples.service("squatter", "shop-staging", "100.64.9.2", 30902))
-    output = cluster.undelete("ns/shop", *CONFIRM, "--reason", "INC-1")
+    output = cluster.undelete("ns/shop", *CONFIRM, "--reason", "INC-1", code=2)
 
     cluster.wait_until_bound(claim)
     for old in before:
@@ -230,6 +230,82 @@ def test_deleted_namespace_comes_back_with_its_contents(cluster: Cluster) -> Non
     event = ClusterHistory(cluster.recorded.backups.store).read_events()[-1]
     assert (event.what, event.reason) == ("undelete", "INC-1")
     assert "recreated 16 of 16 objects" in event.text
+
+
+def test_incident_is_undone_over_recreated_objects_and_the_replacement_can_be_undone(cluster: Cluster) -> None:
+    create = cluster.create
+    since = str(cluster.recorded.sync() + 1)
+    create(samples.definition("Database", has_status=True))
+    database = create(manifest("Database", "main", "default"))
+    cluster.api.patch(f"{cluster.path(database)}/status", {"status": {"initialized": True}})
+    login = create(samples.secret("login", "default", owned_by(database)))
+    elsewhere = create(manifest("ConfigMap", "pruned", "kube-public"))
+    record = create(samples.secret("sh.helm.release.v1.db.v1", "default", {"labels": {"status": "deployed"}}))
+    for status in ("uninstalling", "uninstalled"):
+        cluster.api.patch(cluster.path(record), {"metadata": {"labels": {"status": status}}})
+    for each in (login, database, elsewhere):
+        cluster.delete(each)
+    regenerated = create(manifest("Secret", "login", "default", data={"password": "bmV3"}))
+
+    result = json.loads(cluster.undelete("--since", since, "--replace", "--json", *CONFIRM))
+
+    assert (result["recreated"], result["replaced"]) == (2, 2)
+    assert cluster.find(elsewhere)
+    assert cluster.get(database)["status"] == {"initialized": True}
+    assert content(cluster.get(database)) == content(database)
+    assert content(cluster.get(record)) == content(record)
+    assert content(cluster.get(login)) == content(login)
+    assert cluster.get(login)["metadata"]["uid"] == regenerated["metadata"]["uid"]
+    assert owner_uids(cluster.get(login)) == [cluster.get(database)["metadata"]["uid"]]
+
+    (undo,) = result["undoCommands"]
+    cluster.undelete(*undo.split()[2:], *CONFIRM)
+
+    assert content(cluster.get(login)) == content(regenerated)
+
+
+def test_stopped_rollouts_keep_their_revisions_and_a_second_run_finds_no_difference(cluster: Cluster) -> None:
+    def list_images(app: str) -> dict[str, str]:
+        pods = cluster.api.iter_objects("/api/v1/namespaces/staged/pods", labels=f"app={app}")
+        return {each["metadata"]["name"]: each["spec"]["containers"][0]["image"] for each in pods}
+
+    namespace = cluster.create(manifest("Namespace", "staged"))
+    web = cluster.create(samples.workload("Deployment", "web", "staged"))
+    options = {"replicas": 2, "podManagementPolicy": "Parallel", "updateStrategy": {"rollingUpdate": {"partition": 2}}}
+    database = cluster.create(samples.workload("StatefulSet", "db", "staged", **options))
+    wait_until(lambda: list_images("web") and len(list_images("db")) == 2)
+    template = {"spec": {"containers": [{"name": "main", "image": "example.com/main:2"}]}}
+    cluster.api.patch(cluster.path(web), {"spec": {"paused": True, "template": template}})
+    cluster.api.patch(cluster.path(database), {"spec": {"template": template}})
+    wait_until(lambda: cluster.get(database)["status"]["observedGeneration"] == 2)
+    cluster.delete(namespace)
+
+    cluster.undelete("ns/staged", *CONFIRM)
+
+    cluster.api.delete("/api/v1/namespaces/staged/pods/db-1")
+    wait_until(lambda: list_images("web") and len(list_images("db")) == 2)
+    assert {*list_images("web").values(), *list_images("db").values()} == {"example.com/main:1"}
+    assert "There is nothing to recreate" in cluster.undelete("ns/staged", *CONFIRM)
+
+
+def test_volume_and_token_work_again_for_the_claim_and_account_that_remained(cluster: Cluster) -> None:
+    volume = cluster.create(samples.volume("forced", "Delete"))
+    claim = cluster.create(manifest("PersistentVolumeClaim", "forced", "default", spec=samples.claim_spec("forced")))
+    cluster.wait_until_bound(claim)
+    metadata = {"annotations": {"kubernetes.io/service-account.name": "default"}}
+    token = manifest("Secret", "token", "default", metadata=metadata, type="kubernetes.io/service-account-token")
+    cluster.create(token)
+    wait_until(lambda: cluster.get(token).get("data"))
+    token = cluster.get(token)
+    cluster.delete(token)
+    cluster.api.delete(cluster.path(volume))
+    cluster.api.patch(cluster.path(volume), {"metadata": {"finalizers": None}})
+    wait_until(lambda: cluster.get(claim)["status"]["phase"] == "Lost")
+
+    cluster.undelete("pv/forced", "secret/token", "-n", "default", *CONFIRM)
+
+    cluster.wait_until_bound(claim)
+    assert cluster.get(token)["data"] == token["data"]
 
 
 def test_stuck_namespace_is_explained_and_finished_only_with_consent(cluster: Cluster) -> None:

@@ -90,7 +90,8 @@ def _mask_secret(document: Mapping[str, Any], other: Mapping[str, Any], suffix: 
         if document.get(field):
             result[field] = {name: mask(name, value, other.get(field)) for name, value in document[field].items()}
     annotations = document.get("metadata", {}).get("annotations") or {}
-    if _LAST_APPLIED in annotations:
-        masked = mask(_LAST_APPLIED, annotations[_LAST_APPLIED], other.get("metadata", {}).get("annotations"))
-        result["metadata"] = {**document["metadata"], "annotations": {**annotations, _LAST_APPLIED: masked}}
+    # Other tools, such as kapp, also keep a copy of the manifest as JSON.
+    if copies := [name for name, value in annotations.items() if name == _LAST_APPLIED or str(value).startswith("{")]:
+        masked = {name: mask(name, annotations[name], other.get("metadata", {}).get("annotations")) for name in copies}
+        result["metadata"] = {**document["metadata"], "annotations": annotations | masked}
     return result

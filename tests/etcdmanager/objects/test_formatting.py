@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcdmanager.commands.contents.object_output import format_yaml, format_yaml_diff, hide_secret_values
+from etcdmanager.objects.formatting import format_yaml, format_yaml_diff, hide_secret_values
 
 
 def make_secret(value: str) -> dict:

@@ -1,0 +1,102 @@
+"""What the operator asks `undelete` to do, and the search that finds the objects for it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from agents.errors import RefusedError
+from etcdmanager.apiserver.decoder import ObjectDecoder
+from etcdmanager.objects.names import ObjectSelector
+from etcdmanager.timeline.timeline import Bound, Timeline
+from etcdmanager.undelete.client import ParallelClient, object_path
+from etcdmanager.undelete.live import is_present, read_revision
+from etcdmanager.undelete.model import Candidate, Role, get_uid
+from etcdmanager.undelete.scope import Scope
+from etcdmanager.undelete.search import CLUSTER_IDENTITY, HistorySearch, SearchResult
+from etcdmanager.undelete.selection import hold_possible_owners
+
+#: The leader stores a change within six seconds (`deltas.collect.FLUSH_AFTER`), plus the time for the upload.
+_RECORDING_DELAY = timedelta(seconds=8)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The options of one command."""
+
+    scope: Scope
+    excluded: Sequence[ObjectSelector] = ()
+    #: The value of --at, or "" for the moment before the deletion.
+    at: str = ""
+    #: The beginning of the period whose deletions are undone, or None for only the latest deletion.
+    since: Bound = None
+    may_replace: bool = False
+    may_rerun: bool = False
+    will_finish_deletion: bool = False
+    wait: timedelta = timedelta(0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordedHistory:
+    """The history in one backup store, and the means to decode it. All methods block."""
+
+    timeline: Timeline
+    #: The URL of the store, for messages.
+    url: str
+    open_decoder: Callable[[], AbstractContextManager[ObjectDecoder]]
+    scratch: Path
+    now: Callable[[], datetime]
+
+    def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
+        """Return the objects that a request selects. `client` is None if the cluster is not available."""
+        if client is not None:
+            # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
+            self.await_revision(client, read_revision(client))
+        now = self.now()
+        with self._open_search(request.excluded) as search:
+            point = self.timeline.resolve(request.at, now=now) if request.at else None
+            return search.find(request.scope, at=point, since=request.since, now=now)
+
+    def await_revision(self, client: ParallelClient, revision: int) -> int | None:
+        """Return the latest recorded revision, or None if it does not reach `revision` in the usual time."""
+
+        def read_latest() -> int:
+            return self.timeline.resolve("latest", now=datetime.now(UTC)).revision
+
+        return read_latest() if client.wait_until(lambda: read_latest() >= revision, _RECORDING_DELAY) else None
+
+    def require_same_cluster(self, client: ParallelClient, found: SearchResult | None = None) -> None:
+        """Refuse to copy objects, and especially Secrets, into whichever cluster the current context selects."""
+        if found is None:
+            with self._open_search(()) as search:
+                found = SearchResult(cluster_uid=search.read_cluster_uid(now=self.now()))
+        live_uid = get_uid(client.call(lambda api: api.get(object_path(CLUSTER_IDENTITY))))
+        if found.cluster_uid not in {"", live_uid}:
+            raise RefusedError(
+                f"the kubeconfig selects {client.server}, which is not the cluster that {self.url} records: their "
+                "kube-system namespaces have different UIDs",
+                code="another-cluster",
+                hint="select the right cluster with --context or --kubeconfig, or write manifests with --output DIR",
+            )
+
+    @contextmanager
+    def _open_search(self, excluded: Sequence[ObjectSelector]) -> Iterator[HistorySearch]:
+        with self.open_decoder() as decoder:
+            yield HistorySearch(self.timeline, decoder.decode, scratch=self.scratch, excluded=excluded)
+
+
+def omit_present(found: SearchResult, client: ParallelClient) -> SearchResult:
+    """Return a search result without the unreadable objects that exist, which are not missed."""
+    missing = {key: error for key, error in found.unreadable.items() if not is_present(client, key)}
+    return replace(found, unreadable=missing)
+
+
+def list_candidates(request: Request, found: SearchResult) -> list[Candidate]:
+    """Return the candidates with what the request allows for each. Only named work may run again."""
+    return [
+        replace(each, may_replace=request.may_replace, may_rerun=request.may_rerun and each.role is Role.NAMED)
+        for each in hold_possible_owners(list(found.candidates.values()), found.unreadable)
+    ]
