@@ -170,8 +170,8 @@ class KubeApi:
         finally:
             self.close()
 
-    def create(self, path: str, document: Document, query: Mapping[str, str] | None = None) -> Document:
-        """Create an object in the collection at `path`. Raise ConflictError if it already exists."""
+    def create(self, path: str, document: Document | bytes, query: Mapping[str, str] | None = None) -> Document:
+        """Create an object, or encoded JSON, in the collection at `path`. Raise ConflictError if it exists."""
         return self._request_json("POST", path, query, document)
 
     def replace(self, path: str, document: Document) -> Document:
@@ -223,7 +223,8 @@ class KubeApi:
         deadline = time.monotonic() + self._timeout.total_seconds()
         headers, body = self._build_headers(), None
         if document is not None:
-            headers["Content-Type"], body = content_type, json.dumps(document).encode()
+            headers["Content-Type"] = content_type
+            body = document if isinstance(document, bytes) else json.dumps(document).encode()
         try:
             connection = self._get_connection()
             connection.request(method, self._build_target(path, query), body=body, headers=headers)

@@ -30,6 +30,12 @@ def format_json(document: Mapping[str, Any], *, show_managed_fields: bool = Fals
     return json.dumps(shown, indent=4, sort_keys=True, ensure_ascii=False).translate(_GO_JSON_ESCAPES) + "\n"
 
 
+def encode_like_server(document: Mapping[str, Any]) -> bytes:
+    """Return an object as the JSON that the API server itself writes for it."""
+    text = json.dumps(document, separators=(",", ":"), sort_keys=True, ensure_ascii=False)
+    return text.translate(_GO_JSON_ESCAPES).encode()
+
+
 def omit_server_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return a manifest for `kubectl apply` or `kubectl replace`, without the fields that the API server assigns."""
     metadata = {name: value for name, value in document["metadata"].items() if name not in _SERVER_METADATA}

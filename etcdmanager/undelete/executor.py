@@ -9,6 +9,7 @@ from datetime import timedelta
 from urllib.parse import urlencode
 
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError, TransientError
+from etcdmanager.objects.formatting import encode_like_server
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._custom_resources import list_dropped_fields
 from etcdmanager.undelete._differences import build_replacement, extract_content, list_differences
@@ -130,7 +131,7 @@ class Executor:
         notes: list[str] = []
         while True:
             try:
-                created = self._client.call(lambda api: api.create(path, manifest, FIELD_MANAGER))  # noqa: B023
+                created = self._client.call(lambda api: api.create(path, _encode(step.key, manifest), FIELD_MANAGER))  # noqa: B023
                 break
             except AgentError as error:
                 if isinstance(error, ConflictError) and "already exists" in str(error):
@@ -242,6 +243,11 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
         return False
     outcome.error = ""
     return True
+
+
+def _encode(key: ObjectKey, manifest: Document) -> Document | bytes:
+    """The `data` of a revision is immutable and kept as bytes. In any other encoding, every patch would change it."""
+    return encode_like_server(manifest) if key.qualified_resource == "controllerrevisions.apps" else manifest
 
 
 def _is_established(definition: Document | None) -> bool:

@@ -25,7 +25,7 @@ from etcdmanager.undelete.model import (
     is_custom_resource,
     is_terminating,
 )
-from etcdmanager.undelete.volumes import may_be_erased
+from etcdmanager.undelete.volumes import find_left_volume, may_be_erased
 
 #: Records of a running cluster, which would be wrong if they came back. They are not even read from the history.
 TRANSIENT_RESOURCES = frozenset({"events", "leases.coordination.k8s.io", "ipaddresses.networking.k8s.io"})
@@ -181,6 +181,12 @@ def _check_prerequisites(
     return None
 
 
+def _outlives(candidate: Candidate, owner: Candidate, live: LiveObjects) -> bool:
+    """Return True for a claim whose retained data is the result of work that stays deleted, such as a restore."""
+    is_held = describe_rerun(owner) and not is_terminating(owner.document)
+    return bool(candidate.key.qualified_resource == CLAIMS and is_held and find_left_volume(candidate, live))
+
+
 def _check_owners(
     candidate: Candidate, by_uid: Mapping[str, Candidate], skipped: Mapping[ObjectKey, Skipped], live: LiveObjects
 ) -> Skipped | None:
@@ -192,7 +198,7 @@ def _check_owners(
         if (known := by_uid.get(owner["uid"])) is None:
             if owner["uid"] in live.owner_uids or not live.is_known:
                 return None
-        elif _is_coming_back(known.key, skipped):
+        elif _is_coming_back(known.key, skipped) or _outlives(candidate, known, live):
             return None
         else:
             reasons.add(skipped[known.key].reason)

@@ -51,20 +51,21 @@ class UndeleteSuggester:
             return None
         command = next(each for each in group_by_command(self._deletions.values()) if self._deletions[key] in each)
         others = [each.key for each in command if each.key != key and key not in container_keys(each.key)]
-        if record := self._find_uninstalled_record(key, others):
-            release = parse_record_key(record)
-            arguments: tuple[str, ...] = ("--release", release, "--namespace", record.namespace)
+        # The log does not show which objects belong to a release. Those of other namespaces usually do not.
+        is_wider = may_widen and any(each.namespace not in {"", key.namespace} for each in others)
+        if self._ends_uninstall(key, others) and not is_wider:
+            release = parse_record_key(key)
+            arguments: tuple[str, ...] = ("--release", release, "--namespace", key.namespace)
             return Suggestion(key=key, subject=f"the Helm release {release}", arguments=arguments)
         if may_widen and others:
             arguments = ("--since", str(command[0].revision), *_select_namespace(namespace))
             return Suggestion(key=key, subject=f"{key} and the objects deleted with it", arguments=arguments)
         return Suggestion(key=key, subject=str(key), arguments=(str(key), *_select_namespace(key.namespace)))
 
-    def _find_uninstalled_record(self, key: ObjectKey, others: Sequence[ObjectKey]) -> ObjectKey | None:
+    def _ends_uninstall(self, key: ObjectKey, others: Sequence[ObjectKey]) -> bool:
         """An uninstall ends with the records of one release. An upgrade deletes an old record too, but adds one."""
         releases = _list_releases([key, *others])
-        is_uninstall = parse_record_key(key) and len(releases) == 1 and not releases & _list_releases(self._records)
-        return key if is_uninstall else None
+        return bool(parse_record_key(key)) and len(releases) == 1 and not releases & _list_releases(self._records)
 
 
 def _list_releases(keys: Collection[ObjectKey]) -> set[tuple[str, str]]:

@@ -35,6 +35,7 @@ from etcdmanager.commands.contents.key_selection import (
 from etcdmanager.commands.contents.open_backup import add_revision_option, require_keys_with_prefix
 from etcdmanager.objects.formatting import format_yaml, omit_server_fields
 from etcdmanager.objects.names import ObjectKey, parse_object_key
+from etcdmanager.undelete.model import is_custom_resource
 
 if TYPE_CHECKING:
     from etcdmanager.timeline.timeline import KeyState
@@ -142,6 +143,9 @@ def _build_manifests(
             values = [keys.get(key) for key, _ in batch]
             for (_, name), stored, document in zip(batch, values, decoder.decode(values), strict=True):
                 manifest, changes = defuse_references(omit_server_fields(document))
+                if is_custom_resource(name) and "status" in document:
+                    # Unless it is a subresource, kubectl replace would erase it, and finished work would run again.
+                    manifest["status"] = document["status"]
                 for change in changes:
                     changed[change].append(name)
                 yield stored, _manifest_path(name), format_yaml(manifest).encode(errors="replace")

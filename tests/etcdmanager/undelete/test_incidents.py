@@ -42,6 +42,8 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Recorded
         def mark(status: str) -> bytes:
             return put("Secret", RECORD, "shop", {"labels": {"status": status}})
 
+        done = manifest("Widget", "done", "other", status={"phase": "Succeeded"})
+        cluster.call(cluster.client.put(b"/registry/example.com/widgets/other/done", json.dumps(done).encode()))
         put("Namespace", "shop")
         mark("deployed")
         released = [put("ConfigMap", "books", "shop", RELEASE), put("ClusterRole", "books", "", RELEASE)]
@@ -115,6 +117,7 @@ def test_invalid_or_empty_selection_writes_nothing(
 @pytest.mark.parametrize(
     ("words", "hint"),
     [
+        ("--since {before}", "undelete --since "),
         ("-n shop", "undelete --release books --namespace shop "),
         ("-n blog", "undelete configmap/posts --namespace blog "),
         ("--since {before} --until {pruned}", "undelete secret/key --namespace keys "),
@@ -128,6 +131,15 @@ def test_log_suggests_the_command_that_undoes_the_incident(
 
     assert run_command_line(["log", "--deleted", *options, "--backup-store", cluster.store_url]) == 0
     assert hint in capsys.readouterr().err
+
+
+def test_extracted_custom_resource_keeps_its_status(history: tuple[RecordedCluster, int], tmp_path: Path) -> None:
+    options = ("--backup-store", history[0].store_url, "--at", "latest", "--out", str(tmp_path / "out"))
+
+    assert run_command_line(["extract", "widgets.example.com/done", "-n", "other", *options]) == 0
+
+    (path,) = tmp_path.rglob("done.yaml")
+    assert load_yaml(path.read_bytes(), where="")["status"] == {"phase": "Succeeded"}
 
 
 @pytest.mark.parametrize(

@@ -272,7 +272,9 @@ def test_stopped_rollouts_keep_their_revisions_and_a_second_run_finds_no_differe
     namespace = cluster.create(manifest("Namespace", "staged"))
     web = cluster.create(samples.workload("Deployment", "web", "staged"))
     options = {"replicas": 2, "podManagementPolicy": "Parallel", "updateStrategy": {"rollingUpdate": {"partition": 2}}}
-    database = cluster.create(samples.workload("StatefulSet", "db", "staged", **options))
+    database = samples.workload("StatefulSet", "db", "staged", **options)
+    database["spec"]["template"]["metadata"]["annotations"] = {"escaped": "<é && è>"}
+    cluster.create(database)
     wait_until(lambda: list_images("web") and len(list_images("db")) == 2)
     template = {"spec": {"containers": [{"name": "main", "image": "example.com/main:2"}]}}
     cluster.api.patch(cluster.path(web), {"spec": {"paused": True, "template": template}})

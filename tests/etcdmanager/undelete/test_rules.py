@@ -160,6 +160,15 @@ def test_claim_is_bound_to_a_volume_that_comes_back_with_it() -> None:
     assert (second.volume, second.requires, second.losses) == ("disk", (SHOP.key, volume.key), ())
 
 
+def test_claim_with_retained_data_comes_back_without_the_restore_that_owned_it() -> None:
+    (restore, definition), (volume, _) = custom("Restore"), bound_volume("Retain")
+    claim = named("PersistentVolumeClaim", "data", restore, spec={"volumeName": "disk"})
+
+    _, step = plan_for(restore, claim, live={each.key: each.document for each in (volume, definition)}).steps
+
+    assert (step.key, step.volume, step.owners) == (claim.key, "disk", ())
+
+
 @pytest.mark.parametrize(("volume", "is_filled"), [({"volumeName": "erased"}, False), ({}, True)])
 def test_claim_is_filled_from_its_data_source_only_once(volume: Document, is_filled: bool) -> None:
     spec = {"dataSource": {"kind": "VolumeSnapshot", "name": "march"}, **volume}
