@@ -97,6 +97,9 @@ def _plan_existing(
 ) -> Step | Skipped | None:
     """Return None for an object that is not worth mentioning."""
     current, exists = live.objects[candidate.key], skipped.reason is SkipReason.EXISTS
+    if not exists and get_uid(current) != candidate.uid and current["metadata"].get("ownerReferences"):
+        # A controller has made or adopted this object. It may have copied the mark from the object's owner.
+        return skipped
     step = _build_step(candidate, Action.COMPLETE, available)
     if candidate.key.qualified_resource == CLAIMS:
         step = plan_claim(step, candidate, live)

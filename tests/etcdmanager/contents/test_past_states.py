@@ -272,6 +272,7 @@ def test_extract_writes_private_manifests_and_nothing_to_the_store(run: Run, his
         "kind": "Widget",
         "metadata": {"name": "blue", "namespace": "shop"},
         "spec": {"size": 2},
+        "status": {"ready": True},
     }
     assert list_store() == stored
     assert not list(scratch.iterdir())

@@ -42,8 +42,6 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Recorded
         def mark(status: str) -> bytes:
             return put("Secret", RECORD, "shop", {"labels": {"status": status}})
 
-        done = manifest("Widget", "done", "other", status={"phase": "Succeeded"})
-        cluster.call(cluster.client.put(b"/registry/example.com/widgets/other/done", json.dumps(done).encode()))
         put("Namespace", "shop")
         mark("deployed")
         released = [put("ConfigMap", "books", "shop", RELEASE), put("ClusterRole", "books", "", RELEASE)]
@@ -131,15 +129,6 @@ def test_log_suggests_the_command_that_undoes_the_incident(
 
     assert run_command_line(["log", "--deleted", *options, "--backup-store", cluster.store_url]) == 0
     assert hint in capsys.readouterr().err
-
-
-def test_extracted_custom_resource_keeps_its_status(history: tuple[RecordedCluster, int], tmp_path: Path) -> None:
-    options = ("--backup-store", history[0].store_url, "--at", "latest", "--out", str(tmp_path / "out"))
-
-    assert run_command_line(["extract", "widgets.example.com/done", "-n", "other", *options]) == 0
-
-    (path,) = tmp_path.rglob("done.yaml")
-    assert load_yaml(path.read_bytes(), where="")["status"] == {"phase": "Succeeded"}
 
 
 @pytest.mark.parametrize(
