@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from agents.codec.documents import parse_json
-from agents.errors import NotFoundError, SpecError, TransientError, VerificationError, none_on_error
+from agents.errors import NotFoundError, SpecError, TransientError, VerificationError
 from agents.kube.api import Document, KubeApi
 from etcdmanager.apiserver.locate import ENCRYPTION_HINT, ApiServerSetup
 from etcdmanager.backups.keyspace import StoredValue, format_key
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 #: These built-in types are stored as JSON, in versions that differ from the served version.
 _CONVERTED_JSON_VERSIONS = ("apiextensions.k8s.io/v1beta1", "apiregistration.k8s.io/v1beta1")
+#: The built-in groups whose newest stable version is not v1.
+_PREFERRED_VERSIONS = {"autoscaling": "v2"}
 #: Limits the size of one transaction, and of the list responses that are held in memory.
 _MAX_ROUND_BYTES = 8 << 20
 _REQUEST_TIMEOUT = timedelta(seconds=60)
@@ -192,12 +194,28 @@ def _list_resource(
 def _iter_version_paths(api: KubeApi, group: str) -> Iterator[str]:
     """Yield the paths of a group's versions, in the order in which kubectl prefers them."""
     if group:
-        groups = [found] if (found := none_on_error(NotFoundError, lambda: api.get(f"/apis/{quote(group)}"))) else []
+        groups = [found] if (found := _find_group(api, group)) else []
+        if groups:
+            # A starting server adds a group's versions to discovery one at a time, and in any order.
+            yield f"/apis/{quote(group)}/{_PREFERRED_VERSIONS.get(group, 'v1')}"
     else:
         yield "/api/v1"
         # The key of a built-in type that is newer than this program does not reveal its group.
         groups = api.get("/apis")["groups"]
     yield from (f"/apis/{version['groupVersion']}" for served in groups for version in served["versions"])
+
+
+def _find_group(api: KubeApi, group: str) -> Document | None:
+    """Return the discovery document of a built-in group, or None for any other group."""
+    try:
+        return api.get(f"/apis/{quote(group)}")
+    except NotFoundError:
+        return None
+    except TransientError as error:
+        # A starting server responds with 503 in place of 404. It serves the built-in groups from the first request.
+        if "before all known HTTP paths have been installed" not in str(error):
+            raise
+        return None
 
 
 def _make_list_error(name: ObjectKey, stored: StoredValue, error: TransientError) -> SpecError | VerificationError:

@@ -42,6 +42,7 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
 
 SECRET = b"/registry/secrets/shop/db"
 BLOCKED = "a-view-cannot-connect-to-the-live-cluster"
+API_SERVICES = b"/registry/apiregistration.k8s.io/apiservices/"
 Objects = dict[tuple[str, str, str], dict]
 
 
@@ -69,6 +70,11 @@ def kubectl(kubeconfig: Path, *arguments: str, stdin: object = None, check: bool
 
 def by_name(documents: list[dict]) -> Objects:
     return {(item["kind"], item["metadata"].get("namespace", ""), item["metadata"]["name"]): item for item in documents}
+
+
+def find_differences(first: Objects, second: Objects) -> dict[tuple, tuple]:
+    pairs = {name: (first.get(name), second.get(name)) for name in first.keys() | second.keys()}
+    return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
 
 
 def show_everything(kubeconfig: Path) -> Objects:
@@ -170,13 +176,25 @@ def test_decoder_returns_every_object_as_kubectl_showed_it(history: History, tmp
     versions = [*read_objects(history, "latest", tmp_path, SECRET), *(v for v in values if v.key == SECRET)]
 
     with open_decoder(lambda: history.setup, scratch=tmp_path) as decoder:
-        assert by_name(decoder.decode(values)) == history.shown
+        assert find_differences(by_name(decoder.decode(values)), history.shown) == {}
         passwords = [base64.b64decode(secret["data"]["password"]) for secret in decoder.decode(versions)]
 
     assert len({kind for kind, _, _ in history.shown}) > 25
     assert passwords == [b"second", b"first"]
     assert versions[0].value.startswith(b"k8s:enc:aesgcm:")
     assert [*tmp_path.iterdir()] == []
+
+
+def test_decoder_returns_the_preferred_version_if_discovery_is_incomplete(history: History, tmp_path: Path) -> None:
+    """Decoding an APIService deletes it from the scratch server, which then resembles a server that is starting."""
+    (stored,) = read_objects(history, history.revision, tmp_path, API_SERVICES + b"v2.autoscaling")
+    registration = replace(stored, value=stored.value.replace(b'k8s.io/v1"', b'k8s.io/v1beta1"', 1))
+    (autoscaler,) = read_objects(history, history.revision, tmp_path, b"/registry/horizontalpodautoscalers/")
+
+    with open_decoder(lambda: history.setup, scratch=tmp_path) as decoder:
+        versions = {decoder.decode([registration, autoscaler])[1]["apiVersion"] for _ in range(100)}
+
+    assert versions == {"autoscaling/v2"}
 
 
 def test_decoder_names_the_key_if_the_encryption_configuration_is_wrong(history: History, tmp_path: Path) -> None:
@@ -194,7 +212,7 @@ def test_view_serves_every_object_as_kubectl_showed_it_and_cleans_up(history: Hi
     options = (f"--at={history.revision}", f"--encryption-config={history.setup.encryption_config}")
 
     with running_view(history, tmp_path, *options) as (process, kubeconfig):
-        assert show_everything(kubeconfig) == history.shown
+        assert find_differences(show_everything(kubeconfig), history.shown) == {}
         assert kubeconfig.stat().st_mode & 0o777 == 0o600
         servers = psutil.Process(process.pid).children()
         assert {Path(f"/proc/{server.pid}/oom_score_adj").read_text() for server in servers} == {"1000\n"}
