@@ -146,7 +146,7 @@ def isolated_group(directory: Path, count: int) -> Iterator[IsolatedGroup]:
     The calling process must have been started by `in_own_network`.
     """
     assert os.environ.get(_INSIDE)
-    _ip("link add br0 type bridge", *_addresses("br0", "10.9.0.1", "2001:db8::1"))
+    _ip("link add br0 address 02:00:00:00:00:01 type bridge", *_addresses("br0", "10.9.0.1", "2001:db8::1"))
     with manager_group(directory, count) as plain:
         group = IsolatedGroup(**{item.name: getattr(plain, item.name) for item in fields(plain)})
         try:

@@ -26,8 +26,10 @@ class Network:
         self._services: list[subprocess.Popen[bytes]] = []
         host("ip", "netns", "del", self.namespace, check=False)
         host("ip", "netns", "add", self.namespace)
+        # A bridge without an address of its own takes the lowest of its ports. Replacing a machine could then change
+        # the gateway's address, and cut off the other machines until their ARP entries expire.
         self._ip(
-            "link set lo up\nlink add br0 type bridge forward_delay 0\nlink set br0 up\n"
+            "link set lo up\nlink add br0 address 02:00:00:00:00:01 type bridge forward_delay 0\nlink set br0 up\n"
             f"addr add {GATEWAY}/24 dev br0\n"
         )
 
