@@ -57,7 +57,9 @@ def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime
         rollout = advance_node(rollout, active, cluster, seen.steps.get(active.uid, StepObservation()), now)
     if rollout.phase is RolloutPhase.ABORTING:
         return rollout if rollout.active else _end(rollout, RolloutPhase.ABORTED, seen, now)
-    if rollout.phase is RolloutPhase.STOPPED or (rollout.phase is RolloutPhase.PAUSED and not rollout.active):
+    # A paused rollout that only releases its nodes needs no gate, and keeps the message that explains the pause.
+    is_idle = all(active.step is NodeStep.FINISHING for active in rollout.active)
+    if rollout.phase is RolloutPhase.STOPPED or (rollout.phase is RolloutPhase.PAUSED and is_idle):
         return rollout
     if rollout.is_cleaning_up:
         return _end(rollout, RolloutPhase.COMPLETE, seen, now)

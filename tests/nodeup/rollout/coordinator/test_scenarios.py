@@ -317,6 +317,7 @@ def test_restored_rollout_releases_its_nodes_and_waits_for_the_operator() -> Non
 
     rollout = simulation.run()
     assert (rollout.phase, rollout.active) == (RolloutPhase.PAUSED, ())
+    assert "etcd was restored" in rollout.message
     assert simulation.agents.list_started(TaskKind.APPLY) == []
     simulation.change(resume)
     assert simulation.run().phase is RolloutPhase.COMPLETE
