@@ -7,9 +7,9 @@
 Heartbeats wait longer (see `deltas.buffer`). The buffer is also written when the manager stops or loses leadership.
 
 If the collector dies, only its buffer is lost, and etcd still has those changes until the next compaction (five minutes
-with Kubernetes). If they were compacted, or no chain exists yet, a new delta chain starts at the current revision. A
-chain cannot be restored until it has a full backup (see `deltas.base_backups`). If two collectors run at once, they
-write the same changes.
+with Kubernetes). If they were compacted, if etcd's history has forked from the chain (see `deltas._forks`), or if no
+chain exists yet, a new delta chain starts at the current revision. A chain cannot be restored until it has a full
+backup (see `deltas.base_backups`). If two collectors run at once, they write the same changes.
 """
 
 from __future__ import annotations
@@ -24,12 +24,14 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from agents.clock import Clock
-from agents.errors import AgentError, NotFoundError, TransientError
+from agents.errors import AccessError, AgentError, NotFoundError, TransientError, VerificationError
 from agents.stores.protocol import Store, generate_probe_name
 from etcdmanager.backups.listing import correct_timestamp
+from etcdmanager.backups.manifest import BackupManifest
 from etcdmanager.backups.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.control.store import CONTROL
+from etcdmanager.deltas._forks import differs_from_backup, differs_from_changes, read_last_changes, read_last_manifests
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
 from etcdmanager.deltas.buffer import FLUSH_BYTES as FLUSH_BYTES  # noqa: PLC0414 - a released name
 from etcdmanager.deltas.buffer import ChangeBuffer
@@ -86,6 +88,9 @@ class _WatchStart:
     #: The revision at which to start the watch if etcd has already compacted `revision`. It is the first revision after
     #: a full backup that is newer than all deltas, or 0 if there is no such backup.
     fallback_revision: int = 0
+    #: The end of the chain, with which etcd must agree.
+    last_changes: tuple[Change, ...] = ()
+    last_backups: tuple[BackupManifest, ...] = ()
 
 
 class DeltaCollector:
@@ -160,11 +165,17 @@ class DeltaCollector:
 
     async def _watch_with_fallback(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
         try:
-            await self._watch(client, start, version)
+            await self._verify_and_watch(client, start, version)
         except NotFoundError as error:
             if error.code != "etcd-compacted" or not start.fallback_revision:
                 raise
-            await self._watch(client, replace(start, revision=start.fallback_revision), version)
+            after_backup = replace(start, revision=start.fallback_revision, last_changes=())
+            await self._verify_and_watch(client, after_backup, version)
+
+    async def _verify_and_watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
+        if await _has_forked(client, start):
+            raise TransientError("etcd's history has forked from the chain", code="delta-torn")
+        await self._watch(client, start, version)
 
     async def _watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
         from etcdmanager.etcd.watch import watch_all
@@ -340,11 +351,23 @@ class DeltaCollector:
                 revision,
             )
             return self._start_new_chain(cluster_id, revision)
-        full = find_newest_base(self._backups, newest, until=revision)
+        full = find_newest_base(self._backups, newest)
         if full is not None and last < full.revision <= last + _MAX_CATCH_UP_REVISIONS:
-            return _WatchStart(lineage=newest, revision=last + 1, fallback_revision=full.revision + 1)
-        end = last if full is None else last_reachable_revision(spans, after=full.revision)
-        return _WatchStart(lineage=newest, revision=end + 1)
+            end, fallback = last, full.revision + 1
+        else:
+            end, fallback = last if full is None else last_reachable_revision(spans, after=full.revision), 0
+        try:
+            changes = read_last_changes(self._deltas, newest, spans) if end <= last else ()
+        except (AccessError, VerificationError) as error:
+            log.warning("cannot compare delta chain %s with etcd: %s; starting a new chain", newest, error)
+            return self._start_new_chain(cluster_id, revision)
+        # A backup takes longer to compare than a delta, so it is compared only if it covers more.
+        uncovered = last + 1 if changes else last
+        has_later_backup = full is not None and full.revision >= uncovered
+        manifests = read_last_manifests(self._backups, newest, revision=uncovered) if has_later_backup else ()
+        return _WatchStart(
+            lineage=newest, revision=end + 1, fallback_revision=fallback, last_changes=changes, last_backups=manifests
+        )
 
     def _choose_clock(self) -> Callable[[], datetime]:
         """Return the clock for timestamping changes: the local clock, or the store's clock if the two differ.
@@ -385,6 +408,16 @@ class DeltaCollector:
             lineage, DeltaSegment(cluster_id=cluster_id, first=revision, last=revision, changes=(), moments=moments)
         )
         return _WatchStart(lineage=lineage, revision=revision + 1)
+
+
+async def _has_forked(client: EtcdClient, start: _WatchStart) -> bool:
+    """Return whether etcd contradicts a delta or a backup to which the watch would add changes."""
+    if await differs_from_changes(client, start.last_changes):
+        return True
+    for backup in (backup for backup in start.last_backups if backup.revision >= start.revision - 1):
+        if await differs_from_backup(client, backup, await _read_linearized_status(client)):
+            return True
+    return False
 
 
 async def _read_linearized_status(client: EtcdClient) -> MemberStatus:

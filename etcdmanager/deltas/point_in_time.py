@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -129,7 +130,7 @@ class RestorePointFinder:
             if in_chain not in {None, lineage}:
                 continue
             try:
-                path = self._find_readable_path(revision, lineage, select_chain_backups(fulls, lineage, chains), spans)
+                path = self._find_path(revision, lineage, select_chain_backups(fulls, lineage, chains), spans)
             except NotFoundError as error:
                 if any(span.first <= revision <= span.last for span in spans):
                     # If an unreadable backup may belong to this chain, raise its error instead of trying an earlier
@@ -225,8 +226,34 @@ class RestorePointFinder:
                 code="time-not-covered",
                 hint=_format_nearest_hint(seen, revision),
             )
-        path = self._find_readable_path(revision, lineage, fulls, spans)
+        path = self._find_path(revision, lineage, fulls, spans)
         return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at)
+
+    def _find_path(
+        self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], spans: Sequence[RevisionSpan]
+    ) -> chain.RestorePath:
+        """Return the shortest readable restore path, avoiding full backups that may belong to another history.
+
+        After a volume is rolled back, a backup can be taken before the collector starts a new chain. Such a backup is
+        behind the deltas of its time. So is one from a lagging member, which is why it is used if there is no other.
+        """
+        path = self._find_readable_path(revision, lineage, fulls, spans)
+        if self._is_behind_deltas(path.full, lineage, spans):
+            with suppress(AccessError, NotFoundError):
+                return self._find_path(revision, lineage, [full for full in fulls if full != path.full], spans)
+        return path
+
+    def _is_behind_deltas(self, full: BaseBackup, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> bool:
+        """Return whether a later revision than the backup's had been observed before the backup was taken."""
+        following = chain.find_covering_spans(spans, after=full.revision, until=full.revision + 1) or ()
+        try:
+            return any(
+                moment.revision > full.revision and moment.at < full.taken_at
+                for segment in self._deltas.read_consecutive(lineage, following, select=select_no_keys)
+                for moment in segment.moments
+            )
+        except (AccessError, NotFoundError, VerificationError):
+            return False  # A restore that needs this delta reports the error.
 
     def _find_readable_path(
         self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], spans: Sequence[RevisionSpan]

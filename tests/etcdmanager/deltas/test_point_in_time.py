@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import shutil
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -20,6 +21,7 @@ import pytest
 from agents.clock import Clock, SystemClock
 from agents.errors import DeadlineError, NotFoundError, VerificationError
 from agents.stores.local import LocalStore
+from agents.stores.memory import MemoryStore
 from agents.stores.protocol import StoreEntry
 from etcdmanager.backups.keyspace import open_keyspace
 from etcdmanager.backups.store import BackupStore
@@ -28,11 +30,12 @@ from etcdmanager.backups.verify import download_and_verify
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.deltas import chain
+from etcdmanager.deltas._forks import differs_from_changes, read_last_changes
 from etcdmanager.deltas.chain import BaseBackup, DeltaChainId
 from etcdmanager.deltas.collect import DeltaCollector, DeltaCollectorStatus
 from etcdmanager.deltas.materialize import PointInTimeBackupBuilder, replay_deltas
 from etcdmanager.deltas.point_in_time import RestorePoint, RestorePointFinder
-from etcdmanager.deltas.segment import DeltaSegment
+from etcdmanager.deltas.segment import Change, DeltaSegment
 from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.etcd.client import CALL_TIMEOUT, EtcdClient
 from etcdmanager.etcd.responses import Alarm, KeyValue, MemberStatus, RaisedAlarm
@@ -436,6 +439,88 @@ def test_backup_while_delta_collector_is_down_splits_recovery_window_only_if_etc
             assert newest.last_revision == max(harness.history)
             assert len(others) == int(compacted)
             assert len(harness.asked) == 1
+
+    asyncio.run(main())
+
+
+@asynccontextmanager
+async def restarted_etcd(harness: DeltaHarness, directory: Path) -> AsyncIterator[None]:
+    with running_etcd(directory, version=VERSION) as etcd:
+        async with EtcdClient([etcd.url]) as harness.client:
+            yield
+
+
+async def write_keys(harness: DeltaHarness, value: bytes, times: int) -> int:
+    """Write `times` keys and return the revision."""
+    for number in range(times):
+        await harness.client.put(b"/registry/%d" % (times - number), value)
+    await harness.record_keyspace()
+    return (await harness.client.status()).revision
+
+
+@pytest.mark.parametrize(
+    "abandoned",
+    ["deltas", "deltas, then a late backup", "backup", "backup, then a late backup", "backup ahead of etcd"],
+)
+def test_histories_are_not_mixed_after_volume_is_rolled_back(abandoned: str, tmp_path: Path) -> None:
+    member, snapshot = tmp_path / "data", tmp_path / "volume-snapshot"
+
+    async def main() -> None:
+        async with running_harness(tmp_path) as harness, running_collector(harness.collector()) as collector:
+            await asyncio.sleep(1.1)  # Chains and backups are ordered by their names, which have whole seconds.
+            await harness.back_up()
+            await wait_until_written(collector, await write_keys(harness, b"shared", 6))
+        shutil.copytree(member, snapshot)
+        async with restarted_etcd(harness, tmp_path):
+            old = await write_keys(harness, b"abandoned", 6)
+            if abandoned.startswith("deltas"):
+                async with running_collector(harness.collector()) as collector:
+                    await wait_until_written(collector, old)
+            else:
+                await harness.back_up()
+        old_keys = harness.history[old]
+        shutil.rmtree(member)
+        snapshot.rename(member)
+        async with restarted_etcd(harness, tmp_path):
+            await asyncio.sleep(1.1)
+            await write_keys(harness, b"current", 3)  # The histories differ only in their values.
+            if abandoned.endswith("a late backup"):
+                await harness.back_up()
+            if abandoned != "backup ahead of etcd":
+                await write_keys(harness, b"current", 6)
+            async with running_collector(harness.collector()) as collector:
+                assert len(DeltaStore(harness.backups.store).list()) == 2
+                await asyncio.sleep(1.1)
+                await harness.back_up()
+                new = await write_keys(harness, b"latest", 4)
+                await wait_until_written(collector, new)
+
+        assert await harness.build_backup_and_read_keys(new) == harness.history[new]
+        if abandoned == "deltas, then a late backup":
+            assert await harness.build_backup_and_read_keys(old) == old_keys
+
+    asyncio.run(main())
+
+
+def test_fork_is_found_behind_an_identical_write_and_in_a_deletion_of_an_unknown_key(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with running_harness(tmp_path) as harness:
+            deltas = DeltaStore(MemoryStore())
+            for key in (b"a", b"b"):
+                await harness.client.put(key, b"1")
+            last = (await harness.client.status()).revision
+
+            async def differs_if_chain_has(change: Change, *, started: int) -> bool:
+                lineage = DeltaChainId(cluster_id=1, started_at=datetime.fromtimestamp(started, UTC))
+                for one in (change, Change(revision=last, key=b"b", value=b"1")):
+                    at = one.revision
+                    deltas.write(lineage, DeltaSegment(cluster_id=1, first=at, last=at, changes=(one,), moments=()))
+                changes = read_last_changes(deltas, lineage, deltas.list()[lineage])
+                return await differs_from_changes(harness.client, changes)
+
+            assert not await differs_if_chain_has(Change(revision=last - 1, key=b"a", value=b"1"), started=1)
+            assert await differs_if_chain_has(Change(revision=last - 1, key=b"a", value=b"2"), started=2)
+            assert await differs_if_chain_has(Change(revision=last - 1, key=b"unknown", value=None), started=3)
 
     asyncio.run(main())
 
