@@ -54,7 +54,7 @@ from etcdmanager.leader.reporting.recorder import HistoryRecorder
 from etcdmanager.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import BackupPolicy
-from etcdmanager.leader.version_sweeper import is_manager_document, sweep_old_versions
+from etcdmanager.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
 from etcdmanager.leadership.election import Election
 from etcdmanager.leadership.elector import ElectionSetup, PeerGroup
 from etcdmanager.leadership.lease_exchange import LeaseExchange
@@ -400,7 +400,7 @@ class Manager:
 
     def _open_backup_store(self) -> Store:
         store = open_backup_store(self._config.backup_store, environment=self._config.environment)
-        prune_on_overwrite(store.child(CONTROL), is_manager_document)
+        prune_on_overwrite(store.child(CONTROL), is_superseded_by_overwrite)
         return store
 
     def _create_election(
@@ -441,7 +441,7 @@ class Manager:
         control = open_backup_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
         ).child(CONTROL)
-        prune_on_overwrite(control, is_manager_document)
+        prune_on_overwrite(control, is_superseded_by_overwrite)
         return control
 
     def _create_store_check(self, store: Store, layout: MemberLayout) -> ConditionalWriteCheck:

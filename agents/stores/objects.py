@@ -23,7 +23,7 @@ import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -266,6 +266,7 @@ class ObjectStore:
                 lambda clients: obstore.put(
                     clients.get_single_attempt_client(), name, content, mode="create", use_multipart=False
                 ),
+                is_new=True,
             )
         except ImmutableObjectError as error:  # A service may apply its retention policy before the precondition.
             raise ConflictError(f"{self.url}/{key} already exists", code="store-conflict") from error
@@ -349,6 +350,17 @@ class ObjectStore:
         self.delete(key)
         self.expire_deleted([key])
 
+    def find_undoable_deletion(self, directory: str) -> datetime | None:
+        """See `agents.stores.old_versions.find_undoable_deletion`."""
+        if self._clients.open_bucket is None or self._clients.forget is None:
+            return None
+        from agents.stores.s3_versions import find_last_marker_time
+
+        try:
+            return find_last_marker_time(self._clients.open_bucket(), f"{self._get_full_key(directory)}/")
+        except (AccessError, SpecError):
+            return None
+
     def prune_on_overwrite(self, select: Callable[[str], bool]) -> None:
         """See `agents.stores.old_versions.prune_on_overwrite`."""
         if self._clients.open_bucket is not None:
@@ -398,11 +410,16 @@ class ObjectStore:
         )
 
     def _put(
-        self, key: str, send: Callable[[BucketClients], PutResult], pieces: ChunkIterator | None = None
+        self,
+        key: str,
+        send: Callable[[BucketClients], PutResult],
+        pieces: ChunkIterator | None = None,
+        *,
+        is_new: bool = False,
     ) -> PutResult:
-        """Send a write, and report it to the pruner."""
+        """Send a write, and report it to the pruner. A new blob replaces nothing: any earlier version was deleted."""
         pruner, name = self._clients.pruner, self._get_full_key(key)
-        previous = None if pruner is None else pruner.get_last_version(name)
+        previous = None if pruner is None or is_new else pruner.get_last_version(name)
         put_result = self._put_with_fallback(key, send, pieces)
         if pruner is not None:
             pruner.record_write(name, put_result["version"], previous=previous)

@@ -9,9 +9,11 @@ from __future__ import annotations
 import os.path
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from urllib.parse import quote
 
 from agents.errors import AccessError, NotFoundError, SpecError, TransientError
+from agents.stores.protocol import PROBE_PREFIX
 from agents.stores.s3_requests import S3BucketClient, parse_listing_xml
 
 _DELETE_PERMISSIONS = "s3:ListBucketVersions and s3:DeleteObjectVersion"
@@ -34,6 +36,8 @@ class _Version:
     id: str
     is_marker: bool
     is_current: bool
+    #: The listing's LastModified field, unparsed.
+    modified: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +87,23 @@ def delete_all_versions(bucket: S3BucketClient, names: Collection[str]) -> None:
         _delete_versions(bucket, [version for version in found if version.is_marker])
 
 
+def find_last_marker_time(bucket: S3BucketClient, prefix: str) -> datetime | None:
+    """Return the time of the newest delete marker that hides a version below `prefix`, or None if there is none.
+
+    If the listing is too long or has no valid times, return the current time, so that the caller keeps the versions.
+    """
+    page = _list_versions(bucket, prefix, "")
+    if page.continuation:
+        return datetime.now(UTC)
+    # After a lifecycle rule has expired the versions, their marker remains and hides nothing.
+    hidden = _find_hidden_names(page) & {version.name for version in page.versions if not version.is_marker}
+    markers = (version for version in page.versions if version.is_current and version.name in hidden)
+    try:
+        return max((datetime.fromisoformat(marker.modified).astimezone(UTC) for marker in markers), default=None)
+    except ValueError:
+        return datetime.now(UTC)
+
+
 def require_version(bucket: S3BucketClient, name: str, version: str) -> None:
     """Raise NotFoundError if a version of an object is gone, and SpecError if the service ignores version IDs."""
     try:
@@ -101,13 +122,18 @@ def delete_version(bucket: S3BucketClient, name: str, version: str) -> None:
 
 
 class S3VersionSweep:
-    """A repeatable pass that deletes the noncurrent versions of the objects whose full names `select` accepts."""
+    """A repeatable pass that deletes the noncurrent versions of the objects whose full names `select` accepts.
+
+    An object behind a delete marker keeps its versions, because a user may want it back. Only probes are exempt.
+    """
 
     def __init__(self, open_bucket: Callable[[], S3BucketClient], prefix: str, select: Callable[[str], bool]) -> None:
         self._open_bucket = open_bucket
         self._prefix = prefix
         self._select = select
         self._continuation = ""
+        #: The hidden objects that this pass has found. Their versions may continue on later pages.
+        self._hidden: set[str] = set()
 
     def sweep_page(self) -> bool:
         """Delete the old versions in one page of the listing. Return True if the pass has more pages.
@@ -116,13 +142,19 @@ class S3VersionSweep:
         """
         bucket, start, self._continuation = self._open_bucket(), self._continuation, ""
         page = _list_versions(bucket, self._prefix, start)
-        noncurrent, markers = _plan_sweep(page, self._select)
+        self._hidden = _find_hidden_names(page) | (self._hidden if start else set())
+        kept = {name for name in self._hidden if not name.rpartition("/")[2].startswith(PROBE_PREFIX)}
+        noncurrent, markers = _plan_sweep(page, lambda name: self._select(name) and name not in kept)
         _delete_versions(bucket, noncurrent)
         _delete_versions(bucket, markers)
         if page.continuation:
             # After a deletion, list from the same position, because the next position may name a deleted version.
             self._continuation = start if noncurrent or markers else page.continuation
         return bool(page.continuation)
+
+
+def _find_hidden_names(page: _Page) -> set[str]:
+    return {version.name for version in page.versions if version.is_current and version.is_marker}
 
 
 def _plan_sweep(page: _Page, select: Callable[[str], bool]) -> tuple[list[_Version], list[_Version]]:
@@ -152,6 +184,7 @@ def _list_versions(bucket: S3BucketClient, prefix: str, continuation: str) -> _P
             id=fields["VersionId"],
             is_marker=kind == "DeleteMarker",
             is_current=fields.get("IsLatest") != "false",
+            modified=fields.get("LastModified", ""),
         )
         for kind, fields in parts
         if kind in {"Version", "DeleteMarker"} and fields.get("Key") and fields.get("VersionId")

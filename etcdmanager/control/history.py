@@ -20,6 +20,7 @@ from datetime import UTC, datetime, timedelta
 from agents.codec.decode import decode
 from agents.codec.encode import encode
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError
+from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
 from etcdmanager.control.access_errors import raise_if_deletes_are_denied, raise_if_reads_are_denied
 from etcdmanager.control.protojson import parse_mapping
@@ -114,7 +115,7 @@ class ClusterHistory:
         for entry in self._store.list():
             if len(entry.key) == len(oldest) and entry.key[:4].isdigit() and entry.key < oldest:
                 try:
-                    self._store.delete(entry.key)
+                    delete_with_versions(self._store, entry.key)
                 except AccessError as error:
                     raise_if_deletes_are_denied(self._store, error)
                     log.warning("cannot delete the history for %s: %s", entry.key.removesuffix(_SUFFIX), error)

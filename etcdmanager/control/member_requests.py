@@ -14,11 +14,13 @@ contains the refusal.
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 
-from agents.errors import NotFoundError, none_on_error
+from agents.errors import AgentError, NotFoundError, none_on_error
+from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
 from etcdmanager.control.backup_name import require_valid_name
 from etcdmanager.control.doorbell import ring_doorbell
@@ -47,8 +49,8 @@ class MemberRequest:
     requested_by: str
     requested_at: datetime
     reason: str = ""
-    #: The time after which no leader starts the request. None if the request never expires, as in requests written by
-    #: older releases.
+    #: The time after which no leader starts the request. None in requests of the first release, for which the
+    #: leader chooses a deadline.
     not_after: datetime | None = None
 
 
@@ -73,15 +75,16 @@ class MemberRequestStore:
         self._store = control
 
     def submit(self, request: MemberRequest) -> None:
-        """Store a new request. Raise ConflictError if its ID has been used before."""
+        """Store a new request. Raise ConflictError if a request with its ID is open."""
         self._store.create(f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request.id)}.json", render_protojson(request))
         ring_doorbell(self._store)
 
     def write_response(self, answer: MemberResponse) -> None:
-        """Store the response to a request, which closes the request."""
-        self._store.write(
-            f"{MEMBER_REQUESTS_DIR}/{require_valid_name(answer.id)}{_RESPONSE_SUFFIX}", render_protojson(answer)
-        )
+        """Store the response to a request, and delete the request so that losing the response cannot reopen it."""
+        stem = f"{MEMBER_REQUESTS_DIR}/{require_valid_name(answer.id)}"
+        self._store.write(f"{stem}{_RESPONSE_SUFFIX}", render_protojson(answer))
+        with suppress(AgentError):  # The response has closed the request, and the leader's cleanup deletes both.
+            delete_with_versions(self._store, f"{stem}.json")
 
     def read_response(self, request_id: str) -> MemberResponse | None:
         """Return the response to a request, or None if there is no response yet."""

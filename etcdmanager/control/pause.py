@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 
 from agents.codec.decode import decode
 from agents.errors import NotFoundError, SpecError, none_on_error
+from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
 from etcdmanager.control.doorbell import ring_doorbell
 from etcdmanager.control.protojson import parse_mapping, render_protojson
@@ -58,7 +59,7 @@ class PauseFile:
 
     def delete(self) -> None:
         """End the pause by deleting its file. Do nothing if there is no pause."""
-        self._control.delete(PAUSE_KEY)
+        delete_with_versions(self._control, PAUSE_KEY)
         ring_doorbell(self._control)
 
 

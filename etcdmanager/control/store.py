@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Generic, TypeVar
 
 from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, VerificationError, none_on_error
+from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import PROBE_PREFIX, STORE_ARCHIVED, Store, StoreEntry
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
@@ -48,15 +49,10 @@ COMMAND_FILE = "_command.json"
 LOCK_KEY = "_lock.json"
 #: The key of the leader's status document (`status.publish`).
 STATUS_KEY = "_status.json"
-_REQUEST, _CLAIM, _PROGRESS, _RECEIPT, _FAILED = (
-    "_request.json",
-    "_claim.json",
-    "_progress.json",
-    "_receipt.json",
-    "_failed.json",
-)
+LEADER_KEY = "_leader.json"
+PROGRESS_FILE = "_progress.json"
+_REQUEST, _CLAIM, _RECEIPT, _FAILED = "_request.json", "_claim.json", "_receipt.json", "_failed.json"
 _FORMATION = "_formation.json"
-_LEADER = "_leader.json"
 _REQUESTS = "_requests"
 _INCARNATIONS, _REPLACED = "_incarnations", ".replaced"
 _RESPONSE_SUFFIX = ".done.json"
@@ -235,8 +231,8 @@ class ControlStore:
         )
 
     def delete_command(self, name: str) -> None:
-        """Remove a command from the queue. Its related documents are kept as history."""
-        self._store.delete(f"{require_valid_name(name)}/{COMMAND_FILE}")
+        """Remove a command with its versions, so that it cannot be undeleted. Its related documents are kept."""
+        delete_with_versions(self._store, f"{require_valid_name(name)}/{COMMAND_FILE}")
         self.ring_doorbell()
 
     # --- pending commands and requests
@@ -361,11 +357,11 @@ class ControlStore:
 
     def write_progress(self, name: str, progress: RestoreProgressReport) -> None:
         """Publish a restore's progress for commands that watch it."""
-        self._store.write(f"{require_valid_name(name)}/{_PROGRESS}", render_protojson(progress))
+        self._store.write(f"{require_valid_name(name)}/{PROGRESS_FILE}", render_protojson(progress))
 
     def read_progress(self, name: str) -> RestoreProgressReport | None:
         """Return a restore's latest progress report, or None if there is none yet."""
-        return self._read_optional(f"{require_valid_name(name)}/{_PROGRESS}", RestoreProgressReport)
+        return self._read_optional(f"{require_valid_name(name)}/{PROGRESS_FILE}", RestoreProgressReport)
 
     def finish_restore(self, receipt: RestoreReceipt) -> None:
         """Record that a restore succeeded, then remove its command from the queue. This is idempotent."""
@@ -471,18 +467,18 @@ class ControlStore:
 
     def delete_formation(self) -> None:
         """Delete `_formation.json`. Call this after the cluster-created marker has been written."""
-        self._store.delete(_FORMATION)
+        delete_with_versions(self._store, _FORMATION)
 
     # --- the leader's report ----------------------------------------------------------------------------------------
 
     def write_leader_report(self, report: LeaderReport) -> None:
         """Publish the cluster's state. The leader calls this periodically."""
-        self._store.write(_LEADER, render_protojson(report))
+        self._store.write(LEADER_KEY, render_protojson(report))
 
     def read_leader_report(self) -> LeaderReport | None:
         """Return the leader's last report, or None if it is missing or invalid. Callers must check its age."""
         bad: list[InvalidControlObject] = []
-        stored = self._read_or_skip(_LEADER, LeaderReport, bad)
+        stored = self._read_or_skip(LEADER_KEY, LeaderReport, bad)
         for item in bad:
             log.warning("cluster status unknown: cannot read leader report %s: %s", item.key, item.reason)
         return stored.document if stored is not None else None
@@ -530,8 +526,8 @@ class ControlStore:
             if entry.key.startswith(PROBE_PREFIX) and entry.modified < answered_before:
                 self._store.delete(entry.key)
             elif entry.key.endswith(_RESPONSE_SUFFIX) and entry.modified < answered_before:
-                self._store.delete(entry.key.removesuffix(_RESPONSE_SUFFIX) + ".json")
-                self._store.delete(entry.key)
+                delete_with_versions(self._store, entry.key.removesuffix(_RESPONSE_SUFFIX) + ".json")
+                delete_with_versions(self._store, entry.key)
 
     # --- reading ---------------------------------------------------------------------------------------------------
 

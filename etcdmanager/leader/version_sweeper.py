@@ -1,7 +1,7 @@
-"""Delete the old versions of the managers' own control documents from a versioned bucket.
+"""Delete the old versions of the frequently rewritten control documents from a versioned bucket.
 
 A manager deletes the previous version whenever it overwrites its own write. The leader sweeps up the rest: versions
-that commands, earlier leaders and older releases left behind, and deleted documents such as probes.
+that commands, earlier leaders and older releases left behind, and deleted probes.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from datetime import timedelta
 
 from agents.errors import AgentError, TransientError
 from agents.stores.old_versions import create_version_sweep
-from agents.stores.protocol import Store
-from etcdmanager.control.store import COMMAND_FILE
+from agents.stores.protocol import PROBE_PREFIX, Store
+from etcdmanager.control.doorbell import DOORBELL_KEY
+from etcdmanager.control.store import LEADER_KEY, LOCK_KEY, PROGRESS_FILE, STATUS_KEY
+from etcdmanager.control.unhealthy import UNHEALTHY_KEY
 
 log = logging.getLogger(__name__)
 
@@ -25,16 +27,25 @@ _INITIAL_DELAY = timedelta(minutes=5)
 _PAGE_INTERVAL = timedelta(seconds=30)
 #: Delay between passes. A pass over a clean directory is one listing.
 _PASS_INTERVAL = timedelta(hours=1)
+#: The files that describe only the present, so that each write makes the earlier versions worthless.
+_REWRITTEN_FILES = frozenset({LOCK_KEY, STATUS_KEY, LEADER_KEY, DOORBELL_KEY, UNHEALTHY_KEY, PROGRESS_FILE})
 
 
 def is_manager_document(key: str) -> bool:
     """Return whether a key in the control directory names a document whose old versions have no value.
 
-    The documents that upstream defines (the cluster spec, the created marker and restore commands) keep their history,
-    and so does any file that an operator has put there under a name without a leading underscore.
+    All other documents keep their versions. Most of them record that something has happened and must not happen again.
     """
     name = key.rpartition("/")[2]
-    return name != COMMAND_FILE and (key.startswith("_") or name.startswith("_"))
+    return name in _REWRITTEN_FILES or name.startswith(PROBE_PREFIX)
+
+
+def is_superseded_by_overwrite(key: str) -> bool:
+    """Return whether a manager that overwrites its own version of a control document may delete that version.
+
+    This includes the history, because an append keeps all lines of the version that it replaces.
+    """
+    return is_manager_document(key) or key.startswith("_history/")
 
 
 async def sweep_old_versions(control: Store, *, is_leader: Callable[[], bool]) -> None:

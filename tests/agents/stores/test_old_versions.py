@@ -11,11 +11,11 @@ import pytest
 
 from agents.errors import AccessError, TransientError
 from agents.stores.old_versions import create_version_sweep, expire_deleted, prune_on_overwrite
-from agents.stores.url import open_store
+from agents.stores.url import iter_previous_versions, open_store
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.segment import DeltaSegment
 from etcdmanager.deltas.store import DeltaStore
-from etcdmanager.leader.version_sweeper import is_manager_document
+from etcdmanager.leader.version_sweeper import is_manager_document, is_superseded_by_overwrite
 from tests.agents.stores.test_s3 import enable_versioning, error_document, list_version_keys, open_s3_store
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.s3 import s3_server
@@ -83,30 +83,46 @@ def test_pruning_neither_delays_writes_nor_persists_if_service_refuses(
     assert caplog.text.count("cannot delete the previous version") == 1
 
 
-def test_sweep_keeps_current_versions_and_history_of_upstream_documents() -> None:
+def test_history_that_was_deleted_survives_the_next_event_of_that_day() -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        control, key = open_store(server.url, environment=server.environment), "_history/2026-01-01.jsonl"
+        prune_on_overwrite(control, is_superseded_by_overwrite)
+        control.replace_if_unchanged(key, b"1 2", control.create(key, b"1"))
+        control.delete(key)
+        control.create(key, b"3")
+        wait_for_pruner()
+
+        assert list(iter_previous_versions(f"{server.url}/{key}", environment=server.environment)) == [b"1 2"]
+
+
+def test_sweep_deletes_only_superseded_versions_of_rewritten_documents_and_deleted_probes() -> None:
     with s3_server() as server:
         enable_versioning(server)
         control = open_store(f"{server.url}/a b/control", environment=server.environment)
         for number in range(25):
             control.write("_lock.json", b"%d" % number)
-        for key in ("etcd-cluster-spec", "t/_command.json", "t/_claim.json", "_probe-<&>") * 2:
+        for key in ("etcd-cluster-spec", "t/_command.json", "t/_claim.json", "_status.json", "_probe-<&>") * 2:
             control.write(key, b"1")
-        control.delete("t/_claim.json")
+        for key in ("t/_claim.json", "_status.json", "_probe-<&>"):
+            control.delete(key)
         sweep = create_version_sweep(control, is_manager_document)
 
         assert sweep is not None
         assert not sweep.sweep_page()
         assert control.read("_lock.json") == b"24"
         counts = Counter(key.rpartition("/")[2].partition("-")[0] for key in list_version_keys(server))
-        assert counts == {"_lock.json": 1, "_probe": 1, "etcd": 2, "_command.json": 2}
+        assert counts == {"_lock.json": 1, "etcd": 2, "_command.json": 2, "_claim.json": 3, "_status.json": 3}
 
 
 def test_sweep_pages_past_other_objects_and_keeps_marker_that_may_hide_versions() -> None:
     pages = iter(
         [
             format_listing(("Version", "0", "kept", False), following="0"),
-            format_listing(("DeleteMarker", "_a", "m", True), ("Version", "_a", "v2", False), following="_a"),
-            format_listing(("DeleteMarker", "_a", "m", True), ("Version", "_a", "v1", False)),
+            format_listing(
+                ("DeleteMarker", "_probe-a", "m", True), ("Version", "_probe-a", "v2", False), following="_probe-a"
+            ),
+            format_listing(("DeleteMarker", "_probe-a", "m", True), ("Version", "_probe-a", "v1", False)),
         ]
     )
     with http_server(lambda request: next(pages) if request.method == "GET" else FakeResponse()) as server:
@@ -118,8 +134,25 @@ def test_sweep_pages_past_other_objects_and_keeps_marker_that_may_hide_versions(
     assert ["key-marker=0&" in r.path for r in server.requests if r.method == "GET"] == [False, True, True]
 
 
+def test_sweep_keeps_versions_of_hidden_document_that_continue_on_the_next_page() -> None:
+    pages = iter(
+        [
+            format_listing(("DeleteMarker", "_lock.json", "m", True), following="_lock.json"),
+            format_listing(("Version", "_lock.json", "v1", False)),
+        ]
+    )
+    with http_server(lambda _: next(pages)) as server:
+        sweep = create_version_sweep(open_s3_store(server), is_manager_document)
+        assert sweep is not None
+        assert [sweep.sweep_page() for _ in range(2)] == [True, False]
+
+    assert [request.method for request in server.requests] == ["GET", "GET"]
+
+
 def test_sweep_keeps_delete_marker_if_bulk_deletion_reports_a_locked_version() -> None:
-    listing = format_listing(("DeleteMarker", "_a", "m", True), *(("Version", "_a", f"v{n}", False) for n in range(30)))
+    listing = format_listing(
+        ("DeleteMarker", "_probe-a", "m", True), *(("Version", "_probe-a", f"v{n}", False) for n in range(30))
+    )
     locked = FakeResponse(body=b"<DeleteResult><Error><Key>_a</Key><Code>AccessDenied</Code></Error></DeleteResult>")
     with http_server(lambda request: listing if request.method == "GET" else locked) as server:
         sweep = create_version_sweep(open_s3_store(server), is_manager_document)
