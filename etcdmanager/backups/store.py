@@ -1,8 +1,10 @@
 """Add, pin and delete the backups in a backup store. `reader` has the methods that only read.
 
 A backup exists once its metadata exists. Data without metadata is an orphan left by an interrupted backup. Orphans are
-never listed and are deleted after a day. The control store in `control/` is managed elsewhere. All methods block, like
-those of `Store`.
+never listed and are deleted after a day. In a versioned bucket, a backup with a file behind a delete marker may still
+be undeleted, so it is not an orphan and its versions are never destroyed.
+
+The control store in `control/` is managed elsewhere. All methods block, like those of `Store`.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from agents.errors import (
     SpecError,
     TransientError,
 )
+from agents.stores.old_versions import delete_with_versions, find_undoable_deletion
 from agents.stores.protocol import ImmutableObjectError, Store
 from etcdmanager.backups.encryption import KeySource, no_keys
 from etcdmanager.backups.listing import MAX_CLOCK_SKEW, group_by_directory
@@ -37,6 +40,9 @@ ORPHAN_AFTER = timedelta(days=1)
 #: After a backup fails to be deleted, retention skips it for this long. Otherwise undeletable (locked) backups would
 #: fill every batch of deletions.
 _RETRY_DELETE_AFTER = timedelta(days=1)
+#: Time for which retention leaves a backup alone after one of its files was hidden, because that file may be its pin.
+#: The time is limited because `unpin` also leaves a hidden pin, in releases up to 0.3.0 and under S3 Object Lock.
+_UNDELETE_PERIOD = timedelta(days=7)
 #: The number of most recent verified backups that are protected from deletion (safety rule S6).
 _LAST_VERIFIED = 3
 #: Number of manifests to read concurrently. They are small objects, and a bucket returns each in about 20 ms.
@@ -93,7 +99,7 @@ class BackupStore(BackupReader):
 
     def unpin(self, name: str) -> None:
         """Remove the pin of a backup, so that the retention policy applies again."""
-        self.store.delete(f"{require_valid_name(name)}/{KEEP}")
+        delete_with_versions(self.store, f"{require_valid_name(name)}/{KEEP}")
 
     def delete(self, name: str) -> None:
         """Delete a backup, removing the metadata first so that a partially deleted backup is never listed.
@@ -135,17 +141,29 @@ class BackupStore(BackupReader):
     def _discard_unless_pinned(self, name: str, now: datetime) -> bool:
         if self.discard_orphan(name):
             return True
+        if not self.store.exists(f"{require_valid_name(name)}/{META}"):
+            return False
         if self.store.exists(f"{require_valid_name(name)}/{KEEP}") and self._is_pinned(name, now):
+            return False
+        hidden_at = find_undoable_deletion(self.store, name)
+        if hidden_at is not None and now - hidden_at < _UNDELETE_PERIOD:
+            log.info("keeping expired backup %s for now: one of its files was deleted and may be undeleted", name)
+            self._undeletable[name] = now
             return False
         self.discard(name)
         log.info("deleted backup %s in %s: expired under the retention policy", name, self.url)
         return True
 
     def discard(self, name: str) -> None:
-        """Delete all objects of a backup without safety checks, for example after an interrupted backup."""
-        entries = self.store.list(require_valid_name(name))
-        for entry in sorted(entries, key=lambda entry: not entry.key.endswith(f"/{META}")):
-            self.store.expire(entry.key)
+        """Delete all objects of a backup without safety checks, for example after an interrupted backup.
+
+        If one of its files is hidden, the versions are kept. That file may be the pin, or the proof of a verification.
+        """
+        keys = [entry.key for entry in self.store.list(require_valid_name(name))]
+        remove = self.store.delete if find_undoable_deletion(self.store, name) else self.store.expire
+        # Without the metadata and the pin, whatever an interruption leaves behind is an orphan.
+        for key in sorted(keys, key=lambda key: (key != f"{name}/{META}", key != f"{name}/{KEEP}")):
+            remove(key)
 
     def require_not_last_verified(self, name: str) -> None:
         """Raise RefusedError if `name` is one of the last verified backups, or is unreadable and may be one of them."""
@@ -194,8 +212,8 @@ class BackupStore(BackupReader):
         """Return the names of interrupted backups (data without metadata) that are over a day old, oldest first.
 
         Ages are measured against the most recent write in the store, so a wrong local clock cannot make a backup in
-        progress look like an orphan. Directories that contain unknown files, or whose names are not backup names, are
-        ignored.
+        progress look like an orphan. Directories that contain a pin, unknown files or hidden files, or whose names are
+        not backup names, are ignored.
         """
         entries = self.store.list()
         newest = max((entry.modified for entry in entries), default=datetime.min.replace(tzinfo=UTC))
@@ -205,13 +223,13 @@ class BackupStore(BackupReader):
             if BackupName.parse(name) is not None
             and _is_orphan(files)
             and newest - max(f.modified for f in files.values()) > ORPHAN_AFTER
-            if not self._is_deletion_postponed(name, newest)
+            if not self._is_deletion_postponed(name, newest) and not find_undoable_deletion(self.store, name)
         )
 
     def discard_orphan(self, name: str) -> bool:
         """Delete an orphan that `find_orphans` returned. Return False and do nothing if it is no longer an orphan."""
         files = {entry.key.rpartition("/")[2]: entry for entry in self.store.list(require_valid_name(name))}
-        if not _is_orphan(files):
+        if not _is_orphan(files) or find_undoable_deletion(self.store, name):
             return False
         self.discard(name)
         log.info(
@@ -268,4 +286,4 @@ def verify_stored_snapshot(
 
 def _is_orphan(files: Collection[str]) -> bool:
     """Return whether these are the files of a backup that was interrupted before its metadata was written."""
-    return bool(files) and set(files) <= {SNAPSHOT, MANIFEST, KEEP}
+    return bool(files) and set(files) <= {SNAPSHOT, MANIFEST}

@@ -72,7 +72,8 @@ def compact_deltas(
         expired = [span for span in find_superseded_spans(spans, before=before) if span in old]
         small = [item for item in stored if item.span not in expired and now - item.modified > MERGE_AFTER]
         try:
-            deltas.delete(lineage, expired)
+            # A chain without full backups needs its deltas again if a user undeletes the backups.
+            deltas.delete(lineage, expired, keep_versions=not chain_bases)
             deleted += len(expired)
             finished = _finish_merges(deltas, lineage, [item.span for item in stored if item.span not in expired])
             merged += len(finished)

@@ -151,8 +151,8 @@ class DeltaStore:
             key = _object_key(lineage, RevisionSpan(first=segment.first, last=segment.last))
             self._store.create(key, b"".join(encrypt_stream([content], keys[0])) if keys else content)
 
-    def delete(self, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> None:
-        """Delete deltas and their object versions, logging and skipping any that cannot be deleted.
+    def delete(self, lineage: DeltaChainId, spans: Sequence[RevisionSpan], *, keep_versions: bool = False) -> None:
+        """Delete deltas and by default their object versions, logging and skipping any that cannot be deleted.
 
         Raises:
             AccessError: If the store denies all deletions.
@@ -176,7 +176,8 @@ class DeltaStore:
                 )
             else:
                 deleted.append(key)
-        expire_deleted(self._store, deleted)
+        if not keep_versions:
+            expire_deleted(self._store, deleted)
 
     def merge(self, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> RevisionSpan:
         """Replace several consecutive deltas with one merged delta.
