@@ -67,6 +67,7 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore_claim.stop_outdated_go_members,
     restore_abort.abandon_superseded,
     restore_refusals.reject_expired,
+    restore_refusals.reject_stale,
     restore_refusals.reject_unknown_backup,
     restore_refusals.reject_without_spec,
     restore_refusals.reject_partial_restore,

@@ -34,6 +34,7 @@ from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
 from etcdmanager.control.replaced_data import ReplacedData
 from etcdmanager.control.restore_command import RestoreCommand
+from etcdmanager.control.restore_token import generate_restore_token
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.hashes import fetch_comparable_hashes
 from etcdmanager.etcd.inherited_alarms import disarm_inherited_alarms, verify_writable
@@ -44,7 +45,6 @@ from etcdmanager.leader.execution.member_calls import (
     ActionContext,
     MemberCalls,
     complete_backup_requests,
-    generate_cluster_token,
 )
 from etcdmanager.leader.reporting.restore_progress import RestoreProgressReporter
 from etcdmanager.peering import messages as m
@@ -164,7 +164,7 @@ class RestoreExecutor:
             backup=command.backup,
             holder=self._dependencies.me,
             epoch=order.view.epoch,
-            token=generate_cluster_token(),
+            token=generate_restore_token(command),
             members=action.members,
             claimed_at=self._now(),
             bump=bump,

@@ -22,6 +22,7 @@ from etcdmanager.leader.rules.membership import (
     plan_member_removal,
 )
 from etcdmanager.leader.rules.quarantine import is_raft_leader
+from etcdmanager.leader.rules.restore_refusals import STALE_AFTER
 from etcdmanager.leader.rules.space import plan_defragmentation
 from etcdmanager.leader.state.view import Running
 
@@ -46,9 +47,10 @@ def _reject_if_expired(view: Running, request: MemberRequest, result: RuleResult
 
     The requester has stopped waiting by then, and the cluster may have changed since the request was made.
     """
-    if request.not_after is None or view.seen.now <= request.not_after or isinstance(result, AnswerMemberRequest):
+    deadline = request.not_after or request.requested_at + STALE_AFTER
+    if view.seen.now <= deadline or isinstance(result, AnswerMemberRequest):
         return result
-    limit, now = (f"{moment:%Y-%m-%dT%H:%M:%SZ}" for moment in (request.not_after, view.seen.now))
+    limit, now = (f"{moment:%Y-%m-%dT%H:%M:%SZ}" for moment in (deadline, view.seen.now))
     text = f"the request expired at {limit} and the leader's clock shows {now}; no further steps will be started for it"
     return AnswerMemberRequest(request=request, code="request-expired", text=text)
 

@@ -6,6 +6,10 @@ A restore starts when the leader claims its command. The later steps, and a diag
 
 from __future__ import annotations
 
+from datetime import timedelta
+
+from agents.values.timestamps import format_timestamp
+from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.leader.actions import RejectCommand, RuleResult
 from etcdmanager.leader.rules.lifecycle import find_peers_lacking_version
 from etcdmanager.leader.state.view import DataDirState, ObservedPeer, Restoring
@@ -18,6 +22,10 @@ DISCARD_NEWER_HINT = "nothing was changed; to accept the loss of the newer data,
 #: restore fails.
 MAX_ATTEMPTS = 4
 
+#: Age at which a command without a deadline may no longer be what its requester wants. A leader normally starts a
+#: command within a minute. The rest allows for machines that boot and for a wrong clock on the operator's machine.
+STALE_AFTER = timedelta(hours=1)
+
 
 def reject_expired(view: Restoring) -> RuleResult:
     """Reject a command that was not started before its deadline.
@@ -29,6 +37,32 @@ def reject_expired(view: Restoring) -> RuleResult:
         return None
     reason = f"the restore had to start by {limit:%Y-%m-%dT%H:%M:%SZ} and has expired"
     return _reject_if_unclaimed(view, "restore-expired", reason, "queue the restore again if it is still needed")
+
+
+def reject_stale(view: Restoring) -> RuleResult:
+    """Reject an old command without a deadline, if a member may have newer data than the backup (safety rule S3).
+
+    Upstream's tools queue such commands. An old one may have been undeleted or copied from another store, and its
+    requester cannot have known the data that was written since.
+    """
+    queued_at = view.command.queued_at
+    # A command without a timestamp is dated at the Unix epoch, and its age is unknown.
+    if view.queued.not_after is not None or not queued_at.timestamp() or view.seen.now - queued_at <= STALE_AFTER:
+        return None
+    end, newest = BackupPosition(revision=0), view.seen.maintenance.backups.newest
+    if newest is not None and newest.name == view.command.backup:
+        end = BackupPosition(revision=newest.revision, cluster_id=newest.cluster_id)
+    holders = [
+        p.id
+        for p in view.seen.configured_peers
+        if p.etcd is not None and end.may_lack_data(revision=p.etcd.revision, cluster_id=p.etcd.cluster_id)
+    ]
+    if not (holders := sorted(holders) or _find_unverifiable_peers(view)):
+        return None
+    reason = f"the restore was queued at {format_timestamp(queued_at)}, and {', '.join(holders)} may have newer data"
+    return _reject_if_unclaimed(
+        view, "S3-newer-data", reason, "nothing was changed; queue the restore again if it is still needed"
+    )
 
 
 def reject_unknown_backup(view: Restoring) -> RuleResult:
@@ -68,7 +102,7 @@ def reject_newer_data(view: Restoring) -> RuleResult:
     """Reject a restore that would discard newer live data without the operator's consent (safety rule S3).
 
     The CLI made the same check against the leader's last report, whereas this rule uses the members' current state.
-    Commands queued by upstream's tools are not checked, because those tools never request consent.
+    Upstream's tools never request consent, so only `reject_stale` checks their commands.
     """
     newer = describe_newer_data(view) or _describe_unverifiable_data(view)
     return _reject_if_unclaimed(view, "S3-newer-data", newer, DISCARD_NEWER_HINT) if newer else None
@@ -102,6 +136,7 @@ def find_rejection(view: Restoring) -> RuleResult:
     """Return the rejection that currently applies to a restore, or None if it would start or wait."""
     rules = (
         reject_expired,
+        reject_stale,
         reject_unknown_backup,
         reject_without_spec,
         reject_partial_restore,
@@ -149,14 +184,14 @@ def describe_newer_data(view: Restoring) -> str:
 
 
 def _describe_unverifiable_data(view: Restoring) -> str:
-    """Describe the peers that may have newer data but whose revision is unknown.
-
-    Return "" if there is a raft leader, because its data is the newest.
-    """
-    if view.queued.keep_beyond is None or any(
-        p.etcd is not None and p.etcd.leader_id for p in view.seen.configured_peers
-    ):
-        return ""
-    states_with_data = {DataDirState.CLUSTER, DataDirState.DAMAGED}
-    unresponsive = sorted(p.id for p in view.seen.peers if p.etcd is None and p.holds in states_with_data)
+    """Describe the peers that may have newer data, or return "" if there are none or the loss was accepted."""
+    unresponsive = _find_unverifiable_peers(view) if view.queued.keep_beyond is not None else []
     return f"{', '.join(unresponsive)} may have newer data, but etcd does not respond there" if unresponsive else ""
+
+
+def _find_unverifiable_peers(view: Restoring) -> list[str]:
+    """Return the peers with data of an unknown revision, or none if there is a raft leader, whose data is newest."""
+    if any(p.etcd is not None and p.etcd.leader_id for p in view.seen.configured_peers):
+        return []
+    states_with_data = {DataDirState.CLUSTER, DataDirState.DAMAGED}
+    return sorted(p.id for p in view.seen.peers if p.etcd is None and p.holds in states_with_data)

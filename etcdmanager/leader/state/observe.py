@@ -18,12 +18,13 @@ from agents.errors import AgentError
 from agents.values.versions import Version
 from etcdmanager.backups.retention import RetentionPolicy
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.control.store import ControlStoreView
+from etcdmanager.control.store import ControlStoreView, QueuedCommand
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
 from etcdmanager.leader.dependencies import LeaderDependencies
 from etcdmanager.leader.rules.versions import get_minor_version_if_upgrading
 from etcdmanager.leader.rules.versions_path import try_parse_version
+from etcdmanager.leader.state._executed_commands import was_executed
 from etcdmanager.leader.state.backup_stats import find_latest_backups
 from etcdmanager.leader.state.control_reader import ControlReader
 from etcdmanager.leader.state.maintenance import DEFAULT_MAINTENANCE, MaintenancePolicy
@@ -115,11 +116,8 @@ class ClusterObserver:
         if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
             memory.invalidate_backup_listing()
         (peers, absent), control, documents = described, stored.control, stored.documents
-        control = replace(
-            control,
-            commands=tuple(q for q in control.commands if not q.is_finished or q.command.name not in memory.answered),
-        )
         peers = tuple(mark_if_replaced(peer, control.replaced) for peer in peers)
+        control = replace(control, commands=_select_pending_commands(control, peers, handled=memory.answered))
         members = await self._read_member_list(peers)
         if members is not None:
             serving = [p.etcd.member_id for p in peers if p.is_serving and p.etcd is not None]
@@ -445,6 +443,16 @@ def _describe_member_problem(described: MemberDescription) -> str:
 def _parse_versions(texts: tuple[str, ...]) -> tuple[Version, ...]:
     """Parse and sort the versions. Invalid ones are skipped, because a spec cannot require them."""
     return tuple(sorted({version for text in texts if (version := try_parse_version(text)) is not None}))
+
+
+def _select_pending_commands(
+    control: ControlStoreView, peers: Sequence[ObservedPeer], *, handled: Collection[str]
+) -> tuple[QueuedCommand, ...]:
+    """Return the commands to execute or to delete. `handled` names those that this leader has tried to delete."""
+    configured = tuple(peer for peer in peers if peer.holds is DataDirState.CLUSTER)
+    token = find_majority_token(configured) if configured else ""
+    commands = (replace(q, receipt=q.receipt or was_executed(q, control, live_token=token)) for q in control.commands)
+    return tuple(q for q in commands if not q.is_finished or q.command.name not in handled)
 
 
 def _build_restore_queue(control: ControlStoreView) -> tuple[QueuedRestore, ...]:

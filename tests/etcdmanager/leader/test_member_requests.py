@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from etcdmanager.control.member_requests import MemberOperation, MemberRequest
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.rules.membership import remove_lost_member
@@ -82,10 +84,11 @@ def test_unstarted_voter_can_be_addressed_by_peer_name_in_replace_request() -> N
     assert "is not in etcd's member list" not in response.text
 
 
-def test_expired_replace_request_is_not_executed() -> None:
+@pytest.mark.parametrize("within", [timedelta(minutes=5), None])
+def test_expired_replace_request_is_not_executed(within: timedelta | None) -> None:
     world = running_world()
     world.disks["etcd-d"] = PeerModel(id="etcd-d")
-    queue_member_request(world, MemberOperation.REPLACE, "etcd-b", within=timedelta(minutes=5))
+    queue_member_request(world, MemberOperation.REPLACE, "etcd-b", within=within)
     world.now += timedelta(days=2)
     for _ in range(30):
         world.run_round()
