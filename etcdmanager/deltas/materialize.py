@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.clock import Clock
-from agents.errors import ConflictError, NotFoundError, VerificationError
+from agents.errors import NotFoundError, VerificationError
 from etcdmanager.backups.manifest import POINT_IN_TIME
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
 from etcdmanager.backups.scratch_etcd import run_etcd_from_backup
@@ -23,6 +22,7 @@ from etcdmanager.backups.store import BackupStore
 from etcdmanager.backups.take import BackupParameters, BackupTaker
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.deltas import chain
+from etcdmanager.deltas._replay_leases import ReplayLeases
 from etcdmanager.deltas.point_in_time import RestorePoint
 from etcdmanager.deltas.segment import Change, DeltaSegment, iter_transactions
 from etcdmanager.deltas.store import DeltaStore
@@ -33,14 +33,6 @@ if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
 
 
-#: TTL for a lease that expired before the collector could read its TTL. Its keys were deleted soon afterwards.
-_UNKNOWN_TTL_SECONDS = 60
-#: Keep-alive interval that stops leases from expiring during a replay. The shortest Kubernetes lease lasts 15 s.
-_KEEP_ALIVE_INTERVAL = timedelta(seconds=3)
-#: During a replay, leases with at most this TTL are renewed at every keep-alive interval. Longer leases are renewed at
-#: every tenth interval.
-_SHORT_TTL_SECONDS = 60
-_LONG_LEASE_ROUNDS = 10
 #: Flags for the scratch etcd. A replayed transaction may exceed the normal request limits, and the data does not need
 #: to be durable.
 SCRATCH_ARGUMENTS = ("--max-txn-ops=1000000", f"--max-request-bytes={256 << 20}", "--unsafe-no-fsync")
@@ -100,10 +92,10 @@ class PointInTimeBackupBuilder:
             arguments=SCRATCH_ARGUMENTS,
             report=report_progress,
         )
-        async with restoring as client:
-            await replay_deltas(
-                client, path, self._deltas.read_consecutive(path.lineage, path.spans), report=report_progress
-            )
+        # No lease may expire until the snapshot is taken.
+        async with restoring as client, ReplayLeases(client) as leases:
+            segments = self._deltas.read_consecutive(path.lineage, path.spans)
+            await _replay(client, leases, path, segments, report_progress)
             taker = BackupTaker(scratch=self._scratch, clock=self._clock, by=self._by)
             return await taker.take(client, self._backups, order, report=report_progress)
 
@@ -118,6 +110,17 @@ async def replay_deltas(
     Raises:
         VerificationError: If etcd starts or ends at a different revision.
     """
+    async with ReplayLeases(client) as leases:
+        await _replay(client, leases, path, segments, report)
+
+
+async def _replay(
+    client: EtcdClient,
+    leases: ReplayLeases,
+    path: chain.RestorePath,
+    segments: Iterable[DeltaSegment],
+    report: ProgressCallback,
+) -> None:
     start_revision = (await client.status()).revision
     if start_revision != path.full.revision:
         raise VerificationError(
@@ -127,27 +130,19 @@ async def replay_deltas(
             ),
             code="backup-differs",
         )
-    leases = _ReplayLeases(client)
-    await leases.load_existing()
-    keep_alive_task = asyncio.create_task(leases.keep_all_alive())
-    try:
-        at, remaining = path.full.revision, iter(segments)
-        # Use a thread, so that leases are kept alive while a large delta is downloaded and decoded.
-        while (segment := await asyncio.to_thread(next, remaining, None)) is not None:
-            await leases.grant_segment_leases(segment)
-            for revision, changes in iter_transactions(segment.changes, after=at, until=path.revision):
-                await _apply_revision(client, revision, changes, leases)
-            at = min(segment.last, path.revision)
-            report(
-                OperationProgress(
-                    stage="replay", done_bytes=at - path.full.revision, total_bytes=path.revision - path.full.revision
-                )
+    at, remaining = path.full.revision, iter(segments)
+    # Use a thread, so that leases are kept alive while a large delta is downloaded and decoded.
+    while (segment := await asyncio.to_thread(next, remaining, None)) is not None:
+        leases.record_ttls(segment.leases)
+        for revision, changes in iter_transactions(segment.changes, after=at, until=path.revision):
+            await _apply_revision(client, revision, changes, leases)
+            await leases.revoke_unused(changes)
+        at = min(segment.last, path.revision)
+        report(
+            OperationProgress(
+                stage="replay", done_bytes=at - path.full.revision, total_bytes=path.revision - path.full.revision
             )
-            if keep_alive_task.done():
-                keep_alive_task.result()
-    finally:
-        keep_alive_task.cancel()
-        await asyncio.wait({keep_alive_task})
+        )
     reached = (await client.status()).revision
     if reached != path.revision:
         raise VerificationError(
@@ -155,7 +150,7 @@ async def replay_deltas(
         )
 
 
-async def _apply_revision(client: EtcdClient, revision: int, changes: Sequence[Change], leases: _ReplayLeases) -> None:
+async def _apply_revision(client: EtcdClient, revision: int, changes: Sequence[Change], leases: ReplayLeases) -> None:
     puts = [
         KeyValue(
             key=c.key,
@@ -176,46 +171,3 @@ async def _apply_revision(client: EtcdClient, revision: int, changes: Sequence[C
         raise VerificationError(
             f"replaying the changes of revision {revision} ({keys}) produced revision {reached}", code="delta-differs"
         )
-
-
-class _ReplayLeases:
-    """The leases in the scratch etcd, which come from the full backup and from the deltas."""
-
-    def __init__(self, client: EtcdClient) -> None:
-        self._client = client
-        self._ttl: dict[int, int] = {}
-
-    async def load_existing(self) -> None:
-        """Read the TTLs of the leases that were restored from the full backup."""
-        for lease in await self._client.leases(deadline=timedelta(seconds=30)):
-            self._ttl[lease] = (await self._client.lease(lease)).granted_seconds
-
-    async def grant_segment_leases(self, segment: DeltaSegment) -> None:
-        """Grant the leases whose TTLs a delta records."""
-        for lease, ttl in segment.leases:
-            await self._grant(lease, ttl)
-
-    async def ensure_granted(self, lease: int) -> int:
-        """Return `lease`, first granting it with a TTL of one minute if it is not known."""
-        if lease and lease not in self._ttl:
-            await self._grant(lease, _UNKNOWN_TTL_SECONDS)
-        return lease
-
-    async def _grant(self, lease: int, ttl: int) -> None:
-        if lease in self._ttl:
-            return
-        with suppress(ConflictError):
-            await self._client.grant(ttl, lease_id=lease)
-        self._ttl[lease] = ttl
-
-    async def keep_all_alive(self) -> None:
-        """Keep all leases alive. An expiry would delete keys and create a revision that the cluster never had."""
-        for round_number in range(1_000_000):
-            due = [
-                lease
-                for lease, ttl in self._ttl.items()
-                if ttl <= _SHORT_TTL_SECONDS or round_number % _LONG_LEASE_ROUNDS == 0
-            ]
-            if due:
-                await self._client.keep_alive(due, deadline=timedelta(seconds=30))
-            await asyncio.sleep(_KEEP_ALIVE_INTERVAL.total_seconds())
