@@ -15,6 +15,7 @@ from datetime import UTC, datetime, timedelta
 from agents.stores.protocol import Store
 from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.leadership.lock_record import RENEW_INTERVAL, LockRecord
+from etcdmanager.status._lost_majority import has_lost_majority
 from etcdmanager.status.read import ClusterReport, read_lock, read_report
 
 #: Time to wait for the leader lock to change. It is one renewal interval, plus time for a slow request. A released lock
@@ -45,6 +46,8 @@ def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterRep
         # A leader that sees no etcd quorum repeatedly steps down and releases the lock. Do not mark its report as
         # stale. The report claims no healthy members, and recovery commands need it.
         return report
+    if has_lost_majority(report):
+        return replace(report, leader="", leader_lost=True)
     if lock.holder and lock.renewed_at - _CLOCK_TOLERANCE <= now <= lock.expires_at:
         return _mark_if_from_previous_leader(report)
     return _check_apparently_invalid_lock(store, report, lock, now)
@@ -55,8 +58,8 @@ def _check_apparently_invalid_lock(
 ) -> ClusterReport:
     if lock.is_long and (offset := _measure_offset_if_fresh(store, lock, now)) is not None:
         return _mark_if_from_previous_leader(replace(report, clock_offset=offset))
-    if lock.by_majority:
-        # A retention policy keeps the leader from renewing this record, so only the report's age counts.
+    if lock.by_majority and report.told_at is not None and report.told_at > lock.expires_at:
+        # A majority's leader outlives a record that it cannot renew, so only the report's age counts.
         return _mark_if_from_previous_leader(replace(report, led_until=None))
     changed = _wait_for_lock_change(store, lock) if now - lock.expires_at < _MAX_CLOCK_ERROR else None
     if changed is None or not changed.holder:

@@ -24,6 +24,7 @@ from agents.service.status import AgentStatus, write_status
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.control.store import CONTROL, ControlStore
 from etcdmanager.leader.decide import is_cluster_idle
+from etcdmanager.status._lost_majority import mark_stored_report
 from etcdmanager.status.counters import ManagerCounters
 from etcdmanager.status.gauges import LabelledGauges, register_free_space_gauge, register_gauges
 from etcdmanager.status.observe import POLL_INTERVAL, ManagerObserver, StatusSources
@@ -50,6 +51,8 @@ MIN_PUBLISH_INTERVAL = timedelta(seconds=3)
 _IDLE_PUBLISH_INTERVAL = timedelta(seconds=70)
 #: Polling interval of a follower that reports no problem. Its own member is refreshed only every few seconds anyway.
 _FOLLOWER_POLL_INTERVAL = timedelta(seconds=2)
+#: Time without a majority before a manager marks the stored report. It lets a restarted manager find its peers.
+_LOST_MAJORITY_GRACE = timedelta(seconds=10)
 
 
 class StatusPublisher:
@@ -76,7 +79,7 @@ class StatusPublisher:
         """Keep the observed state, the status file and the systemd status line up to date until canceled."""
         # Use the monotonic clock. Otherwise, setting the system clock back by an hour would stop the updates for that
         # hour, and the manager would appear stuck.
-        written_at = published_at = -math.inf
+        written_at = published_at = marked_at = -math.inf
         shown = published_fingerprint = ""
         publishing: asyncio.Task[None] | None = None
         with_report = False
@@ -110,6 +113,12 @@ class StatusPublisher:
                     asyncio.to_thread(self._write_to_control_store, picture, with_report=with_report)
                 )
                 published_fingerprint, published_at = fingerprint, now
+            elif (
+                publishing is None
+                and _is_left_without_majority(picture)
+                and now - marked_at >= STATUS_FILE_INTERVAL.total_seconds()
+            ):
+                publishing, marked_at = asyncio.create_task(asyncio.to_thread(self._mark_stored_report, picture)), now
             is_calm_follower = not picture.leads and not headline.waiting and is_member_ready(picture)
             await asyncio.sleep((_FOLLOWER_POLL_INTERVAL if is_calm_follower else POLL_INTERVAL).total_seconds())
 
@@ -168,6 +177,10 @@ class StatusPublisher:
         except AgentError as error:
             log.debug("failed to write the status to the control store: %s", error)
 
+    def _mark_stored_report(self, picture: ObservedState) -> None:
+        own_status = build_manager_status_document(build_status_summary(picture))
+        mark_stored_report(self._sources.store.child(CONTROL), own_status, me=self._sources.identity.peer_id)
+
     def _handle_readyz(self) -> EndpointResponse:
         picture = self._observer.picture
         if picture is not None and is_member_ready(picture):
@@ -180,6 +193,12 @@ class StatusPublisher:
             return EndpointResponse(status=503, content=b"starting\n")
         document = build_manager_status_document(build_status(picture))
         return EndpointResponse(content=dump_json(document).encode(), content_type="application/json")
+
+
+def _is_left_without_majority(picture: ObservedState) -> bool:
+    """Return True if this manager has no leader, and has too few peers to elect one."""
+    since = picture.leaderless_since
+    return bool(picture.missing_voters) and since is not None and picture.now - since >= _LOST_MAJORITY_GRACE
 
 
 def _choose_publish_interval(picture: ObservedState, headline: AgentStatus, *, has_changed: bool) -> timedelta:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from agents.stores.local import LocalStore
 from etcdmanager.leadership.lock import encode_lock_record
 from etcdmanager.leadership.lock_record import LONG_TTL, LockCandidate, build_acquired_record
+from etcdmanager.status import liveness
 from etcdmanager.status.liveness import check_report_against_lock
 from etcdmanager.status.read import build_empty_report
 
@@ -24,3 +28,17 @@ def test_leader_with_wrong_clock_is_alive_if_store_dates_its_lock_as_recent(tmp_
     report = check_report_against_lock(store, replace(empty, lock=lock, told_at=now + offset))
     assert not report.is_stale(now)
     assert abs(report.clock_offset - offset) < LONG_TTL
+
+
+@pytest.mark.parametrize(("report_age", "is_stale"), [(timedelta(seconds=90), True), (timedelta(seconds=1), False)])
+def test_expired_record_of_a_majority_is_trusted_only_if_its_leader_has_reported_since(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, report_age: timedelta, *, is_stale: bool
+) -> None:
+    monkeypatch.setattr(liveness, "time", SimpleNamespace(sleep=lambda _: None, monotonic=count().__next__))
+    now, me = datetime.now(UTC), LockCandidate(id="etcd-a", instance="1")
+    lock = replace(build_acquired_record(None, me, now=now - timedelta(seconds=85), ttl=LONG_TTL), by_majority=True)
+    store = LocalStore(tmp_path)
+    store.write("control/_lock.json", encode_lock_record(lock))
+    os.utime(tmp_path / "control/_lock.json", (lock.renewed_at.timestamp(),) * 2)
+    report = replace(build_empty_report("main", "", leader="etcd-a"), lock=lock, told_at=now - report_age)
+    assert check_report_against_lock(store, report).is_stale(now) == is_stale

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +14,7 @@ from typing import cast
 import pytest
 
 from agents.clock import Clock, SystemClock
+from agents.codec.documents import dump_json
 from agents.errors import TransientError
 from agents.host.local import LocalHost
 from agents.stores.local import LocalStore
@@ -23,11 +24,14 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.deltas.collect import DeltaCollectorStatus
 from etcdmanager.leader.loop import LeaderLoopStatus
 from etcdmanager.leadership.controller import LockAccessStatus
-from etcdmanager.leadership.lock_record import LockRecord
+from etcdmanager.leadership.lock import encode_lock_record
+from etcdmanager.leadership.lock_record import LONG_TTL, LockRecord
 from etcdmanager.replication.secondary_store import SecondaryStoreStatus
 from etcdmanager.replication.spool import SpoolStatus
+from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.observe import StatusSources
 from etcdmanager.status.publish import MIN_PUBLISH_INTERVAL, STATUS_FILE_INTERVAL, StatusPublisher
+from etcdmanager.status.report import build_manager_status_document, build_status
 from tests.etcdmanager.status.views import leading
 from tests.simulator.virtual_time import START, VirtualClock, VirtualLoop
 
@@ -123,6 +127,41 @@ def test_leader_report_is_rewritten_promptly_if_restore_checks_depend_on_the_cha
     loop.run(main())
     report = ControlStore(sources.store).read_leader_report()
     assert (report.cluster_id, report.revision) == reported
+
+
+@pytest.mark.parametrize(
+    ("me", "seconds", "is_marked"),
+    [
+        pytest.param("etcd-b", 12, True, id="survivor"),
+        pytest.param("etcd-b", 60, True, id="marked only once"),
+        pytest.param("etcd-b", 5, False, id="still looking for its peers"),
+        pytest.param("etcd-x", 60, False, id="the leader does not count on this manager"),
+    ],
+)
+def test_manager_without_majority_marks_the_leaders_report_as_outdated(
+    tmp_path: Path, me: str, seconds: int, *, is_marked: bool
+) -> None:
+    store, now = LocalStore(tmp_path), datetime.now(UTC)
+    lock = replace(LOCK, holder="etcd-a", renewed_at=now, expires_at=now + LONG_TTL, by_majority=True)
+    store.write("control/_lock.json", encode_lock_record(lock))
+    store.write("control/_status.json", dump_json(build_manager_status_document(build_status(leading(now)))).encode())
+    loop, sources = VirtualLoop(), cast("SimpleNamespace", IdleFollower().sources())
+    sources.store, sources.identity = store, SimpleNamespace(peer_id=me)
+    sources.lock.is_held, sources.lock.count_missing_voters = False, lambda: 1
+    config = ManagerConfig(cluster_name="etcd", backup_store=store.url, status_file=str(tmp_path / "status.json"))
+    publisher = StatusPublisher(
+        config, LocalHost(), cast("Clock", VirtualClock(loop)), cast("StatusSources", sources), show=lambda _: None
+    )
+
+    async def main() -> None:
+        running = asyncio.ensure_future(publisher.run())
+        await asyncio.sleep(seconds)
+        running.cancel()
+
+    loop.run(main())
+    report = read_live_report(store, "main")
+    assert report.is_stale(now) == is_marked
+    assert sum(problem.reason.startswith("majority-needed:") for problem in report.problems) == is_marked
 
 
 def test_leader_publishes_local_status_while_store_hangs(tmp_path: Path) -> None:
