@@ -268,6 +268,7 @@ class Manager:
             view=lambda: leader.news.view if leader.news.leading else None,
             clock=self._clock,
             keep=config.hourly_retention,
+            watch_store=lock.watch_store,
         )
         replication = BackupReplication(
             setup, dependencies.backups, handlers, leading=lambda: leader.news.leading, is_led=lambda: lock.is_held
@@ -430,6 +431,7 @@ class Manager:
                 highest_epoch=lambda: leadership.highest_epoch,
                 accept_epoch=accept_epoch,
                 recheck_store=store_check.recheck,
+                is_known=lambda peer_id: peer_id == me.id or gossip.is_known(peer_id),
             )
         )
 

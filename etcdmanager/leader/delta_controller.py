@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
 
 from agents.clock import Clock
 from agents.errors import AgentError
+from etcdmanager.backups.store import BackupStore
 from etcdmanager.deltas.base_backups import request_base_backup
+from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.collect import DeltaCollector, DeltaCollectorStatus
 from etcdmanager.deltas.compaction import compact_deltas
+from etcdmanager.deltas.segment import DeltaSegment
 from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.leader.dependencies import LeaderDependencies
@@ -28,11 +32,18 @@ _AVOID_STALLED_MEMBER_FOR = timedelta(minutes=5)
 class DeltaController:
     """The background task that collects and compacts deltas until it is canceled.
 
-    The `view` callback returns the leader's latest cluster view, or None while this manager is not the leader.
+    The `view` callback returns the leader's latest cluster view, or None while this manager is not the leader. Each
+    write of a delta runs inside `watch_store` (see `Elector.watch_store`).
     """
 
     def __init__(
-        self, around: LeaderDependencies, *, view: Callable[[], ClusterView | None], clock: Clock, keep: timedelta
+        self,
+        around: LeaderDependencies,
+        *,
+        view: Callable[[], ClusterView | None],
+        clock: Clock,
+        keep: timedelta,
+        watch_store: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._dependencies = around
         self._view = view
@@ -40,7 +51,7 @@ class DeltaController:
         self._keep = keep
         self._deltas = DeltaStore(around.backups.store, around.backups.keys)
         self._collector = DeltaCollector(
-            self._deltas,
+            _WatchedDeltaStore(around.backups, watch_store),
             around.backups,
             etcd=self._select_source_client,
             ask_full=self._request_full_backup,
@@ -98,6 +109,18 @@ class DeltaController:
                 )
             except AgentError as error:
                 log.warning("failed to compact deltas: %s", error)
+
+
+class _WatchedDeltaStore(DeltaStore):
+    """A delta store that reports its writes to the election, because an idle leader loop only reads."""
+
+    def __init__(self, backups: BackupStore, watch_store: Callable[[], AbstractContextManager[None]]) -> None:
+        super().__init__(backups.store, backups.keys)
+        self._watch_store = watch_store
+
+    def write(self, lineage: DeltaChainId, segment: DeltaSegment) -> None:
+        with self._watch_store():
+            super().write(lineage, segment)
 
 
 def select_peer_to_watch(peers: Iterable[ObservedPeer], *, me: str, left: Collection[str]) -> ObservedPeer | None:

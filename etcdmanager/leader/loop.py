@@ -168,7 +168,8 @@ class LeaderLoop:
                 if self._woken.is_set() and self._term is not None:
                     self._term.memory.is_idle = False
                 self._woken.clear()
-                pause = await self.reconcile_once()
+                with self._lock.watch_store():
+                    pause = await self.reconcile_once()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause.total_seconds()):
                         await self._woken.wait()

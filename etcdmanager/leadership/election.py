@@ -4,19 +4,21 @@ All managers must use the same kind, even if their checks of the store disagree 
 store therefore records the choice. A manager that finds the store unable to hold the lock writes `_majority.json`, and
 every manager that sees this marker uses the majority from then on.
 
-The two kinds never yield two leaders, because each side writes before it reads:
+The choice is made once per epoch. The two kinds never yield two leaders, because each side writes before it reads:
 
-    lock holder          write the lock record ──▶ check for the marker ──▶ lead only if there is none
+    lock candidate       write the lock record ──▶ check for the marker ──▶ lead only if there is none
     majority candidate   write the marker ──▶ read the lock record ──▶ campaign only after it has expired
+
+A holder that renews in time need not keep checking, because its record never expires.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 
-from agents.errors import AgentError, TransientError
+from agents.errors import AgentError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, unwrap_store
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.leadership.lock import LeaderLock
@@ -97,9 +99,13 @@ class Election:
         """See `Elector.verify_store_soon`."""
         self.current.verify_store_soon()
 
+    def watch_store(self) -> AbstractContextManager[None]:
+        """See `Elector.watch_store`."""
+        return self.current.watch_store()
+
     def get_takeover_delay(self) -> timedelta | None:
-        """See `LeaderLock.get_takeover_delay`."""
-        return self._lock.get_takeover_delay() if self.current is self._lock else None
+        """See `Elector.get_takeover_delay`."""
+        return self.current.get_takeover_delay()
 
     def count_missing_voters(self) -> int:
         """Return how many more managers must be reachable for an election by majority, or 0 if the lock is in use."""
@@ -166,7 +172,8 @@ class Election:
             raise
 
     def _require_no_marker(self) -> None:
-        if self._setup.control.exists(MAJORITY_KEY):
+        with suppress(NotFoundError):
+            self._setup.control.read_versioned(MAJORITY_KEY)  # `exists` needs two requests for a missing object.
             raise _MarkerFoundError
 
     def _switch_to_majority(self) -> None:

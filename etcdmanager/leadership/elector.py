@@ -6,16 +6,25 @@ for the store requests, and `lease_exchange.LeaseExchange` carries the lease mes
 
 from __future__ import annotations
 
+import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
 from agents.errors import AgentError, SpecError, TransientError
 from agents.stores.protocol import Store
-from etcdmanager.leadership.lock_record import MAX_ACTION_TIME, SAFETY_MARGIN, LockCandidate, LockRecord
+from etcdmanager.leadership.lock_record import (
+    LOCK_REQUEST_TIMEOUT,
+    MAX_ACTION_TIME,
+    RENEW_INTERVAL,
+    SAFETY_MARGIN,
+    LockCandidate,
+    LockRecord,
+)
 from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 
 
@@ -61,6 +70,8 @@ class ElectionSetup:
     accept_epoch: Callable[[str, int], bool]
     #: Checks the store again, which may change the result of `supports_lock`.
     recheck_store: Callable[[], None] = lambda: None
+    #: Returns True if a peer ID belongs to this group of managers, whether or not the peer is healthy.
+    is_known: Callable[[str], bool] = lambda _: True
     now: Callable[[], datetime] = lambda: datetime.now(UTC)
     elapsed: Callable[[], float] = boot_clock
 
@@ -96,6 +107,9 @@ class Leadership(Protocol):
     def verify_store_soon(self) -> None:
         """Find out within seconds whether the store is still available."""
 
+    def watch_store(self) -> AbstractContextManager[None]:
+        """Verify the store if the enclosed work fails or stalls."""
+
 
 class Elector(ABC):
     """One manager's part in an election.
@@ -121,6 +135,8 @@ class Elector(ABC):
         self._abstains_until = 0.0
         self._store_unavailable = False
         self._is_store_suspect = False
+        #: The start time of each running `watch_store` block. Several threads append and remove entries.
+        self._watched_since: list[float] = []
 
     @property
     def lease(self) -> LeaderLease | None:
@@ -194,6 +210,21 @@ class Elector(ABC):
         """
         self._is_store_suspect = True
 
+    @contextmanager
+    def watch_store(self) -> Iterator[None]:
+        """Renew in the store early if the enclosed work fails, and repeatedly while it stalls. Any thread may call it.
+
+        The work's own requests take a minute to time out, and the next regular renewal may be as far away.
+        """
+        self._watched_since.append(started := self._elapsed())
+        try:
+            yield
+        except AgentError:
+            self.verify_store_soon()
+            raise
+        finally:
+            self._watched_since.remove(started)
+
     def step(self) -> LeaderLease | None:
         """Make one attempt at the store requests that the election needs, and return the resulting lease or None.
 
@@ -209,6 +240,11 @@ class Elector(ABC):
         self._store_unavailable = False
         return self.lease
 
+    def _compute_early_renewal_time(self, last: float) -> float:
+        """Return when to renew because the store is suspect, or infinity. `last` is the time of the last renewal."""
+        stalled_at = min(self._watched_since.copy(), default=math.inf) + LOCK_REQUEST_TIMEOUT.total_seconds()
+        return max(last + RENEW_INTERVAL.total_seconds(), -math.inf if self._is_store_suspect else stalled_at)
+
     def _may_lead(self, epoch: int) -> bool:
         return (
             epoch > self._highest_follower_epoch
@@ -220,6 +256,10 @@ class Elector(ABC):
     @abstractmethod
     def last_seen_record(self) -> LockRecord | None:
         """The record of the last known leader, or None if there has been none."""
+
+    def get_takeover_delay(self) -> timedelta | None:
+        """Return the time until a long-lived record expires, or None unless this manager must wait for that."""
+        return None
 
     @abstractmethod
     def next_step_delay(self) -> timedelta:

@@ -36,7 +36,6 @@ from etcdmanager.leadership.lock_record import (
     LONG_TTL,
     PEER_LEASE,
     PEER_LEASE_INTERVAL,
-    RENEW_INTERVAL,
     TTL,
     LockCandidate,
     LockDecision,
@@ -73,7 +72,8 @@ class LeaderLock(Elector):
     ) -> None:
         """Initialize the lock.
 
-        The `require_lock_in_use` callback runs after each write, and the write counts only if it raises no error.
+        The `require_lock_in_use` callback runs after a write that starts or resumes the leadership, and the write
+        counts only if it raises no error. See `_should_recheck` for its other uses.
         """
         super().__init__(me, now=now, elapsed=elapsed, reluctance=reluctance)
         self._control = control
@@ -91,6 +91,9 @@ class LeaderLock(Elector):
         #: The last request to the witnesses and its time. The request is None after a resignation.
         self._last_request: LeaseRequest | None = None
         self._requested_at = 0.0
+        #: True if `require_lock_in_use` must run after the next renewal. A manager that uses the majority may have
+        #: missed a new record because of a stale read, or may have refused to be a witness.
+        self._should_recheck = False
 
     @property
     def last_seen_record(self) -> LockRecord | None:
@@ -133,12 +136,17 @@ class LeaderLock(Elector):
         return self._last_request
 
     def next_round_delay(self) -> timedelta | None:
-        """Return the time until the next round. Peers learn of a new epoch, new witnesses or a release at once."""
+        """Return the time until the next round. Peers learn of a new epoch, new witnesses or a release at once.
+
+        A holder whose write has failed requests no leases, so that they expire together with its own authority.
+        """
         tenure, last = self._tenure, self._last_request
         if tenure is None or self.lease is None:
             # Wait for the release, or the peers would read the record too early.
             is_releasing = self._observed is not None and is_held_by(self._observed.record, self._me)
             return None if last is None or is_releasing else timedelta()
+        if self._store_unavailable:
+            return None
         record = tenure.confirmed.record
         if last is None or (last.epoch, last.witnesses) != (record.epoch, record.witnesses):
             return timedelta()
@@ -157,6 +165,7 @@ class LeaderLock(Elector):
             return
         if response.highest_epoch > request.epoch:
             self.raise_epoch_above(response.highest_epoch)
+        self._should_recheck |= not response.granted
         if response.granted:
             expiry, now = sent_at + request.duration.total_seconds(), self._elapsed()
             current = {token: until for token, until in self._leases.items() if until > now}
@@ -191,11 +200,9 @@ class LeaderLock(Elector):
         soon = self._stepped_at + FAST_POLL_INTERVAL.total_seconds()
         tenure = self._tenure
         if tenure is not None:
-            if self.lease is None or tenure.unconfirmed:
+            if self.lease is None or tenure.unconfirmed or self._store_unavailable:
                 return soon
-            due = self._plan_renewal(tenure).due
-            early = tenure.confirmed.started + RENEW_INTERVAL.total_seconds()
-            return min(due, early) if self._is_store_suspect else due
+            return min(self._plan_renewal(tenure).due, self._compute_early_renewal_time(tenure.confirmed.started))
         if (watch_expiry := self._get_watch_expiry()) is not None:
             return watch_expiry
         later = self._stepped_at + IDLE_POLL_INTERVAL.total_seconds()
@@ -240,6 +247,9 @@ class LeaderLock(Elector):
         # A stale read can return an earlier write although a later one has succeeded.
         later = tenure.unconfirmed[tenure.unconfirmed.index(confirmed) + 1 :]
         self._tenure = replace(tenure, confirmed=confirmed, unconfirmed=later)
+        if self._should_recheck:
+            self._require_lock_in_use()
+            self._should_recheck = False
 
     def _acquire_if_free(self) -> None:
         # The token is retired before the write, so the old holder gets no further lease even if the outcome is unknown.
@@ -260,7 +270,7 @@ class LeaderLock(Elector):
         )
         if (confirmed := self._write_record(LockWrite(record=record, started=started))) is not None:
             log.info("acquired the leader lock with epoch %d", record.epoch)
-            self._tenure = Tenure(confirmed=confirmed, since=started, former=former)
+            self._tenure, self._should_recheck = Tenure(confirmed=confirmed, since=started, former=former), True
 
     def _write_record(self, write: LockWrite, *, earlier: tuple[LockWrite, ...] = ()) -> LockWrite | None:
         """Write a record if the stored version is unchanged, and return the write that the store now holds.
@@ -279,7 +289,8 @@ class LeaderLock(Elector):
             stored = next((one for one in (*earlier, write) if one.record == self.last_seen_record), None)
         else:
             self._observed, stored = ObservedLock(record=write.record, version=version, seen_since=write.started), write
-        if stored is not None:
+        # If the lease is still valid, the write arrived before any other manager could have seen the record expire.
+        if stored is not None and self.lease is None:
             self._require_lock_in_use()
         return stored
 

@@ -7,8 +7,8 @@
 The leader acts only while it holds leases from a majority (`voter`). The pre-vote keeps a manager that cannot win from
 raising the epoch. Managers campaign in the order of their IDs, which makes split votes rare.
 
-As with the lock, only a manager that reaches the store leads. The leader also writes `_lock.json` if the store allows
-it. The record informs commands and keeps released managers from acquiring the lock, but gives no authority.
+As with the lock, only a manager that reaches the store leads. The leader also renews `_lock.json`. The record gives no
+authority, but it informs commands and holds off managers that the votes do not bind (`_published_record`).
 """
 
 from __future__ import annotations
@@ -18,10 +18,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from agents.errors import AgentError, SpecError
-from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.etcd.quorum import quorum_size
+from etcdmanager.leadership._published_record import PublishedRecord
 from etcdmanager.leadership.elector import ElectionSetup, Elector, LeaderLease
-from etcdmanager.leadership.lock import encode_lock_record, observe_lock
 from etcdmanager.leadership.lock_record import (
     FAST_POLL_INTERVAL,
     IDLE_POLL_INTERVAL,
@@ -29,12 +28,10 @@ from etcdmanager.leadership.lock_record import (
     LONG_TTL,
     PEER_LEASE,
     PEER_LEASE_INTERVAL,
-    RENEW_INTERVAL,
     TTL,
     LockRecord,
-    ObservedLock,
+    build_released_record,
     build_renewed_record,
-    compute_takeover_time,
 )
 from etcdmanager.leadership.voter import Voter
 from etcdmanager.peering.leases import LeaseKind, LeaseRequest, LeaseResponse
@@ -72,16 +69,19 @@ class MajorityElection(Elector):
         self._term: _Term | None = None
         #: The time at which each manager last agreed in a pre-vote.
         self._supporters: dict[str, float] = {}
-        self._round_at = self._stepped_at = self._read_at = float("-inf")
-        #: Start of the first store request of the current series of failures, or infinity if the last one succeeded.
+        self._round_at = self._stepped_at = float("-inf")
+        #: Start of the current series of failed reads, or infinity if the last read succeeded.
         self._failing_since = float("inf")
-        self._observed: ObservedLock | None = None
+        self._published = PublishedRecord(setup, self._voter)
+        #: Start of the current series of failed writes, or infinity if the last write succeeded.
+        self._unwritable_since = float("inf")
+        self._has_made_way = False
         self._member_count = 0
 
     @property
     def last_seen_record(self) -> LockRecord | None:
-        """A record of the manager that this manager last voted for."""
-        return self._voter.last_choice
+        """A record of the manager that this manager waits for, or else of the one that it last voted for."""
+        return self._published.record if self._published.is_held_by_rival() else self._voter.last_choice
 
     @property
     def quorum(self) -> int:
@@ -89,9 +89,17 @@ class MajorityElection(Elector):
         return quorum_size(max(self._setup.group().known_count + 1, self._member_count))
 
     def release(self) -> None:
-        """Give up the current epoch. The next round notifies the peers."""
-        if (term := self._term) is not None:
+        """Give up the current epoch, and mark the record as released. The next round notifies the peers."""
+        term, was_leader = self._term, self.lease is not None
+        if term is not None:
             self.raise_epoch_above(term.record.epoch)
+            if was_leader:
+                self._published.write(build_released_record(term.record, now=self._now()))
+
+    def get_takeover_delay(self) -> timedelta | None:
+        """Return the time until a rival's long-lived record expires, or None if there is no such record."""
+        record, left = self._published.record, self._published.compute_rival_expiry() - self._elapsed()
+        return timedelta(seconds=left) if record is not None and record.is_long and left > 0 else None
 
     def next_step_delay(self) -> timedelta:
         """Return the time until the store must be read. A follower does not read it while its vote is bound."""
@@ -101,7 +109,8 @@ class MajorityElection(Elector):
         elif self._store_unavailable or not term.is_published:
             due = self._stepped_at + FAST_POLL_INTERVAL.total_seconds()
         else:
-            due = self._stepped_at + (RENEW_INTERVAL if self._is_store_suspect else LONG_RENEW_INTERVAL).total_seconds()
+            last = self._published.read_at
+            due = min(last + LONG_RENEW_INTERVAL.total_seconds(), self._compute_early_renewal_time(last))
         return timedelta(seconds=max(due - self._elapsed(), 0.0))
 
     def next_round_delay(self) -> timedelta | None:
@@ -170,7 +179,7 @@ class MajorityElection(Elector):
         supporters = sum(now - at < _RESPONSE_SECONDS for at in self._supporters.values())
         if supporters < self.quorum or not self._may_campaign():
             return
-        former = self._observed.record if self._observed is not None else None
+        former = self._published.record
         epoch = max(self._highest_follower_epoch, self._setup.highest_epoch(), former.epoch if former else 0) + 1
         at = self._now()
         record = LockRecord(
@@ -189,9 +198,9 @@ class MajorityElection(Elector):
         now = self._elapsed()
         return (
             now >= self._voter.bound_until
-            and now - self._read_at < TTL.total_seconds()
+            and now - self._published.read_at < TTL.total_seconds()
             and not self._store_unavailable
-            and not self._is_lock_held()
+            and not self._published.is_held_by_rival()
             and self._may_lead(self._highest_follower_epoch + 1)
             and len(self._setup.group().healthy) + 1 >= self.quorum
         )
@@ -206,32 +215,26 @@ class MajorityElection(Elector):
             or len(self._setup.group().healthy - term.refused) + 1 < self.quorum
         )
 
-    def _is_lock_held(self) -> bool:
-        """Return True if a manager that uses the lock may be the leader. A record counts as of its last read."""
-        seen = self._observed
-        if seen is None or not seen.record.holder or seen.record.by_majority:
-            return False
-        return self._read_at <= compute_takeover_time(seen, reluctance=timedelta())
-
     def _compute_lease(self) -> LeaderLease | None:
         term = self._term
-        if term is None or self._is_lock_held():
+        if term is None or self._published.is_held_by_rival():
             return None
         expiry, record = min(term.majority_until, self._failing_since + TTL.total_seconds()), term.record
         return LeaderLease(epoch=record.epoch, valid_until=expiry, acquired_at=record.acquired_at, former=term.former)
 
     def _is_peer_leading(self) -> bool:
         choice = self._voter.last_choice
-        return choice is not None and choice.holder != self._me.id and self._elapsed() <= self._voter.bound_until
+        has_voted = choice is not None and choice.holder != self._me.id and self._elapsed() <= self._voter.bound_until
+        return has_voted or self._elapsed() <= self._published.compute_rival_expiry()
 
     def _access_store(self) -> None:
-        started, term = self._elapsed(), self._term
-        self._failing_since = min(self._failing_since, started)
+        term = self._term
         try:
-            self._observed = observe_lock(self._setup.control, self._observed, self._elapsed)
             if term is None:
                 self._read_member_count()
-            self._read_at, self._failing_since = started, float("inf")
+            self._failing_since = min(self._failing_since, self._elapsed())
+            self._published.read()
+            self._failing_since = float("inf")
             if term is not None and self.lease is not None:
                 self._publish(term)
         finally:
@@ -245,9 +248,15 @@ class MajorityElection(Elector):
             log.debug("cannot read the member count for the election: %s", error)
 
     def _publish(self, term: _Term) -> None:
-        term.is_published = True
-        content = encode_lock_record(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL))
-        try:
-            self._setup.control.write(LOCK_KEY, content)
-        except AgentError as error:
-            log.debug("cannot publish the leader in %s: %s", LOCK_KEY, error)
+        """Renew the record. If that keeps failing, make way, but only once, because all managers may be affected."""
+        self._unwritable_since = min(self._unwritable_since, self._elapsed())
+        if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL)):
+            if not term.is_published:
+                self.verify_store_soon()  # Another group may have elected its leader at the same moment.
+            term.is_published, self._unwritable_since, self._has_made_way = True, float("inf"), False
+            return
+        term.is_published = self._has_made_way
+        if not self._has_made_way and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
+            log.warning("stepping down so that a manager that can write to the store can become the leader")
+            self._has_made_way = True
+            self.step_down_for(PEER_LEASE)

@@ -277,6 +277,10 @@ class Gossip:
         if info.id != self.local_peer_info.id:
             self._record_contact(self._get_or_add_peer(info.id), info)
 
+    def is_known(self, peer_id: str) -> bool:
+        """Return True if another manager with this ID is known, healthy or not."""
+        return peer_id in self._peers
+
     def count_known_peers(self) -> int:
         """Return the number of other managers that are known, healthy or not."""
         return len(self._peers)

@@ -19,7 +19,7 @@ from tests.simulator.scenario import ScenarioEvent, apply_event
 
 _MACHINE_EVENTS = (
     *("die", "boot", "boot", "kill", "wipe", "deaf", "mute", "apart", "noisy", "store-cut", "ahead", "behind"),
-    *("cut", "cut", "nap", "nap", "stop", "step-down", "unanswered", "unwritable", "slow-replies"),
+    *("cut", "cut", "nap", "nap", "stop", "step-down", "unanswered", "unwritable", "slow-replies", "suspect"),
 )
 _OTHER_EVENTS = ("links", "links", "store-well", "store-well", "store-away", "store-lossy", "store-stale", "latency")
 #: Seconds within which a leader must be elected after the last fault has ended.
@@ -97,14 +97,16 @@ async def _apply_event(world: SimulatedCluster, what: str, name: str) -> None:  
         case "stop" if process is not None and process.exchange is not None:
             await elections.stop(name)
             await _apply_event(world, "die", name)
-        case "stop" | "step-down":
+        case "suspect" if process is not None:
+            process.leadership.verify_store_soon()
+        case "stop" | "step-down" | "suspect":
             pass
-        case "unanswered" | "unwritable" | "slow-replies":
+        case "unanswered" | "unwritable" | "slow-replies" | "stuck-replies":
             elections.write_faults[name] = what
         case "latency" | "peer-latency":
             elections.store_latency, elections.peer_latency = 0.4 if what == "latency" else 0.0, 0.7
-        case "downgrade" | "upgrade" | "misjudge":
-            group = elections.misjudging if what == "misjudge" else elections.released
+        case "downgrade" | "upgrade" | "misjudge" | "stranger":
+            group = {"misjudge": elections.misjudging, "stranger": elections.strangers}.get(what, elections.released)
             (group.discard if what == "upgrade" else group.add)(name)
             await _apply_event(world, "kill", name)
         case _:

@@ -8,12 +8,15 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, ConflictError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, VersionedBlob
+from etcdmanager.leadership.election import MAJORITY_KEY
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import SimulatedCluster
 
 #: Maximum age, in seconds, of a stale read, and the maximum delay of a write that arrives after its timeout.
 _MAX_DELAY = 10.0
+#: Delay of a write's response, in seconds, by fault.
+_REPLY_DELAYS = {"slow-replies": 1.9, "stuck-replies": 12.0}
 
 
 class ElectionBucket:
@@ -54,13 +57,14 @@ class ElectionStore:
         self.is_closed = False
 
     def read_versioned(self, key: str) -> VersionedBlob:
-        blob = self._read(key, may_be_stale=True)
+        blob = self._read(key, may_be_stale=key != MAJORITY_KEY)
         if blob is None:
             raise NotFoundError(f"{key} does not exist")
         return blob
 
     def exists(self, key: str) -> bool:
-        return self._read(key, may_be_stale=False) is not None
+        # As in `ObjectStore`, a second request confirms that the object is missing.
+        return any(self._read(key, may_be_stale=False) is not None for _ in range(2))
 
     def write(self, key: str, content: bytes) -> None:
         self._write(key, content, None)
@@ -103,16 +107,18 @@ class ElectionStore:
         if roll < 0.4:
             raise TransientError("the store's response was lost", code="store-away")
         version = put()
-        if fault == "slow-replies":
-            world.loop.block_for(1.9)
+        if fault in _REPLY_DELAYS:
+            world.loop.block_for(_REPLY_DELAYS[fault])
         self._travel()
         return version
 
     def _travel(self) -> None:
         """Carry a request or a response, while the rest of the simulation goes on."""
         self.require_reachable()
-        if latency := self._world.elections.store_latency:
-            self._world.loop.block_for(self._world.random.uniform(0, latency))
+        elections = self._world.elections
+        if elections.store_latency or elections.min_store_latency:
+            jitter = self._world.random.uniform(0, elections.store_latency)
+            self._world.loop.block_for(elections.min_store_latency + jitter)
             self.require_reachable()
 
 

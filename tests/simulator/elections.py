@@ -67,7 +67,11 @@ class SimulatedElections:
         self.misjudging: set[str] = set()
         #: Maximum one-way delay, in seconds, of a store request and of a lease message.
         self.store_latency = self.peer_latency = 0.0
-        #: Machines whose writes fail ("unwritable"), or get no response ("unanswered") or a late one ("slow-replies").
+        #: One-way delay, in seconds, that every store request has in addition.
+        self.min_store_latency = 0.0
+        #: Machines that are each a group of their own, but use the same store.
+        self.strangers: set[str] = set()
+        #: Machines whose writes fail ("unwritable"), or get no response ("unanswered") or a late one ("…-replies").
         self.write_faults: dict[str, str] = {}
         #: The manager that most recently had a lease.
         self.last_leader = ""
@@ -99,7 +103,8 @@ class SimulatedElections:
                     supports_lock=lambda: not self.bucket.kind and name not in self.misjudging,
                     group=partial(self._get_group, name),
                     reluctance=reluctance,
-                    read_member_count=lambda: world.wanted.member_count,
+                    read_member_count=lambda: 1 if name in self.strangers else world.wanted.member_count,
+                    is_known=lambda peer: peer == name or not {peer, name} & self.strangers,
                     highest_epoch=lambda: machine.leadership.highest_epoch,
                     accept_epoch=lambda leader, epoch: machine.leadership.accept_epoch(leader, epoch),  # noqa: PLW0108
                     now=machine.clock.now,
@@ -192,8 +197,10 @@ class SimulatedElections:
                 self._world.broken.append(f"two leaders have authority at once: {name} and {other}")
 
     def _get_group(self, name: str) -> PeerGroup:
+        if name in self.strangers:
+            return PeerGroup(known_count=0, healthy=frozenset())
         healthy = frozenset(peer.id for peer in self._world.list_visible_peers(name) if peer.id != name)
-        return PeerGroup(known_count=len(self._world.names) - 1, healthy=healthy)
+        return PeerGroup(known_count=len(self._world.names) - 1, healthy=healthy - self.strangers)
 
     def _compute_reluctance(self, name: str) -> timedelta | None:
         """Mirror `run._lock_acquisition_delay`, except that a simulated upstream manager never leads."""

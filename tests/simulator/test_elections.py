@@ -11,6 +11,7 @@ from types import FunctionType, ModuleType
 
 import pytest
 
+from tests.simulator.cluster import make_empty_cluster
 from tests.simulator.election_scenarios import (
     continue_script,
     generate_script,
@@ -69,13 +70,63 @@ def test_leader_without_store_makes_way_after_its_next_renewal(store: str) -> No
     )
 
 
+@pytest.mark.parametrize("store", STORES)
+def test_leader_whose_work_stalls_without_store_is_replaced_within_10_seconds(store: str) -> None:
+    for at in (30.0, 30.7, 31.4):
+        world = run_script(f"{at}; store-cut a", store=store)
+        with world.elections.processes["etcd-a"].leadership.watch_store():
+            continue_script(world, "10")
+        assert [name for name, _ in list_leaders(world)] in (["etcd-b"], ["etcd-c"]), at
+        assert not world.broken
+
+
+@pytest.mark.parametrize("store", ["", "unconditional"])
+def test_leader_whose_work_stalls_keeps_its_epoch_if_the_store_responds(store: str) -> None:
+    world = run_script("30", store=store)
+    with world.elections.processes["etcd-a"].leadership.watch_store():
+        continue_script(world, "100")
+    assert list_leaders(world) == [("etcd-a", 1)]
+
+
+@pytest.mark.parametrize("store", ["", "unconditional"])
+def test_leader_that_can_only_read_the_store_is_replaced(store: str) -> None:
+    world = run_script("30; unwritable a; suspect a; 10", store=store)
+    assert [name for name, _ in list_leaders(world)] in (["etcd-b"], ["etcd-c"])
+
+
+def test_majority_settles_on_a_leader_if_no_manager_can_write() -> None:
+    world = run_script("30; unwritable a; unwritable b; unwritable c; suspect a; 60", store="unconditional")
+    (leader,) = list_leaders(world)
+    continue_script(world, "200")
+    assert list_leaders(world) == [leader]
+
+
+@pytest.mark.parametrize("request_seconds", [1.0, 1.6, 1.95])
+def test_lone_survivor_keeps_its_lease_on_a_slow_store(request_seconds: float) -> None:
+    world = make_empty_cluster("abc", seed=0)
+    world.elections.min_store_latency = request_seconds / 2
+    continue_script(world, "die b; die c; 15")
+    for _ in range(100):
+        assert list_leaders(world) == [("etcd-a", 1)]
+        continue_script(world, "0.3")
+
+
+@pytest.mark.parametrize("store", ["", "unconditional"])
+def test_second_group_leads_only_after_the_first_is_gone(store: str) -> None:
+    world = run_script("30; stranger c; 300", store=store)
+    assert list_leaders(world) == [("etcd-a", 1)]
+    continue_script(world, "die a; die b; 105")
+    assert list_leaders(world) == [("etcd-c", 2)]
+    assert not world.broken
+
+
 @pytest.mark.parametrize(("machines", "store"), [("a", ""), ("abc", ""), ("abc", "unconditional")])
-def test_idle_election_sends_one_write_and_one_read_every_75_seconds(machines: str, store: str) -> None:
+def test_idle_election_writes_every_75_seconds_and_only_a_majority_reads(machines: str, store: str) -> None:
     world = run_script("30", machines=machines, store=store)
     bucket = world.elections.bucket
     writes, reads = bucket.writes, bucket.reads
     continue_script(world, "750.1")
-    assert (bucket.writes - writes, bucket.reads - reads) == (10, 10)
+    assert (bucket.writes - writes, bucket.reads - reads) == (10, 10 if store else 0)
 
 
 def test_new_machines_wait_for_long_lifetime() -> None:
@@ -111,7 +162,7 @@ RULES = {
     ),
     "an unconfirmed write limits the lifetime": (
         *("tenure", "min(expiry, write.started + TTL.total_seconds())", "expiry"),
-        *("", "die c; 22; unanswered a; downgrade c; 15"),
+        *("", "die c; 22; stuck-replies a; downgrade c; 15"),
     ),
     "the witnesses of an unconfirmed write count": (
         *("tenure", "in (confirmed, *tenure.unconfirmed):", "in (confirmed,):"),
@@ -137,13 +188,25 @@ RULES = {
         *("lock_record", "max(record.lifetime, TTL)", "TTL"),
         *("", "die c; 22; cut a; boot c; 20"),
     ),
-    "the holder checks for the marker after each write": (
-        *("lock", "            self._require_lock_in_use()", "            pass"),
-        *("", "1; apart a; store-cut a; misjudge b; misjudge c; 1; unwritable b; unwritable c; 20; store-well; 9"),
+    "a candidate checks for the marker after its write": (
+        *("lock", "stored is not None and self.lease is None", "False"),
+        *("", "1; apart a; store-cut a; misjudge b; misjudge c; 1; unwritable b; unwritable c; 60; store-well; 9"),
     ),
     "a majority waits for the lock to expire": (
-        *("majority", "return self._read_at <= compute_takeover_time(seen, reluctance=timedelta())", "return False"),
+        *("_published_record", "return self.read_at < self.compute_rival_expiry()", "return False"),
         *("", "1; downgrade a; misjudge b; misjudge c; 15"),
+    ),
+    "a majority allows for stale reads of the lock": (
+        *("_published_record", "reluctance=_STALE_READ_MARGIN", "reluctance=timedelta()"),
+        *("", "12; apart a; store-stale; misjudge b; misjudge c; 100"),
+    ),
+    "a new holder checks for the marker again": (
+        *("lock", "former=former), True", "former=former), False"),
+        *("", "1; apart a; store-stale; misjudge b; misjudge c; 20"),
+    ),
+    "a majority waits for the record of another group": (
+        *("_published_record", " or not self._setup.is_known(record.holder)", ""),
+        *("unconditional", "15; stranger c; 15"),
     ),
     "a vote is exclusive": (
         *("voter", "is_same_process or now >= vote.until", "True"),

@@ -34,7 +34,7 @@ def test_restore_does_not_wait_for_long_backup(world: SimulatedCluster) -> None:
 
 
 def test_scheduled_backup_is_cancelled_for_restore() -> None:
-    world = make_running_cluster("abc", seed=1)  # With this seed, the cancellation reaches the member.
+    world = make_running_cluster("abc", seed=7)  # With this seed, the cancellation reaches the member.
 
     async def scenario() -> None:
         world.backup_takes = 600.0

@@ -476,7 +476,7 @@ def test_simulator_detects_lost_writes_if_a_safety_rule_for_restores_is_removed(
 ) -> None:
     """A write during a restore's preparation survives with all rules, and is lost if the rule is removed."""
     scenario = FaultScenario(
-        seed=1,
+        seed=7,
         machines="abc",
         is_busy=False,
         events=(ScenarioEvent(1, "restore"), ScenarioEvent(20, "write", begun=begun)),

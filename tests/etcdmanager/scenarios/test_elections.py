@@ -14,6 +14,7 @@ from etcdmanager.leadership.election import MAJORITY_KEY
 from etcdmanager.leadership.lock import decode_lock_record
 from etcdmanager.leadership.lock_record import LONG_TTL, MINORITY_DELAY, LockRecord
 from etcdmanager.member.departed_peers import FORGET_AFTER
+from etcdmanager.status.liveness import read_live_report
 from protokube.peers import DiscoveredPeer, dump_peers
 from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, take_backup, wait_for_restore
 from tests.support.managers import VERSION, ManagerGroup, manager_group
@@ -98,6 +99,14 @@ def test_majority_forms_backs_up_fails_over_and_restores(tmp_path: Path) -> None
             await wait_for_restore(group, queue_restore(group, backup))
             await group.until_healthy()
             assert await read_value(group, "etcd-a", b"key") == b"first"
+
+            await group.until(lambda: len(read_live_report(group.store, "main").cluster.serving_members) == 3)
+            leader = group.leader()
+            for name in (leader, min(set(group.names) - {leader})):
+                group.kill(name)
+            elapsed = await group.until(lambda: read_live_report(group.store, "main").leader_lost)
+            print(f"two managers lost, majority: stored status outdated after {elapsed:.1f} s")
+            assert elapsed < 30
 
         asyncio.run(scenario())
 
