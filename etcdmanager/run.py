@@ -54,7 +54,7 @@ from etcdmanager.leader.reporting.recorder import HistoryRecorder
 from etcdmanager.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.leader.state.observe import ClusterObserver
 from etcdmanager.leader.state.view import BackupPolicy
-from etcdmanager.leader.version_sweeper import is_manager_document, sweep_old_versions
+from etcdmanager.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
 from etcdmanager.leadership.election import Election
 from etcdmanager.leadership.elector import ElectionSetup, PeerGroup
 from etcdmanager.leadership.lease_exchange import LeaseExchange
@@ -268,6 +268,7 @@ class Manager:
             view=lambda: leader.news.view if leader.news.leading else None,
             clock=self._clock,
             keep=config.hourly_retention,
+            watch_store=lock.watch_store,
         )
         replication = BackupReplication(
             setup, dependencies.backups, handlers, leading=lambda: leader.news.leading, is_led=lambda: lock.is_held
@@ -400,7 +401,7 @@ class Manager:
 
     def _open_backup_store(self) -> Store:
         store = open_backup_store(self._config.backup_store, environment=self._config.environment)
-        prune_on_overwrite(store.child(CONTROL), is_manager_document)
+        prune_on_overwrite(store.child(CONTROL), is_superseded_by_overwrite)
         return store
 
     def _create_election(
@@ -430,6 +431,7 @@ class Manager:
                 highest_epoch=lambda: leadership.highest_epoch,
                 accept_epoch=accept_epoch,
                 recheck_store=store_check.recheck,
+                is_known=lambda peer_id: peer_id == me.id or gossip.is_known(peer_id),
             )
         )
 
@@ -441,7 +443,7 @@ class Manager:
         control = open_backup_store(
             self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
         ).child(CONTROL)
-        prune_on_overwrite(control, is_manager_document)
+        prune_on_overwrite(control, is_superseded_by_overwrite)
         return control
 
     def _create_store_check(self, store: Store, layout: MemberLayout) -> ConditionalWriteCheck:

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 #: These built-in types are stored as JSON, in versions that differ from the served version.
 _CONVERTED_JSON_VERSIONS = ("apiextensions.k8s.io/v1beta1", "apiregistration.k8s.io/v1beta1")
+#: The built-in groups whose newest stable version is not v1.
+_PREFERRED_VERSIONS = {"autoscaling": "v2"}
 #: Limits the size of one transaction, and of the list responses that are held in memory.
 _MAX_ROUND_BYTES = 8 << 20
 _REQUEST_TIMEOUT = timedelta(seconds=60)
@@ -199,6 +201,9 @@ def _iter_version_paths(api: KubeApi, group: str) -> Iterator[str]:
     """Yield the paths of a group's versions, in the order in which kubectl prefers them."""
     if group:
         groups = [found] if (found := _find_group(api, group)) else []
+        if groups:
+            # A starting server adds a group's versions to discovery one at a time, and in any order.
+            yield f"/apis/{quote(group)}/{_PREFERRED_VERSIONS.get(group, 'v1')}"
     else:
         yield "/api/v1"
         # The key of a built-in type that is newer than this program does not reveal its group.
