@@ -82,15 +82,20 @@ def find_replacement_obstacle(candidate: Candidate, current: Document) -> str:
         return "it is one-time work, which a change can start again"
     if resource in {"secrets", "configmaps"} and current.get("immutable"):
         return "it is immutable"
-    if resource == "statefulsets.apps" and _deletes_claims(candidate.document["spec"], current["spec"]):
+    if scales_down_destructively(candidate) and list_ordinals(current["spec"]) - list_ordinals(
+        candidate.document["spec"]
+    ):
         return "it would scale down and delete claims, because its whenScaled policy is Delete"
     return candidate.obstacle
 
 
-def _deletes_claims(old: Document, new: Document) -> bool:
-    def list_ordinals(spec: Document) -> set[int]:
-        start = get_field(spec, "ordinals", "start") or 0
-        return set(range(start, start + spec.get("replicas", 1)))
+def scales_down_destructively(candidate: Candidate) -> bool:
+    """Return True for a StatefulSet that deletes the claims of the Pods that it removes."""
+    policy = get_field(candidate.document, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled")
+    return candidate.key.qualified_resource == "statefulsets.apps" and policy == "Delete"
 
-    policy = get_field(old, "persistentVolumeClaimRetentionPolicy", "whenScaled")
-    return policy == "Delete" and bool(list_ordinals(new) - list_ordinals(old))
+
+def list_ordinals(spec: Document) -> set[int]:
+    """Return the ordinals of the Pods that a StatefulSet wants."""
+    start = get_field(spec, "ordinals", "start") or 0
+    return set(range(start, start + spec.get("replicas", 1)))

@@ -10,8 +10,8 @@ from etcdmanager.objects.metadata import read_metadata
 from etcdmanager.objects.names import REGISTRY, ObjectKey, parse_object_key
 from etcdmanager.timeline.model import KeyState
 from etcdmanager.undelete._decoding import DecodedValues
-from etcdmanager.undelete.dependents import Ownership, find_cascade
-from etcdmanager.undelete.model import NAMESPACES, Document, Role, container_keys, get_uid
+from etcdmanager.undelete.dependents import Ownership, find_cascade, list_claim_prefixes
+from etcdmanager.undelete.model import CLAIMS, NAMESPACES, Document, Role, container_keys, get_uid
 from etcdmanager.undelete.selection import TRANSIENT_RESOURCES
 
 
@@ -35,11 +35,11 @@ class Snapshot:
         )
 
     def find_roles(
-        self, roots: Mapping[ObjectKey, Role], should_decode: Callable[[ObjectKey], bool]
+        self, roots: Mapping[ObjectKey, Role], was_deleted: Callable[[ObjectKey], bool]
     ) -> dict[ObjectKey, Role]:
         """Return the roots, their dependents and their prerequisites.
 
-        The owners of an encrypted object are known only after it is decoded, which `should_decode` decides.
+        The owners of an encrypted object are known only after it is decoded, which is done only if it `was_deleted`.
         """
         stored = filter(None, map(parse_object_key, filter(build_scope(roots), self._state.keys(REGISTRY))))
         ownership = {}
@@ -47,14 +47,25 @@ class Snapshot:
             metadata = read_metadata(self._get(key).value)
             owner_uids = tuple(owner.uid for owner in metadata.owner_references) if metadata else ()
             ownership[key] = Ownership(uid=metadata.uid if metadata else "", owner_uids=owner_uids)
-        documents, _ = self.read(key for key, each in ownership.items() if not each.uid and should_decode(key))
+        documents, _ = self.read(key for key, each in ownership.items() if not each.uid and was_deleted(key))
         for key, document in documents.items():
             owners = document["metadata"].get("ownerReferences") or ()
             ownership[key] = Ownership(uid=get_uid(document), owner_uids=tuple(owner["uid"] for owner in owners))
-        roles = {key: roots.get(key, Role.DEPENDENT) for key in find_cascade(roots, ownership)}
+        cascade = find_cascade(roots, ownership)
+        claims = self._find_claims(cascade, filter(was_deleted, ownership))
+        roles = {key: roots.get(key, Role.DEPENDENT) for key in (*cascade, *claims)}
         # A deleted CRD does not bring back the namespaces of its objects, but a named object needs its namespace.
         needed = {each for key in roles for each in container_keys(key) if key in roots or each.resource != NAMESPACES}
         return {key: Role.PREREQUISITE for key in needed if key in self} | roles
+
+    def _find_claims(self, selected: Iterable[ObjectKey], deleted: Iterable[ObjectKey]) -> list[ObjectKey]:
+        """Return the deleted claims of the selected StatefulSets, which would otherwise start with empty volumes."""
+        sets, _ = self.read(key for key in selected if key.qualified_resource == "statefulsets.apps")
+        prefixes = {(key.namespace, prefix) for key, each in sets.items() for prefix in list_claim_prefixes(key, each)}
+        claims = ((key, *key.name.rpartition("-")) for key in deleted if key.qualified_resource == CLAIMS)
+        return [
+            key for key, prefix, _, ordinal in claims if ordinal.isdecimal() and (key.namespace, prefix) in prefixes
+        ]
 
     def _get(self, key: ObjectKey) -> StoredValue:
         return self._newer_values.get(key) or self._state.get(key.etcd_key)

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._endangered import find_endangered_volumes
+from etcdmanager.undelete._leftovers import keep_late_edits
 from etcdmanager.undelete._survivors import Survivor, assume_detached, find_survivors, include_survivors
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.live import read_live_objects
@@ -34,10 +35,14 @@ class Survey:
         terminating = self.live.terminating
         return {step.key: terminating[step.key] for step in self.plan.steps if step.key in terminating}
 
-    def predict_plan(self, survivors: Sequence[Survivor]) -> Plan:
+    def list_candidates(self, stuck: Sequence[StuckDeletion], survivors: Sequence[Survivor]) -> list[Candidate]:
+        """Return the candidates that apply after the stuck deletions are finished."""
+        return include_survivors(keep_late_edits(self.candidates, _list_removed(stuck)), survivors)
+
+    def predict_plan(self, stuck: Sequence[StuckDeletion], survivors: Sequence[Survivor]) -> Plan:
         """Return the plan as it will be after the endangered volumes are retained and the survivors are detached."""
         live = assume_detached(assume_retained(self.live, self.endangered), survivors)
-        return build_plan(include_survivors(self.candidates, survivors), live)
+        return build_plan(self.list_candidates(stuck, survivors), live)
 
 
 def take_survey(client: ParallelClient, candidates: Sequence[Candidate]) -> Survey:
@@ -62,7 +67,7 @@ def inspect_obstacles(
 ) -> tuple[list[StuckDeletion], list[Survivor]]:
     """Return the unfinished deletions, and the intact objects that the garbage collector would delete after them."""
     stuck = [inspect_deletion(client, key, document) for key, document in survey.blocking.items()]
-    removed = {key: document for each in stuck for key, document in {each.key: each.document, **each.remaining}.items()}
+    removed = _list_removed(stuck)
     removed_uids = {get_uid(document) for document in removed.values()}
     objects = dict(survey.live.objects)
     if stuck and will_finish:
@@ -75,3 +80,7 @@ def inspect_obstacles(
     owner_uids = removed_uids | {step.old_uid for step in survey.plan.steps if step.action is Action.CREATE}
     intact = {key: document for key, document in objects.items() if key not in removed}
     return stuck, find_survivors(intact, owner_uids)
+
+
+def _list_removed(stuck: Sequence[StuckDeletion]) -> dict[ObjectKey, Document]:
+    return {key: document for each in stuck for key, document in {each.key: each.document, **each.remaining}.items()}

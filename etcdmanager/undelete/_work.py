@@ -56,6 +56,8 @@ def _describe_unfinished(candidate: Candidate) -> str:
     annotations = candidate.document["metadata"].get("annotations") or {}
     if any("delete" in annotations.get(name, "").lower() for name in _HOOK_ANNOTATIONS):
         return "is a hook for the deletion of its application"
+    if candidate.has_live_pods:
+        return "has Pods that are running or have succeeded"
     if not candidate.is_last_known:
         return "may have finished during a gap in the history"
     return "had partly finished" if get_field(candidate.last, "status", "succeeded") else ""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from etcdmanager.objects.names import ObjectKey
-from etcdmanager.undelete.model import container_keys
+from etcdmanager.undelete.model import Document, container_keys, get_field
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,3 +36,11 @@ def find_cascade(roots: Iterable[ObjectKey], objects: Mapping[ObjectKey, Ownersh
             found.add(key)
             pending += children[key]
     return found
+
+
+def list_claim_prefixes(key: ObjectKey, document: Document) -> list[str]:
+    """Return the names of a StatefulSet's claims without their ordinals. By default, it does not own its claims."""
+    if key.qualified_resource != "statefulsets.apps":
+        return []
+    templates = get_field(document, "spec", "volumeClaimTemplates") or ()
+    return [f"{get_field(template, 'metadata', 'name')}-{key.name}" for template in templates]

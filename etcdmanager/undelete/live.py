@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from urllib.parse import quote
 
 from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.api import ApiServerUnreachableError
 from agents.kube.resources import ApiDiscovery
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._custom_resources import choose_served_version
+from etcdmanager.undelete._leftovers import depends_on_live_pods
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.model import (
     Candidate,
@@ -48,20 +50,33 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
         objects={key: document for key, document in found.items() if not is_terminating(document)},
         terminating={key: document for key, document in found.items() if is_terminating(document)},
         owner_uids=_read_owner_uids(client, candidates),
+        pods=_read_pods(client, {each.key.namespace for each in candidates if depends_on_live_pods(each)}),
     )
 
 
 def is_present(client: ParallelClient, key: ObjectKey) -> bool:
     """Return True if an object whose API version is unknown exists and is not terminating."""
+    return (found := find_in_any_version(client, key)) is not None and not is_terminating(found)
+
+
+def find_in_any_version(client: ParallelClient, key: ObjectKey) -> Document | None:
+    """Return an object whose API version is unknown, or None if it does not exist."""
     group = client.find(f"/apis/{key.group}") if key.group else None
     versions = [each["groupVersion"] for each in group["versions"]] if group else [""]
-    return any((found := client.find(object_path(key, each))) and not is_terminating(found) for each in versions)
+    return next(filter(None, (client.find(object_path(key, each)) for each in versions)), None)
 
 
 def read_revision(client: ParallelClient) -> int:
     """Return the current revision of the cluster's main etcd, which is the resourceVersion of any list."""
     page = client.call(lambda api: api.get("/api/v1/namespaces", {"limit": "1"}))
     return int(page["metadata"]["resourceVersion"])
+
+
+def _read_pods(client: ParallelClient, namespaces: Iterable[str]) -> tuple[Document, ...]:
+    def read(namespace: str) -> list[Document]:
+        return client.call(lambda api: list(api.iter_objects(f"/api/v1/namespaces/{quote(namespace, safe='')}/pods")))
+
+    return tuple(pod for pods in client.map(read, namespaces) for pod in pods)
 
 
 def _read_owner_uids(client: ParallelClient, candidates: Sequence[Candidate]) -> dict[str, str]:

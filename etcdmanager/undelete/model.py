@@ -50,6 +50,8 @@ class Candidate:
     later: tuple[Document, ...] = ()
     #: False if the object may have had a later version that the history lacks.
     is_last_known: bool = True
+    #: True for a Job with Pods that still exist and have not failed.
+    has_live_pods: bool = False
     #: True for a custom resource whose status cannot be set by the request that creates it.
     has_status_subresource: bool = False
     #: True if the operator consents to one-time work being done again.
@@ -92,6 +94,8 @@ class LiveObjects:
     terminating: Mapping[ObjectKey, Document] = field(default_factory=dict)
     #: The current UIDs of owners that are not candidates, by the UID in the owner reference.
     owner_uids: Mapping[str, str] = field(default_factory=dict)
+    #: The Pods in the namespaces of the candidates whose recreation depends on them.
+    pods: tuple[Document, ...] = ()
     #: False if manifests are written without access to the cluster. Nothing is then known to be missing.
     is_known: bool = True
 

@@ -12,7 +12,7 @@ from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete import report
 from etcdmanager.undelete._endangered import find_endangered_volumes, retain_volumes
 from etcdmanager.undelete._survey import Survey, inspect_obstacles, take_survey, wait_for_deletions
-from etcdmanager.undelete._survivors import Survivor, detach_survivors, include_survivors
+from etcdmanager.undelete._survivors import Survivor, detach_survivors
 from etcdmanager.undelete._verdict import find_refusal, is_incomplete, require_same_replacements
 from etcdmanager.undelete.client import ParallelClient
 from etcdmanager.undelete.executor import Executor, Outcome
@@ -163,7 +163,7 @@ class Undelete:
         stuck, survivors = inspect_obstacles(self._client, survey, will_finish=will_finish)
         refused = find_refusal(found, survey.plan, () if will_finish or tolerates_stuck else stuck)
         # A refused plan saves nothing, so it must not promise that.
-        plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(survivors), survivors)
+        plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(stuck, survivors), survivors)
         return Proposal(
             found=found, plan=plan, stuck=stuck, volumes=survey.endangered, survivors=survivors, refused=refused
         )
@@ -187,7 +187,7 @@ class Undelete:
         detach_survivors(self._client, proposal.survivors)
         for each in proposal.stuck:
             finish_deletion(self._client, each, self._request.wait)
-        candidates = include_survivors(survey.candidates, proposal.survivors)
+        candidates = survey.list_candidates(proposal.stuck, proposal.survivors)
         return build_plan(candidates, read_live_objects(self._client, candidates))
 
     def _run(self, plan: Plan, subject: str) -> list[Outcome]:

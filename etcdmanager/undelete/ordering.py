@@ -8,10 +8,11 @@ references afterwards, because the garbage collector deletes an object whose own
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from etcdmanager.objects.names import ObjectKey
+from etcdmanager.undelete.dependents import list_claim_prefixes
 from etcdmanager.undelete.model import (
     CLAIMS,
     DEFINITIONS,
@@ -19,7 +20,6 @@ from etcdmanager.undelete.model import (
     VOLUMES,
     Step,
     container_keys,
-    get_field,
     is_custom_resource,
     sort_key,
 )
@@ -66,7 +66,11 @@ def order_steps(steps: Sequence[Step]) -> tuple[tuple[Step, ...], ...]:
         if key.qualified_resource == CLAIMS:
             claims_by_prefix[key.namespace, key.name.rpartition("-")[0]].append(key)
     claims = {
-        step.key: [key for prefix in _claim_prefixes(step) for key in claims_by_prefix[step.key.namespace, prefix]]
+        step.key: [
+            key
+            for prefix in list_claim_prefixes(step.key, step.manifest)
+            for key in claims_by_prefix[step.key.namespace, prefix]
+        ]
         for step in steps
     }
     state = _find_owned_state(steps, claims)
@@ -100,11 +104,3 @@ def _find_stage(step: Step) -> int:
     if is_custom_resource(step.key):
         return _STAGE_NUMBERS[_OWNED_CUSTOM if step.owners else _CUSTOM]
     return _STAGE_NUMBERS.get(step.key.qualified_resource, _STAGE_NUMBERS[_OTHER_BUILT_IN])
-
-
-def _claim_prefixes(step: Step) -> Iterable[str]:
-    """Return the names of a StatefulSet's claims without their ordinals."""
-    if step.key.qualified_resource != "statefulsets.apps":
-        return ()
-    templates = get_field(step.manifest, "spec", "volumeClaimTemplates") or ()
-    return (f"{get_field(template, 'metadata', 'name')}-{step.key.name}" for template in templates)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from etcdmanager.undelete._custom_resources import adapt_to_definitions
 from etcdmanager.undelete._differences import find_replacement_obstacle, is_comparable, list_differences
 from etcdmanager.undelete._helm import is_uninstalled, parse_record_key
+from etcdmanager.undelete._leftovers import adapt_to_pods, release_condemned_claim
 from etcdmanager.undelete._rollouts import find_rollout_state, plan_rollout
 from etcdmanager.undelete._tokens import plan_token
 from etcdmanager.undelete.model import (
@@ -38,6 +39,7 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     uids = {**live.owner_uids}
     uids |= {each.uid: get_uid(live.objects[each.key]) for each in candidates if each.key in live.objects}
     candidates = adapt_to_definitions(candidates, live.objects)
+    candidates = adapt_to_pods(list(map(release_condemned_claim, candidates)), live.pods)
     candidates = [each for each in candidates if live.is_known or each.role is not Role.PREREQUISITE]
     skipped = select_skipped(candidates, live)
     missing = [each for each in candidates if each.key not in skipped]

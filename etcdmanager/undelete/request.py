@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from agents.errors import RefusedError
+from agents.errors import NotFoundError, RefusedError
 from etcdmanager.apiserver.decoder import ObjectDecoder
-from etcdmanager.objects.names import ObjectSelector
+from etcdmanager.objects.names import ObjectKey, ObjectSelector
 from etcdmanager.timeline.timeline import Bound, Timeline
 from etcdmanager.undelete.client import ParallelClient, object_path
-from etcdmanager.undelete.live import is_present, read_revision
-from etcdmanager.undelete.model import Candidate, Role, get_uid
+from etcdmanager.undelete.live import find_in_any_version, is_present, read_revision
+from etcdmanager.undelete.model import Candidate, Role, get_field, get_uid
 from etcdmanager.undelete.scope import Scope
 from etcdmanager.undelete.search import CLUSTER_IDENTITY, HistorySearch, SearchResult
 from etcdmanager.undelete.selection import hold_possible_owners
@@ -58,7 +58,13 @@ class RecordedHistory:
         now = self.now()
         with self._open_search(request.excluded) as search:
             point = self.timeline.resolve(request.at, now=now) if request.at else None
-            return search.find(request.scope, at=point, since=request.since, now=now)
+            try:
+                return search.find(request.scope, at=point, since=request.since, now=now)
+            except NotFoundError:
+                # The history does not show that the deletion of an encrypted object has begun, but the object does.
+                if point or request.since or not client or not (began := _read_deletion_start(client, request.scope)):
+                    raise
+                return search.find(request.scope, at=self.timeline.resolve(began, now=now), since=None, now=now)
 
     def await_revision(self, client: ParallelClient, revision: int) -> int | None:
         """Return the latest recorded revision, or None if it does not reach `revision` in the usual time."""
@@ -100,3 +106,10 @@ def list_candidates(request: Request, found: SearchResult) -> list[Candidate]:
         replace(each, may_replace=request.may_replace, may_rerun=request.may_rerun and each.role is Role.NAMED)
         for each in hold_possible_owners(list(found.candidates.values()), found.unreadable)
     ]
+
+
+def _read_deletion_start(client: ParallelClient, scope: Scope) -> str:
+    """Return the earliest deletionTimestamp of the named objects, or "" if none of them is terminating."""
+    keys = (ObjectKey(each.resource, each.group, each.namespace, each.name) for each in scope.selectors if each.name)
+    times = (get_field(find_in_any_version(client, key), "metadata", "deletionTimestamp") for key in keys)
+    return min(filter(None, times), default="")

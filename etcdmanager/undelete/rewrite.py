@@ -178,7 +178,9 @@ def _rewrite_job(manifest: Document, *, rerun: str) -> str:
 
 
 def _rewrite_pod(spec: Document, candidate: Candidate) -> str:
-    spec.pop("ephemeralContainers", None)
+    # Admission derives the last two from the PriorityClass, and rejects values that differ from its current ones.
+    for name in ("ephemeralContainers", "priority", "preemptionPolicy"):
+        spec.pop(name, None)
     # The scheduler's binding has no field manager. Keep only a node that the author of the Pod chose.
     managers = candidate.document["metadata"].get("managedFields") or ()
     if not any(get_field(manager, "fieldsV1", "f:spec", "f:nodeName") is not None for manager in managers):

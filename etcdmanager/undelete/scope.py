@@ -22,7 +22,7 @@ _REQUIREMENT = re.compile(
     re.VERBOSE | re.ASCII,
 )
 #: Controllers churn objects of these types, but users also create them directly.
-_BARE_WORKLOADS = frozenset({"pods", "jobs.batch", "replicasets.apps"})
+_ALSO_HANDWRITTEN = frozenset({"pods", "jobs.batch", "replicasets.apps", "endpointslices.discovery.k8s.io"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,11 +58,12 @@ class Scope:
         if self.selectors:
             is_named = any(each.name and each.matches(key.etcd_key) for each in self.selectors)
             return Role.NAMED if is_named else Role.MATCHED
-        has_owner, is_workload = document["metadata"].get("ownerReferences"), key.qualified_resource in _BARE_WORKLOADS
-        if is_routine(key) and (has_owner or not is_workload):
+        has_owner = document["metadata"].get("ownerReferences")
+        may_be_handwritten = key.qualified_resource in _ALSO_HANDWRITTEN
+        if is_routine(key) and (has_owner or not may_be_handwritten):
             return None
         # If everything is selected, an object still depends on its owner, and a finished Job is not missed.
-        return Role.DEPENDENT if (has_owner or is_workload) and not self.needs_content else Role.MATCHED
+        return Role.DEPENDENT if (has_owner or may_be_handwritten) and not self.needs_content else Role.MATCHED
 
     def _matches_content(self, key: ObjectKey, document: Document) -> bool:
         if self.release and find_release(key, document) != (self.namespace, self.release):

@@ -39,6 +39,8 @@ _CREATED_BY = {
     "resourceclaims.resource.k8s.io": {"Pod"},
     CLAIMS: {"Pod"},
 }
+#: The endings of the kinds of one-time work that stand for stored data.
+_DATA_KINDS = ("Backup", "Snapshot", "SnapshotContent", "Volume")
 _BUILT_IN_OWNER_VERSIONS = frozenset({"v1", "apps/v1", "batch/v1"})
 
 
@@ -133,7 +135,8 @@ def _check_work(candidate: Candidate) -> Skipped | None:
     else:
         return None
     # A finished Job or Pod is only a record. A custom resource can be more, such as the only pointer to a backup.
-    is_record = bool(candidate.owners) if is_custom_work(candidate) else has_finished(candidate)
+    holds_data = candidate.document["kind"].endswith(_DATA_KINDS)
+    is_record = bool(candidate.owners) and not holds_data if is_custom_work(candidate) else has_finished(candidate)
     detail = f"it {rerun} and would run again; {advice}"
     return _stay_deleted(candidate, detail, is_loss=candidate.role is not Role.DEPENDENT or not is_record)
 

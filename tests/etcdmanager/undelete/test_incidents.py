@@ -13,7 +13,7 @@ from agents.codec.documents import load_yaml
 from agents.kube.selectors import matches_selector
 from etcdmanager.cli import run_command_line
 from etcdmanager.undelete.scope import parse_label_selector
-from tests.etcdmanager.undelete.samples import job, manifest, owned_by, plural
+from tests.etcdmanager.undelete.samples import job, manifest, owned_by, plural, workload
 from tests.etcdmanager.undelete.test_search import export
 from tests.support.recorded_cluster import RecordedCluster, recorded_etcd
 
@@ -56,6 +56,29 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Recorded
         delete(mark("uninstalled"))
         cluster.sync()
         yield cluster, before
+
+
+def test_stateful_set_brings_back_its_deleted_claims(tmp_path: Path) -> None:
+    templates = [{"metadata": {"name": "data"}}]
+    objects = [
+        workload("StatefulSet", "db", "shop", volumeClaimTemplates=templates),
+        *(
+            manifest("PersistentVolumeClaim", name, "shop", spec={})
+            for name in ("data-db-0", "data-db-x", "data-web-0")
+        ),
+    ]
+    with recorded_etcd(tmp_path) as cluster:
+        keys = [f"/registry/{plural(each['kind'])}/shop/{each['metadata']['name']}" for each in objects]
+        for key, document in zip(keys, objects, strict=True):
+            document["metadata"]["uid"] = key
+            cluster.call(cluster.client.put(key.encode(), json.dumps(document).encode()))
+        for key in keys:
+            cluster.call(cluster.client.delete(key.encode()))
+        cluster.sync()
+
+        assert export(cluster, tmp_path, "sts/db", "-n", "shop") == 0
+
+    assert set(read_manifests(tmp_path)) == {"StatefulSet/db", "PersistentVolumeClaim/data-db-0"}
 
 
 def read_manifests(directory: Path) -> dict[str, Any]:
