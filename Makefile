@@ -80,6 +80,7 @@ test-machines: $(VENV) $(ETCD)  ## boot Debian machines with systemd and cloud-i
 test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node removal against a real kube-apiserver
 	KUBE_APISERVER="$$($(PYTHON) tests/kubernetes/build)/kube-apiserver" $(PYTEST) -n $(WORKERS) --dist loadfile \
 		tests/etcdmanager/*/test_real_api_server.py tests/etcdmanager/undelete/test_real_cluster.py \
+		tests/etcdmanager/undelete/test_never_destroys.py \
 		tests/nodeup/rollout/*/test_real_api_server.py tests/nodeup/removal/test_real_api_server.py \
 		tests/protokube/watch/test_real_api_server.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"
