@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 
 from etcdmanager.objects.names import ObjectKey
-from etcdmanager.undelete._work import is_custom_work
+from etcdmanager.undelete._work import REQUEST_ANNOTATIONS, is_custom_work
 from etcdmanager.undelete.model import (
     CLAIMS,
     DEFINITIONS,
@@ -19,11 +19,17 @@ from etcdmanager.undelete.model import (
     Candidate,
     Document,
     get_field,
+    is_custom_resource,
 )
 
 #: The content of these types is mostly immutable, or is written by controllers for each new object.
 _FIXED_RESOURCES = frozenset({"pods", "jobs.batch", CLAIMS, VOLUMES})
-_CONTROLLER_ANNOTATIONS = ("deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation")
+#: A replacement keeps the live values of these annotations.
+_CONTROLLER_ANNOTATIONS = (
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+    *REQUEST_ANNOTATIONS,
+)
 _IGNORED_ANNOTATIONS = (*_CONTROLLER_ANNOTATIONS, PENDING_OWNERS, "kubectl.kubernetes.io/last-applied-configuration")
 #: The API server allocates these fields of a Service, and they cannot be changed.
 _ALLOCATED_FIELDS = ("clusterIP", "clusterIPs", "healthCheckNodePort")
@@ -86,6 +92,8 @@ def find_replacement_obstacle(candidate: Candidate, current: Document) -> str:
         candidate.document["spec"]
     ):
         return "it would scale down and delete claims, because its whenScaled policy is Delete"
+    if is_custom_resource(candidate.key) and _count_members(candidate.document) < _count_members(current):
+        return "it would scale down, and its operator may then delete claims; scale it down yourself first"
     return candidate.obstacle
 
 
@@ -99,3 +107,9 @@ def list_ordinals(spec: Document) -> set[int]:
     """Return the ordinals of the Pods that a StatefulSet wants."""
     start = get_field(spec, "ordinals", "start") or 0
     return set(range(start, start + spec.get("replicas", 1)))
+
+
+def _count_members(document: Document) -> int:
+    """Return the size of a custom resource according to the usual fields, or 0 if it has none of them."""
+    sizes = [get_field(document, "spec", name) for name in ("replicas", "instances", "numberOfInstances", "members")]
+    return sum(each for each in sizes if isinstance(each, int))

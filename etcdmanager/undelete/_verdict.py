@@ -5,9 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from agents.errors import RefusedError
+from etcdmanager.objects.names import ObjectKey, ObjectSelector
 from etcdmanager.undelete._differences import extract_content
-from etcdmanager.undelete.model import Plan, Role, SkipReason
+from etcdmanager.undelete.model import Document, Plan, Role, SkipReason, sort_key
+from etcdmanager.undelete.report import count_objects
+from etcdmanager.undelete.scope import is_excluded
 from etcdmanager.undelete.search import SearchResult
+from etcdmanager.undelete.selection import TRANSIENT_RESOURCES, is_usually_generated
 from etcdmanager.undelete.terminating import StuckDeletion
 
 
@@ -35,6 +39,26 @@ def find_refusal(found: SearchResult, plan: Plan, stuck: Sequence[StuckDeletion]
     )
 
 
+def find_collateral_removal(
+    found: SearchResult, stuck: Sequence[StuckDeletion], excluded: Sequence[ObjectSelector]
+) -> RefusedError | None:
+    """Return a refusal if finishing the deletions would remove objects that were neither selected nor excluded."""
+    for each in stuck:
+        others = [
+            key
+            for key, document in each.remaining.items()
+            if not (key in found.candidates or is_excluded(key, excluded) or _is_disposable(key, document))
+        ]
+        if others:
+            return RefusedError(
+                f"finishing the deletion of {each.key} would remove {count_objects(len(others))} that would not come "
+                f"back, such as {min(others, key=sort_key)}",
+                code="still-terminating",
+                hint=f"undelete all of {each.key} without --at, or give those objects up with --exclude",
+            )
+    return None
+
+
 def is_incomplete(found: SearchResult, plan: Plan) -> bool:
     """Return True if data or objects are missing, or differ from the recorded ones, after all steps have succeeded."""
     return (
@@ -54,3 +78,8 @@ def require_same_replacements(confirmed: Plan, plan: Plan) -> None:
                 code="changed-after-plan",
                 hint="stop the tool that changes it, and run the command again",
             )
+
+
+def _is_disposable(key: ObjectKey, document: Document) -> bool:
+    is_generated = is_usually_generated(key) and document["metadata"].get("ownerReferences")
+    return bool(is_generated) or key.qualified_resource in TRANSIENT_RESOURCES

@@ -8,6 +8,12 @@ from __future__ import annotations
 
 from etcdmanager.undelete.model import Candidate, Document, get_field, is_custom_resource
 
+#: These annotations ask the operator of a long-lived object for a one-time operation, or allow a deletion.
+REQUEST_ANNOTATIONS = (
+    "gardener.cloud/operation",
+    "confirmation.gardener.cloud/deletion",
+    "postgres-operator.crunchydata.com/pgbackrest-restore",
+)
 _REQUEST_KINDS = (
     *("Backup", "Restore", "Recovery", "Migration", "Snapshot", "SnapshotContent"),
     *("Job", "Run", "Workflow", "Request"),
@@ -58,6 +64,8 @@ def _describe_unfinished(candidate: Candidate) -> str:
         return "is a hook for the deletion of its application"
     if candidate.has_live_pods:
         return "has Pods that are running or have succeeded"
+    if "orphan" in (candidate.last["metadata"].get("finalizers") or ()):
+        return "was deleted without its Pods, which may have finished"
     if not candidate.is_last_known:
         return "may have finished during a gap in the history"
     return "had partly finished" if get_field(candidate.last, "status", "succeeded") else ""

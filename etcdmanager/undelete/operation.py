@@ -13,7 +13,12 @@ from etcdmanager.undelete import report
 from etcdmanager.undelete._endangered import find_endangered_volumes, retain_volumes
 from etcdmanager.undelete._survey import Survey, inspect_obstacles, take_survey, wait_for_deletions
 from etcdmanager.undelete._survivors import Survivor, detach_survivors
-from etcdmanager.undelete._verdict import find_refusal, is_incomplete, require_same_replacements
+from etcdmanager.undelete._verdict import (
+    find_collateral_removal,
+    find_refusal,
+    is_incomplete,
+    require_same_replacements,
+)
 from etcdmanager.undelete.client import ParallelClient
 from etcdmanager.undelete.executor import Executor, Outcome
 from etcdmanager.undelete.live import read_live_objects
@@ -162,6 +167,8 @@ class Undelete:
         will_finish = self._request.will_finish_deletion
         stuck, survivors = inspect_obstacles(self._client, survey, will_finish=will_finish)
         refused = find_refusal(found, survey.plan, () if will_finish or tolerates_stuck else stuck)
+        if will_finish and not refused:
+            refused = find_collateral_removal(found, stuck, self._request.excluded)
         # A refused plan saves nothing, so it must not promise that.
         plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(stuck, survivors), survivors)
         return Proposal(

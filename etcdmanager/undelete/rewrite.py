@@ -8,7 +8,7 @@ import json
 from collections.abc import Iterable, Mapping
 
 from etcdmanager.undelete._custom_resources import choose_status
-from etcdmanager.undelete._work import describe_rerun, has_finished
+from etcdmanager.undelete._work import REQUEST_ANNOTATIONS, describe_rerun, has_finished
 from etcdmanager.undelete.model import (
     NAMESPACES,
     PENDING_OWNERS,
@@ -21,8 +21,6 @@ from etcdmanager.undelete.model import (
 
 _KEPT_METADATA = ("name", "generateName", "namespace", "labels", "annotations", "finalizers")
 _JOB_UID_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
-#: These annotations of Gardener request an operation, or allow a deletion.
-_REQUEST_ANNOTATIONS = ("gardener.cloud/operation", "confirmation.gardener.cloud/deletion")
 _ACCOUNT_SETTINGS = ("imagePullSecrets", "secrets", "automountServiceAccountToken")
 
 
@@ -147,7 +145,7 @@ def remove_keys(parent: Document, field: str, names: Iterable[str]) -> None:
 
 
 def _rewrite_custom_resource(manifest: Document, candidate: Candidate) -> str:
-    remove_keys(manifest["metadata"], "annotations", _REQUEST_ANNOTATIONS)
+    remove_keys(manifest["metadata"], "annotations", REQUEST_ANNOTATIONS)
     if candidate.key.qualified_resource == "applications.argoproj.io":
         # This field requests a sync, which can prune the objects that have just come back.
         manifest.pop("operation", None)

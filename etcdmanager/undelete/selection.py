@@ -113,7 +113,9 @@ def _check_object(candidate: Candidate, live: LiveObjects) -> Skipped | None:
     if candidate.key in live.objects:
         return Skipped(key=candidate.key, reason=SkipReason.EXISTS)
     if is_terminating(candidate.document):
-        return _stay_deleted(candidate, "it was already being deleted; choose an earlier time", is_loss=is_selected)
+        # If Secrets are encrypted at rest, the history does not show whether this is the deletion to undo.
+        is_loss = is_selected or candidate.key.qualified_resource == "secrets"
+        return _stay_deleted(candidate, "it was already being deleted; choose an earlier time", is_loss=is_loss)
     if candidate.deleted_again_at is not None and candidate.role is not Role.NAMED:
         detail = f"it was recreated, and deleted again at {format_time(candidate.deleted_again_at)}"
         return _stay_deleted(candidate, detail, is_loss=is_selected)

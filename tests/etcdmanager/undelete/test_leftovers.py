@@ -6,15 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from etcdmanager.objects.names import ObjectKey
+from etcdmanager.objects.names import ObjectKey, ObjectSelector
+from etcdmanager.undelete._differences import build_replacement
 from etcdmanager.undelete._leftovers import keep_late_edits
+from etcdmanager.undelete._verdict import find_collateral_removal
 from etcdmanager.undelete.model import Candidate, LiveObjects, Plan, Role, SkipReason
 from etcdmanager.undelete.plan import build_plan
 from etcdmanager.undelete.scope import Scope
+from etcdmanager.undelete.search import SearchResult
+from etcdmanager.undelete.terminating import StuckDeletion
 from tests.etcdmanager.undelete import samples
 from tests.etcdmanager.undelete.samples import Document, manifest
 from tests.etcdmanager.undelete.test_plan import SHOP, deleted, named, names, plan_for, step_for
-from tests.etcdmanager.undelete.test_rules import custom
+from tests.etcdmanager.undelete.test_rules import custom, later, plan_over
 
 
 def plan_beside(candidate: Candidate, *pods: Document) -> Plan:
@@ -92,3 +96,42 @@ def test_pod_gets_the_current_priority_of_its_class() -> None:
     pod = named("Pod", "bare", spec=samples.pod_spec(priorityClassName="high", priority=5))
 
     assert step_for(pod).manifest["spec"] == samples.pod_spec(priorityClassName="high")
+
+
+def test_job_that_was_deleted_with_orphaning_is_suspended() -> None:
+    job = deleted(samples.job("pay", "shop"))
+    orphaning = {**job.document["metadata"], "finalizers": ["orphan"], "deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+    assert step_for(later(job, metadata=orphaning)).manifest["spec"]["suspend"]
+
+
+def test_deletion_is_not_finished_if_that_removes_unselected_objects() -> None:
+    wanted, other = named("ConfigMap", "wanted"), named("Secret", "other")
+    remaining = {each.key: each.document for each in (wanted, other, named("Pod", "web-1", named("ReplicaSet", "web")))}
+    stuck = [StuckDeletion(key=SHOP.key, document=SHOP.document, remaining=remaining)]
+    found = SearchResult(candidates={wanted.key: wanted})
+
+    assert "1 object that would not come back, such as secret/other" in str(find_collateral_removal(found, stuck, ()))
+    assert find_collateral_removal(found, stuck, [ObjectSelector(resource="secrets")]) is None
+
+
+@pytest.mark.parametrize(("live_instances", "is_replaced"), [(3, False), (1, True)])
+def test_custom_resource_is_not_scaled_down_by_a_replacement(live_instances: int, is_replaced: bool) -> None:
+    database, definition = custom("Database", spec={"instances": 2})
+
+    plan = plan_over(replace(database, may_replace=True), definition, spec={"instances": live_instances})
+
+    assert any(step.replaces for step in plan.steps) is is_replaced
+
+
+def test_request_for_an_in_place_restore_is_neither_recreated_nor_replaced() -> None:
+    name = "postgres-operator.crunchydata.com/pgbackrest-restore"
+    database, definition = custom("Database", metadata={"annotations": {name: "first"}}, spec={"port": 1})
+    live = {**database.document["metadata"], "annotations": {name: "second"}}
+
+    (update,) = plan_over(replace(database, may_replace=True), definition, metadata=live, spec={"port": 2}).steps
+
+    assert "annotations" not in step_for(database, definition).manifest["metadata"]
+    assert build_replacement(update.key, update.manifest, update.replaces)["metadata"]["annotations"] == {
+        name: "second"
+    }
