@@ -7,14 +7,16 @@
     always             keep the newest backup, the newest `keep_verified` verified ones, and all in `protected`
 
 The first four rules match upstream etcd-manager. The last rule is an addition, because upstream's retention can delete
-the only good backup.
+the only good backup. For the same reason, if the first backup of an hour or day is damaged, the first intact one is
+kept too, and so is the newest intact backup.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
+from itertools import islice
 
 from etcdmanager.control.backup_name import BackupName
 
@@ -44,16 +46,20 @@ def find_expired_backups(
     *,
     verified: Collection[BackupName] = (),
     protected: Collection[str] = (),
+    is_intact: Callable[[BackupName], bool] = lambda _: True,
 ) -> tuple[BackupName, ...]:
     """Return the backups that the retention policy no longer covers, oldest first.
 
     The newest backup is never returned. `verified` lists the backups that passed verification. `protected` lists the
     names that are pinned or that a queued restore refers to. Backups whose names do not parse are never passed in, so
-    they are kept.
+    they are kept. `is_intact` may be slow, so it is called only for backups that are kept in place of others.
     """
     ordered = sorted(set(backups), key=_chronological_key)
-    retained = _select_by_schedule(ordered, now, keep)
-    retained.update(ordered[-1:])
+    retained = {backup for backup in ordered if now - backup.taken_at < KEEP_ALL}
+    for group in (*_group_by_period(ordered, now, keep), ordered[::-1]):
+        retained.update(group[:1])
+        if len(group) > 1:
+            retained.update(islice(filter(is_intact, group), 1))
     if keep.keep_verified > 0:
         retained.update(sorted(verified, key=_chronological_key)[-keep.keep_verified :])
     return tuple(backup for backup in ordered if backup not in retained and backup.text not in protected)
@@ -67,23 +73,12 @@ def _chronological_key(backup: BackupName) -> tuple[datetime, str]:
     return backup.taken_at, backup.text
 
 
-def _select_by_schedule(ordered: list[BackupName], now: datetime, keep: RetentionPolicy) -> set[BackupName]:
-    """Return the backups that the hourly and daily rules keep. `ordered` must be sorted oldest first."""
-    retained: set[BackupName] = set()
-    hours: set[datetime] = set()
-    days: set[date] = set()
+def _group_by_period(ordered: list[BackupName], now: datetime, keep: RetentionPolicy) -> list[list[BackupName]]:
+    """Group the backups that the hourly and daily rules cover by their hour or day, preserving their order."""
+    periods: dict[datetime | date, list[BackupName]] = {}
     for backup in ordered:
         age = now - backup.taken_at
-        if age < KEEP_ALL:
-            retained.add(backup)
-        elif age < keep.hourly:
+        if KEEP_ALL <= age < max(keep.hourly, keep.daily):
             hour = backup.taken_at.replace(minute=0, second=0, microsecond=0)
-            if hour not in hours:
-                retained.add(backup)
-            hours.add(hour)
-        elif age < keep.daily:
-            day = backup.taken_at.date()
-            if day not in days:
-                retained.add(backup)
-            days.add(day)
-    return retained
+            periods.setdefault(hour if age < keep.hourly else hour.date(), []).append(backup)
+    return list(periods.values())

@@ -203,10 +203,23 @@ class BackupStore(BackupReader):
         needed += [b.text for b in unreadable]
         # Names do not show which of several backups from the same second is the newest, but the listing does.
         needed += [names[-1].text]
-        return tuple(
-            name.text
-            for name in find_expired_backups(names, now, keep, verified=good, protected=[*pinned, *needed, *protected])
+        by_name = {backup.name: backup for backup in listed}
+        expired = find_expired_backups(
+            names,
+            now,
+            keep,
+            verified=good,
+            protected=[*pinned, *needed, *protected],
+            is_intact=lambda name: self._is_intact(by_name[name]),
         )
+        return tuple(name.text for name in expired)
+
+    def _is_intact(self, backup: ListedBackup) -> bool:
+        """Return whether a backup has a snapshot, and its manifest, if it has one, shows no sign of damage."""
+        manifest = self.read_manifest(backup.text) if backup.has_manifest and backup.size_bytes else None
+        if manifest is None:
+            return backup.size_bytes > 0
+        return manifest.gz_size_bytes == backup.size_bytes and (manifest.is_verified or not manifest.checks)
 
     def find_orphans(self) -> tuple[str, ...]:
         """Return the names of interrupted backups (data without metadata) that are over a day old, oldest first.

@@ -149,3 +149,29 @@ def test_retention_keeps_first_backup_after_restore_while_its_deltas_exist() -> 
     DeltaStore(backups.store).write(DeltaChainId(cluster_id=1, started_at=restored_at), changes)
 
     assert backups.find_expired(present, KEEP) == (names[2].text, names[3].text)
+
+
+def test_newest_intact_backup_is_kept_regardless_of_age() -> None:
+    older, intact, damaged = (make_backup_name(f"2020-01-0{day}T00:00:00") for day in (1, 2, 3))
+
+    assert find_expired_backups([older, intact, damaged], NOW, KEEP, is_intact=lambda name: name != damaged) == (older,)
+
+
+@pytest.mark.parametrize("age", [timedelta(days=2), timedelta(days=10)], ids=["hourly", "daily"])
+@pytest.mark.parametrize("damage", ["missing", "truncated"])
+def test_first_intact_backup_of_a_period_is_kept_if_the_first_is_damaged(damage: str, age: timedelta) -> None:
+    backups, content, present = BackupStore(MemoryStore()), snapshot(7), datetime.now(UTC)
+    hour = (present - age).replace(minute=0, second=0, microsecond=0)
+    times = [start + timedelta(minutes=minutes) for start in (hour, present) for minutes in (0, 1, 2)]
+    names = [BackupName.for_time(at, 1).text for at in times]
+    for name, at in zip(names, times, strict=True):
+        backups.write_snapshot(name, [content])
+        backups.commit(name, BackupMeta(etcd_version="3.5.16", taken_at=at, spec=None), manifest(content))
+    assert backups.find_expired(present, KEEP) == (names[1], names[2])
+
+    if damage == "missing":
+        backups.store.delete(f"{names[0]}/etcd.backup.gz")
+    else:
+        backups.write_snapshot(names[0], [content[:3]])
+
+    assert backups.find_expired(present, KEEP) == (names[2],)
