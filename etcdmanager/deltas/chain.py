@@ -80,6 +80,11 @@ def backup_belongs_to_chain(full: BaseBackup, lineage: DeltaChainId) -> bool:
     return full.cluster_id == lineage.cluster_id and full.taken_at >= lineage.started_at
 
 
+def is_superseded(lineage: DeltaChainId, chains: Iterable[DeltaChainId]) -> bool:
+    """Return whether a later chain has the same cluster ID, as after a rollback of the volumes."""
+    return any(other.cluster_id == lineage.cluster_id and other > lineage for other in chains)
+
+
 def select_chain_backups(
     fulls: Iterable[BaseBackup], lineage: DeltaChainId, chains: Iterable[DeltaChainId]
 ) -> list[BaseBackup]:

@@ -18,7 +18,7 @@ class LatestPoint:
 
     #: None if no deltas follow the newest full backup, in which case that backup is the newest state.
     point: RestorePoint | None = None
-    #: The reason that later deltas cannot be used, or "" if all are readable.
+    #: The reason that later deltas cannot be used, or "" if none is unreadable or missing.
     problem: str = ""
 
 
@@ -30,7 +30,7 @@ def is_latest_alias(at: str | None) -> bool:
 def find_latest_point(backups: BackupStore) -> LatestPoint:
     """Return the newest point in time that readable deltas cover. Store errors propagate to the caller."""
     from etcdmanager.deltas.base_backups import find_newest_base
-    from etcdmanager.deltas.chain import find_covering_spans, last_reachable_revision
+    from etcdmanager.deltas.chain import find_covering_spans, is_superseded, last_reachable_revision
     from etcdmanager.deltas.point_in_time import RestorePointFinder
     from etcdmanager.deltas.store import DeltaStore
 
@@ -49,16 +49,21 @@ def find_latest_point(backups: BackupStore) -> LatestPoint:
             revision = segment.last
     except (AccessError, VerificationError) as error:
         problem = f"changes after revision {revision} cannot be restored: {error}"
+    if not problem and (last := max((span.last for span in spans), default=0)) > revision:
+        first = revision + 1
+        problem = f"revisions {first} to {last} cannot be restored: the delta with revision {first} is missing"
     if revision == base.revision:
         return LatestPoint(problem=problem)
-    point = RestorePointFinder(backups).find_by_revision(revision)
-    return LatestPoint() if _has_newer_backup(backups, point) else LatestPoint(point=point, problem=problem)
+    point = RestorePointFinder(backups).find_by_revision(revision, in_chain=chain)
+    if _has_newer_backup(backups, point, may_be_rolled_back=is_superseded(chain, chains)):
+        return LatestPoint()
+    return LatestPoint(point=point, problem=problem)
 
 
-def _has_newer_backup(backups: BackupStore, point: RestorePoint) -> bool:
+def _has_newer_backup(backups: BackupStore, point: RestorePoint, *, may_be_rolled_back: bool) -> bool:
     """Return whether the newest full backup has later data than `point`, as a backup taken by upstream might."""
     newest = backups.find_latest(backups.list())
     manifest = backups.read_manifest(newest.text)
-    if manifest is not None and manifest.cluster_id == point.end.cluster_id:
+    if manifest is not None and manifest.cluster_id == point.end.cluster_id and not may_be_rolled_back:
         return manifest.revision > point.end.revision
     return newest.taken_at > point.at

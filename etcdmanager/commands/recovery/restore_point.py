@@ -122,7 +122,7 @@ def _require_past(requested: datetime, option: str, now: datetime) -> None:
 def resolves_to_latest_full_backup(target: Target, at: str | None) -> bool:
     """Return whether --at selects the newest state and the newest full backup already contains that state.
 
-    Print a warning if some deltas are unreadable.
+    Print a warning if some deltas are unreadable or missing.
     """
     if not is_latest_alias(at):
         return False
