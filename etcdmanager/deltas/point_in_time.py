@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import dropwhile
 
 from agents.errors import AccessError, NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_timestamp, parse_timestamp
@@ -39,6 +39,8 @@ _NO_DELTAS_HINT = (
 _AGO = re.compile(r"\s*\bago$", re.IGNORECASE)
 #: Maximum delay on a busy machine between the time in a backup's name and the start of etcd's snapshot.
 _SNAPSHOT_START_DELAY = timedelta(seconds=3)
+
+_Chains = Mapping[DeltaChainId, Sequence[RevisionSpan]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +97,8 @@ class RestorePointFinder:
                 if (last > full.revision or full is chain_bases[-1]) and (
                     not windows or full.revision > windows[-1].last_revision
                 ):
+                    if self._may_follow_rollback(full, lineage, lineages):
+                        continue
                     if (error := check_base_readable(self._backups, full)) is not None:
                         blocked = [
                             RestorableWindow(
@@ -130,7 +134,7 @@ class RestorePointFinder:
             if in_chain not in {None, lineage}:
                 continue
             try:
-                path = self._find_path(revision, lineage, select_chain_backups(fulls, lineage, chains), spans)
+                path = self._find_path(revision, lineage, select_chain_backups(fulls, lineage, chains), chains)
             except NotFoundError as error:
                 if any(span.first <= revision <= span.last for span in spans):
                     # If an unreadable backup may belong to this chain, raise its error instead of trying an earlier
@@ -177,6 +181,7 @@ class RestorePointFinder:
         spans = chains[lineage]
         unreadable: dict[ListedBackup, AccessError] = {}
         fulls = select_chain_backups(iter_base_backups(self._backups, unreadable=unreadable), lineage, chains)
+        fulls = list(dropwhile(lambda full: self._may_follow_rollback(full, lineage, chains), fulls))
         before = [full for full in fulls if full.taken_at <= at]
         if not before:
             _raise_first(cause for backup, cause in unreadable.items() if lineage.started_at <= backup.taken_at <= at)
@@ -189,7 +194,9 @@ class RestorePointFinder:
             raise NotFoundError(f"cannot restore to {format_timestamp(at)}: {reason}", code="time-not-covered")
         newest, base = before[0], _choose_base_backup(before, spans, at)
         end = last_reachable_revision(spans, after=base.revision)
-        after = min((full.revision for full in fulls if full.taken_at > at), default=None)
+        # A later backup limits the revision at `at`, unless that backup was already out of date when it was taken.
+        later = sorted((full for full in fulls if full.taken_at > at), key=lambda full: full.revision)
+        after = next((full.revision for full in later if not self._is_behind_deltas(full, lineage, spans)), None)
         revision, seen = base.revision, base.taken_at
         complete = (after is not None and after <= end) or _reported_current_time(told or {}, lineage) >= at
         needed = (
@@ -226,22 +233,33 @@ class RestorePointFinder:
                 code="time-not-covered",
                 hint=_format_nearest_hint(seen, revision),
             )
-        path = self._find_path(revision, lineage, fulls, spans)
+        path = self._find_path(revision, lineage, fulls, chains)
         return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at)
 
     def _find_path(
-        self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], spans: Sequence[RevisionSpan]
+        self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], chains: _Chains
     ) -> chain.RestorePath:
         """Return the shortest readable restore path, avoiding full backups that may belong to another history.
 
-        After a volume is rolled back, a backup can be taken before the collector starts a new chain. Such a backup is
-        behind the deltas of its time. So is one from a lagging member, which is why it is used if there is no other.
+        A backup that is behind the deltas is used only if there is no other, and no sign of a rollback.
         """
-        path = self._find_readable_path(revision, lineage, fulls, spans)
-        if self._is_behind_deltas(path.full, lineage, spans):
-            with suppress(AccessError, NotFoundError):
-                return self._find_path(revision, lineage, [full for full in fulls if full != path.full], spans)
-        return path
+        path = self._find_readable_path(revision, lineage, fulls, chains[lineage])
+        if not self._is_behind_deltas(path.full, lineage, chains[lineage]):
+            return path
+        try:
+            return self._find_path(revision, lineage, [full for full in fulls if full != path.full], chains)
+        except (AccessError, NotFoundError):
+            if chain.is_superseded(lineage, chains):
+                raise
+            return path
+
+    def _may_follow_rollback(self, full: BaseBackup, lineage: DeltaChainId, chains: _Chains) -> bool:
+        """Return whether a backup that is dated within a chain may hold the history of the next chain.
+
+        After a volume is rolled back, a backup can be taken before the collector starts a new chain. Such a backup is
+        behind the deltas of its time. So is one from a lagging member, but that does not cause a new chain.
+        """
+        return chain.is_superseded(lineage, chains) and self._is_behind_deltas(full, lineage, chains[lineage])
 
     def _is_behind_deltas(self, full: BaseBackup, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> bool:
         """Return whether a later revision than the backup's had been observed before the backup was taken."""

@@ -15,6 +15,7 @@ from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.commands.recovery.latest_point import LatestPoint, find_latest_point
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
 from etcdmanager.deltas.segment import DeltaSegment, RevisionTime
@@ -53,6 +54,14 @@ class DeltaTimeline:
         self.deltas.write(
             CHAIN_ID,
             DeltaSegment(cluster_id=1, first=first, last=seen[-1].revision, changes=(), moments=seen, undated=missed),
+        )
+
+    def start_next_chain(self, minutes: float, *, revision: int) -> None:
+        """Start another chain with the same cluster ID, as the collector does after a rollback of the volumes."""
+        moment = RevisionTime(at=minutes_after_noon(minutes), revision=revision)
+        self.deltas.write(
+            replace(CHAIN_ID, started_at=moment.at),
+            DeltaSegment(cluster_id=1, first=revision, last=revision, changes=(), moments=(moment,)),
         )
 
     def find_revision_at(self, minutes: float, *, told: datetime | None = None, nearest: bool = False) -> int:
@@ -174,6 +183,55 @@ def test_recovery_window_extends_to_last_backup_with_unchanged_revision(room: De
 
     assert (window.last_revision, window.until) == (105, minutes_after_noon(30))
     assert room.find_revision_at(29) == 105
+
+
+@pytest.mark.parametrize("has_next_chain", [False, True])
+def test_later_backup_that_is_behind_the_deltas_does_not_limit_the_revision(
+    room: DeltaTimeline, has_next_chain: bool
+) -> None:
+    for first, minutes in ((101, 1), (106, 2), (111, 4)):
+        room.add_delta(first, (minutes, first + 4))
+    room.add_full_backup(minutes_after_noon(10), revision=103)
+    if has_next_chain:
+        room.start_next_chain(11, revision=103)
+
+    assert room.find_revision_at(3) == 110
+
+
+def test_backup_that_is_behind_the_deltas_is_not_their_base_after_a_rollback(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105), (2, 110))
+    room.backups.discard(room.backups.list()[0].text)
+    room.add_full_backup(minutes_after_noon(10), revision=103)
+    finder = RestorePointFinder(room.backups)
+    assert finder.find_by_revision(110).path.full.revision == 103, "the backup may be from a lagging member"
+
+    room.start_next_chain(11, revision=103)
+
+    with pytest.raises(NotFoundError, match="no full backup"):
+        finder.find_by_revision(110)
+    with pytest.raises(NotFoundError, match="no full backup"):
+        room.find_revision_at(10.5, nearest=True)
+    assert finder.list_windows() == ()
+
+
+def test_latest_point_is_not_in_the_history_that_a_rollback_abandoned(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105), (2, 110))
+    room.add_full_backup(minutes_after_noon(10), revision=103)
+    room.start_next_chain(11, revision=103)
+
+    assert find_latest_point(room.backups) == LatestPoint()
+
+
+def test_latest_point_reports_the_revisions_after_a_missing_delta(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105))
+    assert not find_latest_point(room.backups).problem
+    room.add_delta(108, (3, 110))
+
+    latest = find_latest_point(room.backups)
+
+    assert latest.point is not None
+    assert latest.point.path.revision == 105
+    assert latest.problem == "revisions 106 to 110 cannot be restored: the delta with revision 106 is missing"
 
 
 def test_time_before_first_full_backup_is_not_found(room: DeltaTimeline) -> None:
