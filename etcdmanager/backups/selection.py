@@ -14,6 +14,7 @@ from etcdmanager.backups.listing import (
 from etcdmanager.backups.manifest import BackupManifest
 from etcdmanager.backups.meta import SNAPSHOT
 from etcdmanager.control.backup_name import require_valid_name
+from etcdmanager.control.backup_request import REASON_DELTAS
 
 #: Maximum number of earlier-dated backups whose manifests are read to find the backup with the newest data. Manifests
 #: are small. This limit is enough even if a wrong clock misdated a series of backups, because the newest backup of that
@@ -37,15 +38,19 @@ def choose_highest_revision(known: Sequence[tuple[ListedBackup, BackupManifest |
     """Return the backup with the highest revision among those with the same etcd cluster ID as the last entry.
 
     `known` lists backups with their manifests. If revisions cannot be compared, return the last backup in the list.
+
+    Backups dated before the first backup of a delta chain are ignored, because a rollback of the volumes starts a chain
+    at a lower revision. In a copy without deltas, only the reason in the manifest identifies such a first backup.
     """
     last, last_manifest = known[-1]
     if last_manifest is None:
         return last
-    comparable = [
-        (manifest.revision, backup)
-        for backup, manifest in reversed(known)
-        if manifest is not None and manifest.is_from_cluster_id(last_manifest.cluster_id)
-    ]
+    comparable: list[tuple[int, ListedBackup]] = []
+    for backup, manifest in reversed(known):
+        if manifest is not None and manifest.is_from_cluster_id(last_manifest.cluster_id):
+            comparable.append((manifest.revision, backup))
+            if (backup.begins_life or manifest.reason == REASON_DELTAS) and not backup.dated_ahead:
+                break
     return max(comparable, key=lambda pair: pair[0], default=(0, last))[1]
 
 

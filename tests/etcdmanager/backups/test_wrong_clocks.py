@@ -18,6 +18,9 @@ from etcdmanager.backups.store import BackupStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.store import ControlStore
+from etcdmanager.deltas.chain import DeltaChainId
+from etcdmanager.deltas.segment import DeltaSegment
+from etcdmanager.deltas.store import DeltaStore
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
 
@@ -77,8 +80,23 @@ def test_latest_backup_is_chosen_by_revision_if_upload_times_are_equal(shelf: Da
 
 
 def test_backdated_backup_is_latest_if_its_revision_is_highest(shelf: DatedBackupStore) -> None:
+    shelf.put(NOW - DAY, keys=1, reason="deltas")
     shelf.put(NOW - HOUR, keys=5)
     newest = shelf.put(NOW - 900 * DAY, keys=6, stored=NOW)
+
+    assert shelf.latest == newest
+
+
+@pytest.mark.parametrize("has_deltas", [False, True])
+def test_latest_backup_in_a_copy_is_not_from_before_a_rollback(shelf: DatedBackupStore, has_deltas: bool) -> None:
+    shelf.put(NOW - 3 * HOUR, keys=9, stored=NOW)
+    shelf.put(NOW - 2 * HOUR, keys=2, stored=NOW, reason="schedule" if has_deltas else "deltas")
+    newest = shelf.put(NOW - HOUR, keys=3, stored=NOW)
+    if has_deltas:
+        DeltaStore(shelf.backups.store).write(
+            DeltaChainId(cluster_id=1, started_at=NOW - 2 * HOUR),
+            DeltaSegment(cluster_id=1, first=3, last=3, changes=(), moments=()),
+        )
 
     assert shelf.latest == newest
 
