@@ -416,13 +416,14 @@ class ObjectStore:
         pieces: ChunkIterator | None = None,
         *,
         is_new: bool = False,
+        if_match: str | None = None,
     ) -> PutResult:
         """Send a write, and report it to the pruner. A new blob replaces nothing: any earlier version was deleted."""
         pruner, name = self._clients.pruner, self._get_full_key(key)
-        previous = None if pruner is None or is_new else pruner.get_last_version(name)
+        previous = None if pruner is None or is_new else pruner.get_last_version(name, if_match=if_match)
         put_result = self._put_with_fallback(key, send, pieces)
         if pruner is not None:
-            pruner.record_write(name, put_result["version"], previous=previous)
+            pruner.record_write(name, put_result["version"], previous=previous, etag=put_result["e_tag"] or "")
         return put_result
 
     def _put_with_fallback(
@@ -465,6 +466,7 @@ class ObjectStore:
                     lambda clients: obstore.put(
                         clients.get_single_attempt_client(), name, content, mode=unchanged, use_multipart=False
                     ),
+                    if_match=version,
                 )
             )
         except TransientError as error:

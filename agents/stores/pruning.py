@@ -33,18 +33,24 @@ class VersionPruner:
         self._open_bucket = open_bucket
         self._select = select
         self._lock = threading.Lock()
-        self._written: dict[str, str] = {}
+        #: The version ID and the ETag of this process's last write, by object name.
+        self._written: dict[str, tuple[str, str]] = {}
         self._queue: deque[tuple[str, str]] = deque(maxlen=_MAX_ENTRIES)
         self._is_running = False
         self._is_versioning_confirmed = False
         #: The monotonic time at which deletions resume, or None if none was ever refused.
         self._paused_until: float | None = None
 
-    def get_last_version(self, name: str) -> str | None:
-        """Return the version ID of this process's last completed write of an object, or None if there was none."""
-        return self._written.get(name)
+    def get_last_version(self, name: str, *, if_match: str | None = None) -> str | None:
+        """Return the version ID of this process's last completed write of an object, or None if there was none.
 
-    def record_write(self, name: str, version: str | None, *, previous: str | None) -> None:
+        Also return None if that write's ETag differs from `if_match`, the precondition of the next write. Another
+        writer has then replaced the object, or has recreated it after a deletion that a user may want to undo.
+        """
+        version, etag = self._written.get(name, (None, ""))
+        return version if if_match is None or if_match.strip('"') == etag.strip('"') else None
+
+    def record_write(self, name: str, version: str | None, *, previous: str | None, etag: str = "") -> None:
         """Remember a successful write, and queue the deletion of the version that it replaced.
 
         `previous` must be read with `get_last_version` before the write is sent. Of two concurrent writes, either one
@@ -55,7 +61,7 @@ class VersionPruner:
             return
         with self._lock:
             self._written.pop(name, None)
-            self._written[name] = version
+            self._written[name] = (version, etag)
             if len(self._written) > _MAX_ENTRIES:
                 del self._written[next(iter(self._written))]
             if previous is None or previous == version:

@@ -96,6 +96,20 @@ def test_history_that_was_deleted_survives_the_next_event_of_that_day() -> None:
         assert list(iter_previous_versions(f"{server.url}/{key}", environment=server.environment)) == [b"1 2"]
 
 
+def test_history_that_was_deleted_survives_an_append_to_the_file_that_another_process_recreated() -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        manager, command = (open_store(server.url, environment=server.environment) for _ in range(2))
+        key = "_history/2026-01-01.jsonl"
+        prune_on_overwrite(manager, is_superseded_by_overwrite)
+        manager.create(key, b"1")
+        command.delete(key)
+        manager.replace_if_unchanged(key, b"2 3", command.create(key, b"2"))
+        wait_for_pruner()
+
+        assert b"1" in iter_previous_versions(f"{server.url}/{key}", environment=server.environment)
+
+
 def test_sweep_deletes_only_superseded_versions_of_rewritten_documents_and_deleted_probes() -> None:
     with s3_server() as server:
         enable_versioning(server)
