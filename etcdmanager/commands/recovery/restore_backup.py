@@ -307,19 +307,16 @@ def _find_later_deltas(
     Return None if there are no such deltas, or if the chosen backup (`listed`) is not the newest one.
     """
     from etcdmanager.deltas.point_in_time import RestorePointFinder
+    from etcdmanager.deltas.store import DeltaStore
 
     if listed != backups.find_latest(stored):
         return None
     windows = value_or_none(try_observe(RestorePointFinder(backups).list_windows)) or ()
     end = chosen.end
-    return next(
-        (
-            window
-            for window in windows
-            if window.lineage.cluster_id == end.cluster_id and window.last_revision > end.revision
-        ),
-        None,
-    )
+    # The cluster's earlier chains may have higher revisions, but they belong to a history that a rollback abandoned.
+    chains = value_or_none(try_observe(DeltaStore(backups.store).list)) or {}
+    own = max((chain for chain in chains if chain.cluster_id == end.cluster_id), default=None)
+    return next((window for window in windows if window.lineage == own and window.last_revision > end.revision), None)
 
 
 def _differing_local_store(target: Target, config_path: str) -> str:

@@ -459,6 +459,22 @@ def test_recovery_advice_does_not_compare_revisions_from_before_and_after_a_rest
     assert "recover-from-member main etcd-a" in out
 
 
+@pytest.mark.usefixtures("sample", "control")
+def test_plan_does_not_offer_deltas_that_a_rollback_abandoned(run: Run, store: LocalStore) -> None:
+    for started_at, first, last in (
+        (datetime(2025, 12, 31, tzinfo=UTC), 9, 20),
+        (datetime(2026, 1, 2, 12, tzinfo=UTC), 8, 8),
+    ):
+        moments = (RevisionTime(at=started_at + timedelta(days=2), revision=last),)
+        segment = DeltaSegment(cluster_id=1, first=first, last=last, changes=(), moments=moments)
+        DeltaStore(store).write(DeltaChainId(cluster_id=1, started_at=started_at), segment)
+
+    _, out, _ = run("restore-backup", "latest", "--plan")
+
+    assert "is LOST" in out
+    assert "can be restored, up to" not in out
+
+
 def test_plan_for_latest_backup_mentions_newer_deltas_and_unreachable_members(
     run: Run, sample: SampleBackups, control: ControlStore, store: LocalStore
 ) -> None:
