@@ -65,7 +65,7 @@ def select_backups_to_copy(
     delta chain is copied anyway, because it is kept for as long as the chain's deltas.
     """
     missing = find_missing_backups(tuple(ours), tuple(theirs))
-    names = [backup.name for backup in (*theirs, *missing) if backup.name is not None]
+    names = [backup.name for backup in (*theirs, *missing) if backup.name is not None and backup.size_bytes]
     expired = set(find_expired_backups(names, now, keep))
     selected = [
         backup
@@ -106,11 +106,9 @@ class SecondaryStore:
         self._failed = {
             name: failure for name, failure in self._failed.items() if now - failure[0] < RETRY_CORRUPT_AFTER
         }
-        pending = [
-            backup
-            for backup in select_backups_to_copy(primary, secondary, now=now, keep=self._keep)
-            if backup.text not in self._failed
-        ]
+        # A backup that cannot be copied must not displace the other backups of its hour or day.
+        usable = [backup for backup in primary if backup.text not in self._failed]
+        pending = select_backups_to_copy(usable, secondary, now=now, keep=self._keep)
         copied = [backup for backup in pending[:BACKUPS_PER_ROUND] if self._try_copy_backup(backup, now, keep_going)]
         keep_going()
         deltas = copy_deltas(

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -94,6 +95,20 @@ def test_corrupt_backup_is_reported_and_does_not_block_replication(
     assert [backup.text for backup in target.list()] == [sample.oldest, sample.bare]
     assert (result.missing_backups, result.lag) == (1, timedelta(days=1))
     assert sample.newest in result.problem
+
+
+def test_corrupt_backup_does_not_displace_the_next_backup_of_its_hour(
+    sample: SampleBackups, source: BackupStore, target: BackupStore
+) -> None:
+    second = "2026-01-01T00:15:00Z-000001"
+    shutil.copytree(sample.directory / sample.oldest, sample.directory / second)
+    sample.corrupt(sample.oldest)
+    secondary = SecondaryStore(source, target, etcd_cluster="etcd", keep=KEEP)
+
+    for _ in range(3):
+        secondary.replicate(NOW, keep_going=never_interrupt)
+
+    assert [backup.text for backup in target.list()] == [second, sample.bare, sample.newest]
 
 
 def test_replication_is_refused_if_secondary_store_belongs_to_another_cluster(
