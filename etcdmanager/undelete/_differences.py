@@ -6,6 +6,8 @@ An object is only ever updated. Deleting it in order to change an immutable fiel
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterator
+from typing import Any
 
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._work import REQUEST_ANNOTATIONS, is_custom_work
@@ -31,6 +33,7 @@ _CONTROLLER_ANNOTATIONS = (
     *REQUEST_ANNOTATIONS,
 )
 _IGNORED_ANNOTATIONS = (*_CONTROLLER_ANNOTATIONS, PENDING_OWNERS, "kubectl.kubernetes.io/last-applied-configuration")
+_SIZE_FIELDS = frozenset({"replicas", "instances", "numberOfInstances", "members", "count", "size"})
 #: The API server allocates these fields of a Service, and they cannot be changed.
 _ALLOCATED_FIELDS = ("clusterIP", "clusterIPs", "healthCheckNodePort")
 
@@ -88,19 +91,19 @@ def find_replacement_obstacle(candidate: Candidate, current: Document) -> str:
         return "it is one-time work, which a change can start again"
     if resource in {"secrets", "configmaps"} and current.get("immutable"):
         return "it is immutable"
-    if scales_down_destructively(candidate) and list_ordinals(current["spec"]) - list_ordinals(
-        candidate.document["spec"]
+    if scales_down_destructively(candidate.key, candidate.document) and (
+        list_ordinals(current["spec"]) - list_ordinals(candidate.document["spec"])
     ):
         return "it would scale down and delete claims, because its whenScaled policy is Delete"
-    if is_custom_resource(candidate.key) and _count_members(candidate.document) < _count_members(current):
+    if is_custom_resource(candidate.key) and _shrinks(current.get("spec"), candidate.document.get("spec")):
         return "it would scale down, and its operator may then delete claims; scale it down yourself first"
     return candidate.obstacle
 
 
-def scales_down_destructively(candidate: Candidate) -> bool:
+def scales_down_destructively(key: ObjectKey, document: Document) -> bool:
     """Return True for a StatefulSet that deletes the claims of the Pods that it removes."""
-    policy = get_field(candidate.document, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled")
-    return candidate.key.qualified_resource == "statefulsets.apps" and policy == "Delete"
+    policy = get_field(document, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled")
+    return key.qualified_resource == "statefulsets.apps" and policy == "Delete"
 
 
 def list_ordinals(spec: Document) -> set[int]:
@@ -109,7 +112,19 @@ def list_ordinals(spec: Document) -> set[int]:
     return set(range(start, start + spec.get("replicas", 1)))
 
 
-def _count_members(document: Document) -> int:
-    """Return the size of a custom resource according to the usual fields, or 0 if it has none of them."""
-    sizes = [get_field(document, "spec", name) for name in ("replicas", "instances", "numberOfInstances", "members")]
-    return sum(each for each in sizes if isinstance(each, int))
+def _shrinks(current: Any, wanted: Any) -> bool:
+    """Return True if any size in the spec of a custom resource would go down or disappear."""
+    sizes = dict(_iter_sizes(wanted))
+    return any(size > sizes.get(path, 0) for path, size in _iter_sizes(current))
+
+
+def _iter_sizes(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], int]]:
+    """Yield the usual size fields at any depth. An item of a list is identified by its name, if it has one."""
+    if isinstance(value, dict):
+        for name, item in value.items():
+            yield from _iter_sizes(item, (*path, name))
+    elif isinstance(value, list):
+        for index, item in enumerate(value):
+            yield from _iter_sizes(item, (*path, str(get_field(item, "name") or index)))
+    elif isinstance(value, int) and path and path[-1] in _SIZE_FIELDS:
+        yield path, value

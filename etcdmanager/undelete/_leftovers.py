@@ -18,22 +18,24 @@ _NOT_CONTENT = frozenset({"apiVersion", "kind", "metadata", "status"})
 
 def depends_on_live_pods(candidate: Candidate) -> bool:
     """Return True if Pods that still exist can make it unsafe to recreate the object."""
-    return candidate.key.qualified_resource == "jobs.batch" or scales_down_destructively(candidate)
+    return candidate.key.qualified_resource == "jobs.batch" or scales_down_destructively(
+        candidate.key, candidate.document
+    )
 
 
 def adapt_to_pods(candidates: Sequence[Candidate], pods: Iterable[Document]) -> list[Candidate]:
     """Hold back the Jobs whose Pods still exist, and the StatefulSets that would delete the claims of live Pods."""
     job_uids, ordinals = set(), defaultdict[tuple[str, str], set[int]](set)
-    for pod in (each for each in pods if not is_terminating(each)):
+    for pod in pods:
         if get_field(pod, "status", "phase") != "Failed":
             job_uids.add(get_field(pod, "metadata", "labels", "controller-uid"))
         parent, _, ordinal = pod["metadata"]["name"].rpartition("-")
-        if ordinal.isdecimal():
+        if ordinal.isdecimal() and not is_terminating(pod):
             ordinals[pod["metadata"]["namespace"], parent].add(int(ordinal))
 
     def adapt(candidate: Candidate) -> Candidate:
         key = candidate.key
-        if scales_down_destructively(candidate) and (
+        if scales_down_destructively(candidate.key, candidate.document) and (
             surplus := ordinals[key.namespace, key.name] - list_ordinals(candidate.document["spec"])
         ):
             obstacle = f"it would remove the Pod {key.name}-{max(surplus)} and delete its claims; choose a later time"
@@ -41,6 +43,24 @@ def adapt_to_pods(candidates: Sequence[Candidate], pods: Iterable[Document]) -> 
         return replace(candidate, has_live_pods=True) if candidate.uid in job_uids else candidate
 
     return list(map(adapt, candidates))
+
+
+def find_scale_target(candidate: Candidate) -> ObjectKey | None:
+    """Return the StatefulSet that a HorizontalPodAutoscaler scales, or None for any other object or target."""
+    key, target = candidate.key, get_field(candidate.document, "spec", "scaleTargetRef")
+    if key.qualified_resource != "horizontalpodautoscalers.autoscaling" or get_field(target, "kind") != "StatefulSet":
+        return None
+    return ObjectKey("statefulsets", "apps", key.namespace, target["name"])
+
+
+def hold_destructive_autoscaler(candidate: Candidate, live: Mapping[ObjectKey, Document]) -> Candidate:
+    """Hold back an autoscaler whose maximum would make a live StatefulSet delete claims."""
+    key = find_scale_target(candidate)
+    if key is None or key not in live or not scales_down_destructively(key, live[key]):
+        return candidate
+    if live[key]["spec"].get("replicas", 1) <= candidate.document["spec"]["maxReplicas"]:
+        return candidate
+    return replace(candidate, obstacle=f"its maxReplicas would make {key} scale down and delete claims")
 
 
 def keep_late_edits(candidates: Sequence[Candidate], terminating: Mapping[ObjectKey, Document]) -> list[Candidate]:

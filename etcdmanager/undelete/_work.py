@@ -66,6 +66,8 @@ def _describe_unfinished(candidate: Candidate) -> str:
         return "has Pods that are running or have succeeded"
     if "orphan" in (candidate.last["metadata"].get("finalizers") or ()):
         return "was deleted without its Pods, which may have finished"
+    if candidate.deleted_again_at is not None:
+        return "has already been recreated once"
     if not candidate.is_last_known:
         return "may have finished during a gap in the history"
     return "had partly finished" if get_field(candidate.last, "status", "succeeded") else ""

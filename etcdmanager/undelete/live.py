@@ -10,7 +10,7 @@ from agents.kube.api import ApiServerUnreachableError
 from agents.kube.resources import ApiDiscovery
 from etcdmanager.objects.names import ObjectKey
 from etcdmanager.undelete._custom_resources import choose_served_version
-from etcdmanager.undelete._leftovers import depends_on_live_pods
+from etcdmanager.undelete._leftovers import depends_on_live_pods, find_scale_target
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.model import (
     Candidate,
@@ -43,6 +43,9 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
     usable = {key for key, document in found.items() if not is_terminating(document)}
     wanted = {key for key in versions if usable.issuperset(container_keys(key))} - containers
     wanted.update(filter(None, map(find_counterpart, candidates)))
+    for key in filter(None, map(find_scale_target, candidates)):
+        wanted.add(key)
+        versions[key] = "apps/v1"
     for key in filter(is_custom_resource, wanted):
         versions[key] = choose_served_version(versions[key], found[container_keys(key)[-1]])
     found |= {key: document for key, document in client.map(read, wanted) if document}

@@ -8,7 +8,7 @@ from dataclasses import replace
 from etcdmanager.undelete._custom_resources import adapt_to_definitions
 from etcdmanager.undelete._differences import find_replacement_obstacle, is_comparable, list_differences
 from etcdmanager.undelete._helm import is_uninstalled, parse_record_key
-from etcdmanager.undelete._leftovers import adapt_to_pods, release_condemned_claim
+from etcdmanager.undelete._leftovers import adapt_to_pods, hold_destructive_autoscaler, release_condemned_claim
 from etcdmanager.undelete._rollouts import find_rollout_state, plan_rollout
 from etcdmanager.undelete._tokens import plan_token
 from etcdmanager.undelete.model import (
@@ -39,11 +39,13 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     uids = {**live.owner_uids}
     uids |= {each.uid: get_uid(live.objects[each.key]) for each in candidates if each.key in live.objects}
     candidates = adapt_to_definitions(candidates, live.objects)
-    candidates = adapt_to_pods(list(map(release_condemned_claim, candidates)), live.pods)
+    candidates = [hold_destructive_autoscaler(release_condemned_claim(each), live.objects) for each in candidates]
+    candidates = adapt_to_pods(candidates, live.pods)
     candidates = [each for each in candidates if live.is_known or each.role is not Role.PREREQUISITE]
     skipped = select_skipped(candidates, live)
     missing = [each for each in candidates if each.key not in skipped]
-    available = {*uids, *(each.uid for each in missing)}
+    created = {each.uid for each in missing}
+    available = {*uids, *created}
     steps = _plan_missing(missing, candidates, available, live)
     # Volumes are created before claims, and a claim that has lost its volume is bound again.
     with_volumes = _assume_volumes(live, steps)
@@ -57,7 +59,8 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
         find_left_volume(each, with_volumes)
         for each in sorted(candidates, key=lambda each: sort_key(each.key))
         if each.key.qualified_resource == CLAIMS and each.key in skipped
-        if skipped[each.key].reason is not SkipReason.CONTROLLER
+        # The ephemeral volume of a controller's Pod is disposable. That of a bare Pod is the user's.
+        if skipped[each.key].reason is not SkipReason.CONTROLLER or any(o["uid"] in created for o in each.owners)
     )
     return Plan(
         stages=order_steps([each for each in outcomes if isinstance(each, Step)]),

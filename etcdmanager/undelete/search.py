@@ -240,6 +240,13 @@ class HistorySearch:
         repeated = find_repeated_deletions(
             deletions, after_revision=state.revision, named=named, old_uids=set(map(get_uid, documents.values()))
         )
+        # With --at, a named object can have come back before, and have done its work then.
+        repeated |= {
+            key: last.time
+            for key in named
+            for last in deletions.get(key, ())[-1:]
+            if last.create_revision > state.revision
+        }
         first_times = _find_first_deletion_times(deletions, state.revision)
         began = min((first_times[key] for key in named if key in first_times), default=None)
         for key, candidate in candidates.items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 
@@ -115,11 +116,19 @@ def test_deletion_is_not_finished_if_that_removes_unselected_objects() -> None:
     assert find_collateral_removal(found, stuck, [ObjectSelector(resource="secrets")]) is None
 
 
-@pytest.mark.parametrize(("live_instances", "is_replaced"), [(3, False), (1, True)])
-def test_custom_resource_is_not_scaled_down_by_a_replacement(live_instances: int, is_replaced: bool) -> None:
-    database, definition = custom("Database", spec={"instances": 2})
+@pytest.mark.parametrize(
+    ("old", "live", "is_replaced"),
+    [
+        ({"instances": 2}, {"instances": 3}, False),
+        ({"instances": 2}, {"instances": 1}, True),
+        ({"kafka": {"replicas": 1}}, {"kafka": {"replicas": 3}}, False),
+        ({"instances": [{"name": "a", "replicas": 3}]}, {"instances": [{"name": "b", "replicas": 3}]}, False),
+    ],
+)
+def test_custom_resource_is_not_scaled_down_by_a_replacement(old: Document, live: Document, is_replaced: bool) -> None:
+    database, definition = custom("Database", spec=old)
 
-    plan = plan_over(replace(database, may_replace=True), definition, spec={"instances": live_instances})
+    plan = plan_over(replace(database, may_replace=True), definition, spec=live)
 
     assert any(step.replaces for step in plan.steps) is is_replaced
 
@@ -135,3 +144,26 @@ def test_request_for_an_in_place_restore_is_neither_recreated_nor_replaced() -> 
     assert build_replacement(update.key, update.manifest, update.replaces)["metadata"]["annotations"] == {
         name: "second"
     }
+
+
+@pytest.mark.parametrize(
+    ("policy", "maximum", "comes_back"), [("Delete", 1, False), ("Delete", 2, True), ("Retain", 1, True)]
+)
+def test_autoscaler_stays_deleted_if_it_would_delete_claims(policy: str, maximum: int, comes_back: bool) -> None:
+    target = named(
+        "StatefulSet", "db", spec={"replicas": 2, "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}}
+    )
+    spec = {"maxReplicas": maximum, "scaleTargetRef": {"kind": "StatefulSet", "name": "db"}}
+    autoscaler = deleted(
+        {**manifest("HorizontalPodAutoscaler", "db", "shop", spec=spec), "apiVersion": "autoscaling/v2"}
+    )
+
+    plan = plan_for(autoscaler, live={target.key: target.document})
+
+    assert (autoscaler.key in {step.key for step in plan.steps}) is comes_back
+
+
+def test_job_that_came_back_before_is_suspended() -> None:
+    job = deleted(samples.job("pay", "shop"), role=Role.NAMED, deleted_again_at=datetime(2026, 1, 1, tzinfo=UTC))
+
+    assert step_for(job).manifest["spec"]["suspend"]
