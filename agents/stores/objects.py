@@ -394,7 +394,7 @@ class ObjectStore:
             else:
                 from agents.stores.s3_versions import delete_all_versions
 
-                delete_all_versions(self._clients.open_bucket(), names)
+                delete_all_versions(self._clients.open_bucket(), names, only_deleted=True)
         # Do not disable version deletion for other objects, because the denial may come from a temporary lock on only
         # this object.
         except AccessError as error:

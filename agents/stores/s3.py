@@ -123,7 +123,7 @@ class _S3ClientFactory:
         """Delete all versions of an object."""
         from agents.stores.s3_versions import delete_object_versions
 
-        delete_object_versions(self.create_bucket_client(), name)
+        delete_object_versions(self.create_bucket_client(), name, only_deleted=True)
 
     def list_all(self, directory: str) -> Iterable[StoreEntry]:
         """List objects without obstore, including those with names that obstore rejects."""

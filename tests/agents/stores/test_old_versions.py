@@ -226,3 +226,17 @@ def test_denied_abort_of_an_upload_is_logged_once(failing: str, caplog: pytest.L
                 store.write("backup", chunks())
 
     assert caplog.text.count("s3:AbortMultipartUpload") == 1
+
+
+@pytest.mark.parametrize("keys", [["pause"], ["pause", "other"]])
+def test_object_that_was_written_again_after_its_deletion_is_not_expired(keys: list[str]) -> None:
+    with s3_server() as server:
+        enable_versioning(server)
+        store = open_store(server.url, environment=server.environment)
+        store.write("pause", b"first")
+        store.delete("pause")
+        store.write("pause", b"second")
+
+        expire_deleted(store, keys)
+
+        assert store.read("pause") == b"second"

@@ -253,10 +253,9 @@ def test_non_ascii_redirect_location_raises_agent_error() -> None:
 
 def test_expiring_an_object_keeps_its_delete_marker_if_a_version_is_locked() -> None:
     deleted: list[str] = []
-    entry = "<{0}><Key>prefix/a</Key><VersionId>{1}</VersionId></{0}>"
-    listing = (
-        f"<ListVersionsResult>{entry.format('DeleteMarker', 'm')}{entry.format('Version', 'v')}</ListVersionsResult>"
-    )
+    entry = "<{0}><Key>prefix/a</Key><VersionId>{1}</VersionId><IsLatest>{2}</IsLatest></{0}>"
+    entries = entry.format("DeleteMarker", "m", "true") + entry.format("Version", "v", "false")
+    listing = f"<ListVersionsResult>{entries}</ListVersionsResult>"
 
     def answer(request: Request) -> FakeResponse:
         if "versionId" in request.path:
