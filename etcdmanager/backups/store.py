@@ -20,8 +20,9 @@ from agents.errors import (
     RefusedError,
     SpecError,
     TransientError,
+    none_on_error,
 )
-from agents.stores.old_versions import delete_with_versions, find_undoable_deletion
+from agents.stores.old_versions import delete_with_versions, expire_deleted, find_undoable_deletion
 from agents.stores.protocol import ImmutableObjectError, Store
 from etcdmanager.backups.encryption import KeySource, no_keys
 from etcdmanager.backups.listing import MAX_CLOCK_SKEW, group_by_directory
@@ -77,6 +78,10 @@ class BackupStore(BackupReader):
         """Exempt a backup from retention until `until`, or indefinitely. Raise NotFoundError if it does not exist."""
         self.read_meta(name)
         self.store.write(f"{require_valid_name(name)}/{KEEP}", render_pin(until))
+        # Retention deletes the metadata before its last check for a pin, so one side always notices the other.
+        if not self.store.exists(f"{name}/{META}"):
+            self.unpin(name)
+            raise NotFoundError(f"cannot pin backup {name}: it is being deleted", code="store-not-found")
 
     def read_pin_expiry(self, name: str) -> datetime | None:
         """Return the time at which a pin expires, or None if it never does.
@@ -143,14 +148,22 @@ class BackupStore(BackupReader):
             return True
         if not self.store.exists(f"{require_valid_name(name)}/{META}"):
             return False
-        if self.store.exists(f"{require_valid_name(name)}/{KEEP}") and self._is_pinned(name, now):
+        if self._has_valid_pin(name, now):
             return False
         hidden_at = find_undoable_deletion(self.store, name)
         if hidden_at is not None and now - hidden_at < _UNDELETE_PERIOD:
             log.info("keeping expired backup %s for now: one of its files was deleted and may be undeleted", name)
             self._undeletable[name] = now
             return False
-        self.discard(name)
+        # A backup whose metadata is unreadable cannot be pinned.
+        meta = none_on_error(AccessError, lambda: self.store.read(f"{name}/{META}"))
+        self.store.delete(f"{name}/{META}")
+        if meta is not None and self._has_valid_pin(name, now):
+            self.store.write(f"{name}/{META}", meta)
+            return False
+        if hidden_at is None:
+            expire_deleted(self.store, [f"{name}/{META}"])
+        self._delete_files(name, keep_versions=hidden_at is not None)
         log.info("deleted backup %s in %s: expired under the retention policy", name, self.url)
         return True
 
@@ -159,8 +172,14 @@ class BackupStore(BackupReader):
 
         If one of its files is hidden, the versions are kept. That file may be the pin, or the proof of a verification.
         """
-        keys = [entry.key for entry in self.store.list(require_valid_name(name))]
-        remove = self.store.delete if find_undoable_deletion(self.store, name) else self.store.expire
+        self._delete_files(name, keep_versions=bool(find_undoable_deletion(self.store, require_valid_name(name))))
+
+    def _has_valid_pin(self, name: str, now: datetime) -> bool:
+        return self.store.exists(f"{name}/{KEEP}") and self._is_pinned(name, now)
+
+    def _delete_files(self, name: str, *, keep_versions: bool) -> None:
+        keys = [entry.key for entry in self.store.list(name)]
+        remove = self.store.delete if keep_versions else self.store.expire
         # Without the metadata and the pin, whatever an interruption leaves behind is an orphan.
         for key in sorted(keys, key=lambda key: (key != f"{name}/{META}", key != f"{name}/{KEEP}")):
             remove(key)
