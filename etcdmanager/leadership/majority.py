@@ -42,6 +42,8 @@ log = logging.getLogger(__name__)
 _CAMPAIGN_SECONDS = 0.2
 #: Time for which a candidate waits for votes, and for which the response to a pre-vote counts. It is one RPC timeout.
 _RESPONSE_SECONDS = 2.0
+#: A leader that cannot write steps down at most this often. Each time leaves the cluster briefly without a leader.
+_MAKE_WAY_INTERVAL = timedelta(minutes=1)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -75,7 +77,8 @@ class MajorityElection(Elector):
         self._published = PublishedRecord(setup, self._voter)
         #: Start of the current series of failed writes, or infinity if the last write succeeded.
         self._unwritable_since = float("inf")
-        self._has_made_way = False
+        #: The time at which this manager last stepped down during that series.
+        self._made_way_at = float("-inf")
         self._member_count = 0
 
     @property
@@ -248,15 +251,15 @@ class MajorityElection(Elector):
             log.debug("cannot read the member count for the election: %s", error)
 
     def _publish(self, term: _Term) -> None:
-        """Renew the record. If that keeps failing, make way, but only once, because all managers may be affected."""
+        """Renew the record. If that keeps failing, make way, but rarely, because all managers may be affected."""
         self._unwritable_since = min(self._unwritable_since, self._elapsed())
         if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL)):
             if not term.is_published:
                 self.verify_store_soon()  # Another group may have elected its leader at the same moment.
-            term.is_published, self._unwritable_since, self._has_made_way = True, float("inf"), False
+            term.is_published, self._unwritable_since, self._made_way_at = True, float("inf"), float("-inf")
             return
-        term.is_published = self._has_made_way
-        if not self._has_made_way and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
+        term.is_published = has_made_way = self._elapsed() - self._made_way_at < _MAKE_WAY_INTERVAL.total_seconds()
+        if not has_made_way and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
             log.warning("stepping down so that a manager that can write to the store can become the leader")
-            self._has_made_way = True
+            self._made_way_at = self._elapsed()
             self.step_down_for(PEER_LEASE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 
 import pytest
 
@@ -23,6 +24,7 @@ from etcdmanager.leadership.majority import MajorityElection
 from etcdmanager.leadership.tenure import LockWrite, Tenure, plan_renewal
 from etcdmanager.leadership.voter import Voter
 from etcdmanager.peering.leases import LeaseKind, LeaseRequest
+from tests.fakes.store_faults import Fault, FaultyStore
 
 ME = LockCandidate(id="a", instance="1")
 ALONE = PeerGroup(known_count=0, healthy=frozenset())
@@ -146,3 +148,10 @@ def test_only_one_of_two_groups_that_start_together_stays_the_leader() -> None:
     leading = run_groups(clock, *groups, seconds=300)
     assert leading.count((True, True)) <= 2
     assert set(leading[20:]) == {(True, False)}
+
+
+def test_leader_that_cannot_write_makes_way_again_but_rarely() -> None:
+    clock = [0.0]
+    store = FaultyStore(MemoryStore(), Fault(method="write", times=10**6))
+    leading = run_groups(clock, make_single_manager_group(store, clock, "only"), seconds=600)
+    assert 4 <= list(pairwise(leading)).count(((True,), (False,))) <= 10
