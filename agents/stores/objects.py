@@ -667,10 +667,17 @@ def _skip_directory_markers(entries: Iterable[StoreEntry], listed: str) -> Itera
 
 
 class ChunkIterator:
-    """A wrapper around the caller's chunk iterator that records whether it has started and any error it raised."""
+    """A wrapper around the caller's chunk iterator that records whether it has started and any error it raised.
+
+    obstore requests each chunk from inside its runtime, and panics if that thread calls obstore again. The chunks may
+    come from another bucket, so they are read on a thread of their own, which ends when this object is released.
+    """
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
+        from concurrent.futures import ThreadPoolExecutor
+
         self._iterator = iter(pieces)
+        self._reader = ThreadPoolExecutor(max_workers=1, thread_name_prefix="chunk-reader")
         self.failure: Exception | None = None
         self.is_started = False
 
@@ -680,7 +687,7 @@ class ChunkIterator:
     def __next__(self) -> bytes:
         self.is_started = True
         try:
-            return next(self._iterator)
+            return self._reader.submit(self._iterator.__next__).result()
         except StopIteration:
             raise
         except Exception as error:
