@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from itertools import islice
 
-from etcdmanager.control.backup_name import BackupName
+from etcdmanager.control.backup_name import IMPORTED_SUFFIX, BackupName
 
 #: All backups newer than this are kept. Same as upstream etcd-manager's minimum retention.
 KEEP_ALL = timedelta(hours=1)
@@ -61,8 +61,14 @@ def find_expired_backups(
         if len(group) > 1:
             retained.update(islice(filter(is_intact, group), 1))
     if keep.keep_verified > 0:
-        retained.update(sorted(verified, key=_chronological_key)[-keep.keep_verified :])
+        for group in (list(verified), [backup for backup in verified if not _is_imported(backup)]):
+            retained.update(sorted(group, key=_chronological_key)[-keep.keep_verified :])
     return tuple(backup for backup in ordered if backup not in retained and backup.text not in protected)
+
+
+def _is_imported(backup: BackupName) -> bool:
+    """Return True for a backup that may be of another cluster, and so must not take the place of the cluster's own."""
+    return backup.text.endswith(IMPORTED_SUFFIX)
 
 
 def _chronological_key(backup: BackupName) -> tuple[datetime, str]:
@@ -75,10 +81,10 @@ def _chronological_key(backup: BackupName) -> tuple[datetime, str]:
 
 def _group_by_period(ordered: list[BackupName], now: datetime, keep: RetentionPolicy) -> list[list[BackupName]]:
     """Group the backups that the hourly and daily rules cover by their hour or day, preserving their order."""
-    periods: dict[datetime | date, list[BackupName]] = {}
+    periods: dict[tuple[datetime | date, bool], list[BackupName]] = {}
     for backup in ordered:
         age = now - backup.taken_at
         if KEEP_ALL <= age < max(keep.hourly, keep.daily):
             hour = backup.taken_at.replace(minute=0, second=0, microsecond=0)
-            periods.setdefault(hour if age < keep.hourly else hour.date(), []).append(backup)
+            periods.setdefault((hour if age < keep.hourly else hour.date(), _is_imported(backup)), []).append(backup)
     return list(periods.values())

@@ -127,7 +127,7 @@ class BackupStore(BackupReader):
             AccessError: If the store denies all deletions.
         """
         try:
-            return self._discard_unless_pinned(name, now)
+            return self.discard_unless_pinned(name, now)
         except ImmutableObjectError as error:
             # Every expired backup gets here until it is old enough, so only the first one is worth reporting.
             level = logging.DEBUG if self._undeletable else logging.INFO
@@ -143,7 +143,8 @@ class BackupStore(BackupReader):
     def _is_deletion_postponed(self, name: str, now: datetime) -> bool:
         return name in self._undeletable and now - self._undeletable[name] < _RETRY_DELETE_AFTER
 
-    def _discard_unless_pinned(self, name: str, now: datetime) -> bool:
+    def discard_unless_pinned(self, name: str, now: datetime) -> bool:
+        """Delete an expired backup, unless it has a pin or a recently hidden file. Return whether it was deleted."""
         if self.discard_orphan(name):
             return True
         if not self.store.exists(f"{require_valid_name(name)}/{META}"):
@@ -158,11 +159,16 @@ class BackupStore(BackupReader):
         # A backup whose metadata is unreadable cannot be pinned.
         meta = none_on_error(AccessError, lambda: self.store.read(f"{name}/{META}"))
         self.store.delete(f"{name}/{META}")
-        if meta is not None and self._has_valid_pin(name, now):
-            self.store.write(f"{name}/{META}", meta)
-            return False
-        if hidden_at is None:
-            expire_deleted(self.store, [f"{name}/{META}"])
+        is_deleted = False
+        try:
+            if meta is not None and self._has_valid_pin(name, now):
+                return False
+            if hidden_at is None:
+                expire_deleted(self.store, [f"{name}/{META}"])
+            is_deleted = True
+        finally:
+            if meta is not None and not is_deleted:
+                self.store.write(f"{name}/{META}", meta)
         self._delete_files(name, keep_versions=hidden_at is not None)
         log.info("deleted backup %s in %s: expired under the retention policy", name, self.url)
         return True

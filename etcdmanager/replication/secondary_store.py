@@ -22,6 +22,7 @@ from agents.errors import AccessError, AgentError, ConflictError, NotFoundError,
 from etcdmanager.backups.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.retention import RetentionPolicy, find_expired_backups
 from etcdmanager.backups.store import BackupStore, ListedBackup
+from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.deltas.compaction import compact_deltas
 from etcdmanager.deltas.copying import copy_deltas
 from etcdmanager.deltas.store import DeltaStore
@@ -135,6 +136,14 @@ class SecondaryStore:
         """Mark the secondary store as belonging to this cluster. Raise RefusedError if another cluster owns it."""
         if self._is_claimed:
             return
+        # Retention would delete the backups of that cluster.
+        created = f"{CONTROL}/{CREATED_KEY}"
+        if not self._target.store.exists(COPY_OF) and self._target.store.exists(created):
+            raise RefusedError(
+                f"cannot copy backups to {self.url}: it is the primary backup store of a cluster",
+                code="copy-store-of-another",
+                hint=f"use a separate location, or delete {self.url}/{created} if no cluster uses that store any more",
+            )
         marker = {"etcdCluster": self._etcd_cluster, "copyOf": self._source.url}
         try:
             self._target.store.create(COPY_OF, json.dumps(marker).encode())

@@ -71,10 +71,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         lines.append(f"{len(expired)} backups would be deleted. Nothing has been changed.")
         lines += [f"To confirm, add --yes --cluster {target.cluster}"] if expired else []
     else:
-        failed = _delete_backups(target, backups, expired)
-        expired = tuple(name for name in expired if name not in failed)
+        deleted, failed = _delete_backups(target, backups, expired)
+        kept, expired = sorted({*expired} - {*deleted, *failed}), deleted
         lines = [
             *(f"- {name}" for name in expired),
+            *(f"= kept {name}, which was just pinned or has a file that may be undeleted" for name in kept),
             *(f"! cannot delete {name}: {error}" for name, error in failed.items()),
         ]
         lines.append(f"{len(expired)} backups deleted.")
@@ -94,8 +95,10 @@ def _find_expired_backups(target: Target, backups: BackupStore, retention: Reten
     return backups.find_expired(datetime.now(UTC), retention, protected=in_use)
 
 
-def _delete_backups(target: Target, backups: BackupStore, expired: Sequence[str]) -> dict[str, AccessError]:
-    """Delete the expired backups and return the error for each backup that cannot be deleted.
+def _delete_backups(
+    target: Target, backups: BackupStore, expired: Sequence[str]
+) -> tuple[tuple[str, ...], dict[str, AccessError]]:
+    """Delete the expired backups that are not pinned by now. Return their names, and the errors of any others.
 
     `expired` already excludes the most recent verified backups, which must never be deleted (rule S6). They are not
     checked for again here, because that would list the store once per backup.
@@ -105,12 +108,11 @@ def _delete_backups(target: Target, backups: BackupStore, expired: Sequence[str]
     try:
         for name in expired:
             try:
-                backups.discard(name)
+                if backups.discard_unless_pinned(name, datetime.now(UTC)):
+                    deleted.append(name)
             except AccessError as error:
                 raise_if_deletes_are_denied(backups.store, error)
                 failed[name] = error
-            else:
-                deleted.append(name)
     finally:
         if deleted:
             target.control.ring_doorbell()
@@ -120,7 +122,7 @@ def _delete_backups(target: Target, backups: BackupStore, expired: Sequence[str]
                 if deleted[1:]
                 else f"deleted {deleted[0]}",
             )
-    return failed
+    return tuple(deleted), failed
 
 
 def _resolve_retention(arguments: argparse.Namespace, target: Target) -> RetentionPolicy:

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from agents.errors import NotFoundError
+from agents.errors import NotFoundError, TransientError
 from agents.stores.local import LocalStore
 from etcdmanager.backups.meta import KEEP, META
 from etcdmanager.backups.store import BackupStore
+from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.snapshot import sample_backups
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
@@ -42,3 +43,13 @@ def test_pin_fails_if_the_backup_is_deleted_just_before_it_is_written(tmp_path: 
     with pytest.raises(NotFoundError, match="it is being deleted"):
         BackupStore(Overtaken(tmp_path)).pin(name)
     assert not leader.store.list(name)
+
+
+def test_backup_stays_listed_if_the_last_check_for_a_pin_fails(tmp_path: Path) -> None:
+    name = sample_backups(tmp_path).oldest
+    backups = BackupStore(FaultyStore(LocalStore(tmp_path), Fault(method="exists", key=f"*/{KEEP}", skip=1)))
+
+    with pytest.raises(TransientError):
+        backups.discard_unless_pinned(name, NOW)
+
+    assert name in {backup.text for backup in backups.list()}

@@ -175,3 +175,10 @@ def test_first_intact_backup_of_a_period_is_kept_if_the_first_is_damaged(damage:
         backups.write_snapshot(names[0], [content[:3]])
 
     assert backups.find_expired(present, KEEP) == (names[2],)
+
+
+def test_imported_backup_does_not_displace_the_first_backup_of_its_day() -> None:
+    imported = BackupName.parse("2026-08-01T01:00:00Z-000001-added")
+    first, second, newest = map(make_backup_name, ("2026-08-01T02:00", "2026-08-01T03:00", "2026-08-22T12:00"))
+
+    assert find_expired_backups([imported, first, second, newest], NOW, KEEP) == (second,)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from agents.clock import SystemClock
 from agents.errors import RefusedError, TransientError
 from agents.stores.local import LocalStore
+from agents.stores.url import open_store
 from etcdmanager.backups.retention import RetentionPolicy, find_expired_backups
 from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.backups.verify import verify_light
@@ -27,6 +28,7 @@ from etcdmanager.replication.secondary_store import (
     select_backups_to_copy,
 )
 from tests.fakes.store_faults import Fault, FaultyStore
+from tests.support.s3 import s3_server
 from tests.support.snapshot import SampleBackups, sample_backups
 
 #: The day after the newest sample backup.
@@ -118,6 +120,24 @@ def test_replication_is_refused_if_secondary_store_belongs_to_another_cluster(
 
     with pytest.raises(RefusedError, match=r"holds copies of .*etcd-events"):
         SecondaryStore(source, target, etcd_cluster="etcd", keep=KEEP).replicate(NOW, keep_going=never_interrupt)
+
+
+def test_replication_is_refused_if_secondary_store_is_a_primary_store(source: BackupStore, target: BackupStore) -> None:
+    target.store.write("control/etcd-cluster-created", b"{}")
+
+    with pytest.raises(RefusedError, match="primary backup store"):
+        SecondaryStore(source, target, etcd_cluster="etcd", keep=KEEP).replicate(NOW, keep_going=never_interrupt)
+
+
+def test_replication_copies_from_one_bucket_to_another(source: BackupStore) -> None:
+    with s3_server() as server:
+        first, second = (BackupStore(open_store(f"{server.url}/{n}", environment=server.environment)) for n in "ab")
+
+        for origin, copy in ((source, first), (first, second)):
+            SecondaryStore(origin, copy, etcd_cluster="etcd", keep=KEEP).replicate(NOW, keep_going=never_interrupt)
+
+        name = second.list()[-1].text
+        assert b"".join(second.stream_snapshot(name)) == b"".join(source.stream_snapshot(name))
 
 
 def test_replication_skips_backups_outside_retention_of_secondary_store(
