@@ -42,8 +42,9 @@ log = logging.getLogger(__name__)
 _CAMPAIGN_SECONDS = 0.2
 #: Time for which a candidate waits for votes, and for which the response to a pre-vote counts. It is one RPC timeout.
 _RESPONSE_SECONDS = 2.0
-#: A leader that cannot write steps down at most this often. Each time leaves the cluster briefly without a leader.
-_MAKE_WAY_INTERVAL = timedelta(minutes=1)
+#: A leader that cannot write steps down again after a delay in this range, which grows with the outage. Each time
+#: leaves the cluster briefly without a leader.
+_MIN_MAKE_WAY_SECONDS, _MAX_MAKE_WAY_SECONDS = 60.0, 600.0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -258,7 +259,8 @@ class MajorityElection(Elector):
                 self.verify_store_soon()  # Another group may have elected its leader at the same moment.
             term.is_published, self._unwritable_since, self._made_way_at = True, float("inf"), float("-inf")
             return
-        term.is_published = has_made_way = self._elapsed() - self._made_way_at < _MAKE_WAY_INTERVAL.total_seconds()
+        delay = min(max(self._made_way_at - self._unwritable_since, _MIN_MAKE_WAY_SECONDS), _MAX_MAKE_WAY_SECONDS)
+        term.is_published = has_made_way = self._elapsed() - self._made_way_at < delay
         if not has_made_way and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
             log.warning("stepping down so that a manager that can write to the store can become the leader")
             self._made_way_at = self._elapsed()

@@ -94,11 +94,21 @@ def test_leader_that_can_only_read_the_store_is_replaced(store: str) -> None:
     assert [name for name, _ in list_leaders(world)] in (["etcd-b"], ["etcd-c"])
 
 
-def test_majority_settles_on_a_leader_if_no_manager_can_write() -> None:
+def test_majority_nearly_always_has_a_leader_if_no_manager_can_write() -> None:
     world = run_script("30; unwritable a; unwritable b; unwritable c; suspect a; 60", store="unconditional")
-    (leader,) = list_leaders(world)
-    continue_script(world, "200")
-    assert list_leaders(world) == [leader]
+    leaders = []
+    for _ in range(300):
+        continue_script(world, "3")
+        leaders.append(len(list_leaders(world)))
+    assert leaders.count(1) >= 0.9 * len(leaders)
+
+
+def test_leader_that_cannot_write_makes_way_when_the_others_can_write_again() -> None:
+    world = run_script("30; unwritable a; unwritable b; unwritable c; suspect a; 60", store="unconditional")
+    ((leader, _),) = list_leaders(world)
+    continue_script(world, f"store-well; unwritable {leader.removeprefix('etcd-')}; 200")
+    ((successor, _),) = list_leaders(world)
+    assert successor != leader
 
 
 @pytest.mark.parametrize("request_seconds", [1.0, 1.6, 1.95])
