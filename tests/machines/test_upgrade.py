@@ -140,7 +140,9 @@ def test_worker_upgrades_from_earlier_release_and_downgrades_again(released: Pat
         run_documented_commands(machine, "Upgrading")
 
         # On bare metal, the current version routes a worker's API traffic through protokube, so the kubelet restarts.
-        assert find_restarted(pids_before, list_running_pids(machine)) == {"protokube.service", "kubelet.service"}
+        # The spare is socket-activated, so whether it runs depends on when the first connection arrives.
+        restarted = find_restarted(pids_before, list_running_pids(machine)) - {"protokube-spare.service"}
+        assert restarted == {"protokube.service", "kubelet.service"}
         changed = {path for path, digest in digests(machine).items() if issued.get(path) != digest}
         assert changed == {"/var/lib/kubelet/kubeconfig", "/var/lib/kube-proxy/kubeconfig"}
         worker.nodeup("verify")
