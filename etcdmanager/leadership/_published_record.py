@@ -1,4 +1,4 @@
-"""The lock record in an election by majority, where it reveals leaders that the votes do not exclude.
+"""Use the lock record in an election by majority to detect leaders that the votes do not exclude.
 
 Votes exclude only the managers of one group. A *rival* is a manager that holds the lock, or that another group has
 elected on the same store. No manager campaigns or leads until a rival's record has expired.

@@ -44,7 +44,7 @@ _CAMPAIGN_SECONDS = 0.2
 _RESPONSE_SECONDS = 2.0
 #: A leader that cannot write steps down again after a delay in this range, which grows with the outage. Each time
 #: leaves the cluster briefly without a leader.
-_MIN_MAKE_WAY_SECONDS, _MAX_MAKE_WAY_SECONDS = 60.0, 600.0
+_MIN_BACKOFF_SECONDS, _MAX_BACKOFF_SECONDS = 60.0, 600.0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -79,7 +79,7 @@ class MajorityElection(Elector):
         #: Start of the current series of failed writes, or infinity if the last write succeeded.
         self._unwritable_since = float("inf")
         #: The time at which this manager last stepped down during that series.
-        self._made_way_at = float("-inf")
+        self._yielded_at = float("-inf")
         self._member_count = 0
 
     @property
@@ -252,16 +252,16 @@ class MajorityElection(Elector):
             log.debug("cannot read the member count for the election: %s", error)
 
     def _publish(self, term: _Term) -> None:
-        """Renew the record. If that keeps failing, make way, but rarely, because all managers may be affected."""
+        """Renew the record. If that keeps failing, step down with a backoff, because all managers may be affected."""
         self._unwritable_since = min(self._unwritable_since, self._elapsed())
         if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL)):
             if not term.is_published:
                 self.verify_store_soon()  # Another group may have elected its leader at the same moment.
-            term.is_published, self._unwritable_since, self._made_way_at = True, float("inf"), float("-inf")
+            term.is_published, self._unwritable_since, self._yielded_at = True, float("inf"), float("-inf")
             return
-        delay = min(max(self._made_way_at - self._unwritable_since, _MIN_MAKE_WAY_SECONDS), _MAX_MAKE_WAY_SECONDS)
-        term.is_published = has_made_way = self._elapsed() - self._made_way_at < delay
-        if not has_made_way and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
+        delay = min(max(self._yielded_at - self._unwritable_since, _MIN_BACKOFF_SECONDS), _MAX_BACKOFF_SECONDS)
+        term.is_published = is_backing_off = self._elapsed() - self._yielded_at < delay
+        if not is_backing_off and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
             log.warning("stepping down so that a manager that can write to the store can become the leader")
-            self._made_way_at = self._elapsed()
+            self._yielded_at = self._elapsed()
             self.step_down_for(PEER_LEASE)

@@ -9,5 +9,6 @@
 dependents, and `terminating` finishes it.
 
 The rules for particular types are in `_work`, `_custom_resources`, `_rollouts`, `_tokens` and `_helm`. `_differences`
-compares live objects with recorded ones, and `_verdict` judges the whole plan.
+compares live objects with recorded ones, `_leftovers` handles Pods and edits that outlast a deletion, and `_verdict`
+checks the whole plan.
 """

@@ -1,4 +1,4 @@
-"""Keep a rollout stopped where it was. No I/O.
+"""Restore a paused or partial rollout without advancing it. No I/O.
 
 A controller rebuilds a workload from its template. That is wrong if the workload was not meant to run the template yet:
 a paused Deployment creates no ReplicaSet, and a new StatefulSet starts the new revision below its partition too.

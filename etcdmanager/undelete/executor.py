@@ -56,7 +56,7 @@ class Outcome:
     error: str = ""
     is_retryable: bool = False
     notes: list[str] = field(default_factory=list)
-    #: What turned out to be lost, in addition to the losses that the plan predicted.
+    #: Losses that were found during execution, in addition to those that the plan predicted.
     losses: list[str] = field(default_factory=list)
 
 

@@ -1,4 +1,4 @@
-"""What the operator asks `undelete` to do, and the search that finds the objects for it."""
+"""The options of an `undelete` command, and the search for the objects that they select."""
 
 from __future__ import annotations
 

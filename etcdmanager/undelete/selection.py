@@ -73,7 +73,7 @@ def select_skipped(candidates: Sequence[Candidate], live: LiveObjects) -> dict[O
 
 
 def hold_possible_owners(candidates: Sequence[Candidate], unreadable: Collection[ObjectKey]) -> list[Candidate]:
-    """Give an obstacle to the objects whose controllers might generate an unreadable Secret or claim anew."""
+    """Block the objects whose controllers might replace an unreadable Secret or claim with a new one."""
     state = {key.namespace: key for key in sorted(unreadable, key=str) if key.qualified_resource in {"secrets", CLAIMS}}
     claims = {key.namespace: key for key in sorted(unreadable, key=str) if key.qualified_resource == CLAIMS}
 
