@@ -1,0 +1,63 @@
+"""Find the state store and the cluster that kops would use on this workstation (kops' cmd/kops/root.go)."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
+from agents.errors import SpecError
+
+log = logging.getLogger(__name__)
+
+#: Relative to the home directory. kops reads only the first one that exists.
+_CONFIG_FILES = (".kops.yaml", ".kops/config")
+
+
+def default_state_store(environment: Mapping[str, str]) -> str:
+    """Return the state store from KOPS_STATE_STORE or from kops' configuration file, or "" if neither names one."""
+    return (environment.get("KOPS_STATE_STORE") or _read_configured_state_store(environment)).rstrip("/")
+
+
+def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str = "", context: str = "") -> str:
+    """Return the cluster name in a kubeconfig context, by default the current one, or "" if there is none.
+
+    `kops export kubeconfig` uses the name of the kops cluster as that name.
+    """
+    named = [kubeconfig] if kubeconfig else environment.get("KUBECONFIG", "").split(os.pathsep)
+    paths = [Path(path) for path in named if path] or _in_home(environment, ".kube/config")
+    documents = [_read_settings(path) for path in paths]
+    name = context or next(filter(None, (document.get("current-context") for document in documents)), "")
+    for document in documents:
+        for item in as_list(document.get("contexts"), where="kubeconfig: contexts"):
+            entry = as_mapping(item, where="kubeconfig: contexts")
+            if name and entry.get("name") == name:
+                where = f"kubeconfig: context {name}"
+                return as_str(as_mapping(entry.get("context"), where=where).get("cluster") or "", where=where)
+    return ""
+
+
+def _read_configured_state_store(environment: Mapping[str, str]) -> str:
+    path = next((path for path in _in_home(environment, *_CONFIG_FILES) if os.access(path, os.F_OK)), None)
+    if path is None:
+        return ""
+    # kops ignores the case of keys, and its documentation uses lowercase.
+    settings = {str(key).upper(): value for key, value in _read_settings(path).items()}
+    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store")
+
+
+def _in_home(environment: Mapping[str, str], *names: str) -> list[Path]:
+    return [Path(home, name) for name in names] if (home := environment.get("HOME")) else []
+
+
+def _read_settings(path: Path) -> dict[str, object]:
+    """Return a YAML file's settings. Like kops, log a warning and continue if the file is unusable."""
+    try:
+        return as_mapping(load_yaml(path.read_bytes(), where=str(path)), where=str(path))
+    except FileNotFoundError:
+        return {}
+    except (OSError, SpecError) as error:
+        log.warning("ignoring %s: %s", path, error)
+        return {}
