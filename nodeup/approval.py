@@ -13,7 +13,7 @@ enrolls the machine again with another configuration file, user data applies aga
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from agents.errors import AccessError
@@ -78,9 +78,17 @@ class ChosenConfig:
 
 
 def load_chosen_config(
-    host: Host, source: ConfigSource, worker: WorkerBootstrap, *, candidate: NodeConfig | None = None
+    host: Host,
+    source: ConfigSource,
+    worker: WorkerBootstrap,
+    *,
+    candidate: NodeConfig | None = None,
+    get_worker_config: Callable[[], NodeConfig] | None = None,
 ) -> ChosenConfig:
-    """Load the configuration that applies to this machine, or else `candidate` if it is given."""
+    """Load the configuration that applies to this machine, or else `candidate` if it is given.
+
+    `get_worker_config` takes the place of kops-controller and of the saved copy. User data must accept its result.
+    """
     if candidate is not None:
         return ChosenConfig(spec=load_approved_spec(source, candidate), config=candidate)
     if (approval := find_approval(host, source)) is not None:
@@ -90,12 +98,12 @@ def load_chosen_config(
     spec, config = load_node_config(
         source.boot,
         source.environment,
-        from_controller=worker.get_node_config,
+        from_controller=get_worker_config or worker.get_node_config,
         open_blobs=source.open_bundle,
         saved=saved,
     )
     # A worker has already saved kops-controller's response, and a bundle is a copy itself.
-    needs_copy = source.boot.config_server is None and source.open_bundle is None
+    needs_copy = get_worker_config is not None or (source.boot.config_server is None and source.open_bundle is None)
     return ChosenConfig(spec=spec, config=config, needs_saving=needs_copy and config != saved)
 
 

@@ -22,6 +22,7 @@ from agents.host.local import LocalHost
 from agents.host.protocol import Host
 from agents.host.rooted import RootedHost
 from agents.service.status import WaitingEntry
+from nodeup._takeover import query_facts, read_worker_config, request_worker_config
 from nodeup.approval import ConfigSource, load_chosen_config
 from nodeup.assets.architecture_check import make_architecture_check
 from nodeup.assets.cache import CACHE_DIRECTORY, AssetCache
@@ -32,6 +33,7 @@ from nodeup.bootstrap.approved import Approval
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.retry_loop import BootstrapDependencies
+from nodeup.bootstrap.state import CONFIG_COPY
 from nodeup.bootstrap.tokens import IdentitySources, create_authenticator
 from nodeup.bootstrap.worker import WorkerBootstrap
 from nodeup.bundle.installed import InstalledBundle, open_installed_bundle
@@ -47,7 +49,7 @@ from nodeup.facts.capacity import add_capacity_facts
 from nodeup.facts.document import ProvidedFacts
 from nodeup.facts.facts import Facts
 from nodeup.facts.machine_identity import read_hostname
-from nodeup.facts.observe import gather_facts
+from nodeup.facts.observe import NETWORK_FACTS, gather_facts
 from nodeup.facts.sources import (
     build_ipv6_prefix_finder,
     build_lifecycle_completer,
@@ -74,7 +76,7 @@ from nodeup.resources.container_restart import ContainerRestarts
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.revert import FileRevert, UnitRevert
 from nodeup.run_context import EngineContext
-from nodeup.spec.boot import BootConfig, Role
+from nodeup.spec.boot import BootConfig, CloudProvider, Role
 from nodeup.spec.node import NodeSpec
 
 log = logging.getLogger(__name__)
@@ -119,6 +121,10 @@ class SessionOptions:
     strict: bool = False
     #: Plan this configuration instead of the machine's own. It is not saved, and not requested from kops-controller.
     candidate: NodeConfig | None = None
+    #: A worker's nodeupconfig.yaml, which is used instead of a request to kops-controller.
+    node_config: Path | None = None
+    #: Even without `ask_network`, query the network for what no apply has saved yet. The responses are not saved.
+    asks_if_unsaved: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +185,8 @@ def open_session(
             options, cache=seeded.cache, ask_network=options.ask_network and source.boot.config_server is not None
         )
     worker = create_bootstrap_client(host, source.boot, options, clock, on_wait)
-    loaded = load_chosen_config(host, source, worker, candidate=options.candidate)
+    get_worker_config = _choose_worker_config_source(host, source.boot, options, clock)
+    loaded = load_chosen_config(host, source, worker, candidate=options.candidate, get_worker_config=get_worker_config)
     spec = loaded.spec
     if spec.unknown_fields:
         log.warning(
@@ -407,11 +414,26 @@ def _open_challenge_server(boot: BootConfig, clock: Clock) -> AbstractContextMan
     return run_challenge_server(boot.cluster_name, boot.config_server.ca_certificates.encode(), now=clock.now)
 
 
+def _choose_worker_config_source(
+    host: Host, boot: BootConfig, options: SessionOptions, clock: Clock
+) -> Callable[[], NodeConfig] | None:
+    """Return the source of a worker's configuration, or None for the saved copy and the usual bootstrap."""
+    if options.node_config is not None:
+        given = read_worker_config(options.node_config, boot)
+        return lambda: given
+    if options.asks_if_unsaved and boot.config_server is not None and host.stat(CONFIG_COPY) is None:
+        online = replace(options, ask_network=True)
+        return lambda: request_worker_config(create_bootstrap_client(host, boot, online, clock, None))
+    return None
+
+
 def _load_facts(options: SessionOptions, host: Host, spec: NodeSpec) -> ProvidedFacts:
     if options.facts is not None:
         return read_facts_file(options.facts, spec)
     if options.ask_network:
         return fetch_facts(host, spec, options.environment)
+    if options.asks_if_unsaved and spec.boot.cloud is not CloudProvider.METAL and host.stat(NETWORK_FACTS) is None:
+        return query_facts(host, spec, options.environment)
     return read_cached_facts(host, spec)
 
 

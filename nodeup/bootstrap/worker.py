@@ -71,7 +71,7 @@ class WorkerBootstrap:
                 raise SpecError(
                     f"{error}, and planning does not contact kops-controller to fetch the configuration",
                     code=error.code,
-                    hint="run `nodeup apply` on the machine once",
+                    hint=f"run `nodeup apply` on the machine once, or {format_node_config_hint(self.boot)}",
                 ) from error
             log.info("%s", error)
             copy = None
@@ -312,8 +312,18 @@ class WorkerBootstrap:
                     f"{prefix} a Node with its name exists, even if that Node is not Ready", code=code, hint=hint
                 )
             hint = "a retry will succeed once the Node is no longer Ready or has been deleted (kubectl delete node)"
+            if what == "configuration":
+                hint += f"; or stop kops-configuration, {format_node_config_hint(self.boot)} to nodeup apply"
             raise ConflictError(f"{prefix} a Node with its name is Ready", code=code, hint=hint)
         raise _error_class_for(refusal)(refusal.message, code=code, hint=refusal.hint)
+
+
+def format_node_config_hint(boot: BootConfig) -> str:
+    """Return the hint for a running worker that needs its configuration, which kops-controller does not send it."""
+    return (
+        f"copy $KOPS_STATE_STORE/{boot.cluster_name}/igconfig/node/{boot.instance_group}/nodeupconfig.yaml to this "
+        "machine, and pass it with --node-config FILE"
+    )
 
 
 def _error_class_for(refusal: BootstrapFailure) -> type[AgentError]:

@@ -51,6 +51,13 @@ def add_plan_options(parser: argparse.ArgumentParser, *, with_root: bool = True)
         metavar="FILE",
         help="read the machine's cloud metadata and DNS results from this file instead of querying the network",
     )
+    parser.add_argument(
+        "--node-config",
+        type=Path,
+        default=None,
+        metavar="FILE",
+        help="on a worker, use this copy of the group's nodeupconfig.yaml instead of a request to kops-controller",
+    )
     if with_root:
         parser.add_argument(
             "--root", type=Path, default=None, metavar="DIR", help="operate on this directory instead of the machine"
@@ -90,6 +97,7 @@ def build_session_options(arguments: argparse.Namespace) -> SessionOptions:
         ask_network=arguments.facts is None,
         bundle=call.bundle,
         strict=getattr(arguments, "strict", False),
+        node_config=getattr(arguments, "node_config", None),
     )
 
 

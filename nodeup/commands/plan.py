@@ -1,6 +1,7 @@
 """The `nodeup plan` subcommand, which shows what apply would change.
 
-It does not change or download anything, and does not query the metadata service or kops-controller.
+It does not change or download anything. It queries the metadata service and kops-controller only on a machine where no
+apply has saved their responses.
 """
 
 from __future__ import annotations
@@ -21,4 +22,5 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare the machine with its plan and print the differences."""
-    return show_differences(arguments, replace(build_session_options(arguments), ask_network=False), kind="NodePlan")
+    options = replace(build_session_options(arguments), ask_network=False, asks_if_unsaved=arguments.facts is None)
+    return show_differences(arguments, options, kind="NodePlan")

@@ -1,10 +1,10 @@
 """Gather the facts about the machine and its cloud. Planners decide what to do with them.
 
-Only `apply` queries the network (cloud metadata and DNS). It caches the results in a file, so that `plan` and `verify`
-can work offline:
+`apply` queries the network (cloud metadata and DNS). It caches the results in a file, so that `plan` and `verify` can
+work offline:
 
     apply    metadata service, resolver  ──► Facts, and NETWORK_FACTS on disk
-    plan     --facts FILE, else NETWORK_FACTS, else the machine's local files
+    plan     --facts FILE, else NETWORK_FACTS, else the same queries (on bare metal, local files)
 """
 
 from __future__ import annotations
@@ -100,9 +100,14 @@ def gather_facts(
 
 
 def fetch_network_facts(
-    host: Host, cloud: str, metadata: Metadata, ask_types: InstanceTypeFetcher = lambda _cloud: {}
+    host: Host,
+    cloud: str,
+    metadata: Metadata,
+    ask_types: InstanceTypeFetcher = lambda _cloud: {},
+    *,
+    caches: bool = True,
 ) -> NetworkFacts:
-    """Query the resolver, the metadata service and EC2, and cache the results on the machine for later plans.
+    """Query the resolver, the metadata service and EC2. If `caches` is set, save the results for later plans.
 
     A failure to write the cache is not an error: this run has the results, and the node must still come up.
 
@@ -121,7 +126,7 @@ def fetch_network_facts(
         instance_types=ask_types(cloud_facts),
     )
     text = format_network_facts(facts)
-    if read_text_if_exists(host, NETWORK_FACTS) != text:
+    if caches and read_text_if_exists(host, NETWORK_FACTS) != text:
         try:
             host.write(NETWORK_FACTS, text.encode(), mode=0o600)
         except AgentError as error:

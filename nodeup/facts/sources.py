@@ -39,8 +39,8 @@ def read_cached_facts(host: Host, spec: NodeSpec) -> ProvidedFacts:
     return ProvidedFacts(network=network, machine=MachineFacts())
 
 
-def fetch_facts(host: Host, spec: NodeSpec, environment: Mapping[str, str]) -> ProvidedFacts:
-    """Query DNS, the metadata service and the cloud API about this machine, and cache the results."""
+def fetch_facts(host: Host, spec: NodeSpec, environment: Mapping[str, str], *, caches: bool = True) -> ProvidedFacts:
+    """Query DNS, the metadata service and the cloud API about this machine, and by default cache the results."""
     from agents.clouds.select import create_metadata_client
 
     cloud = spec.boot.cloud.value
@@ -49,6 +49,7 @@ def fetch_facts(host: Host, spec: NodeSpec, environment: Mapping[str, str]) -> P
         cloud,
         create_metadata_client(cloud, environment, host),
         partial(_fetch_instance_types, host, spec, environment),
+        caches=caches,
     )
     return ProvidedFacts(network=network, machine=MachineFacts())
 

@@ -26,7 +26,7 @@ from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.kubernetes.programs import kops_programs, kubernetes_programs
 from tests.kubernetes.steady_client import SteadyClient
 from tests.machines.harness.bed import Bed
-from tests.machines.harness.doc_commands import SITE, commands
+from tests.machines.harness.doc_commands import commands
 from tests.machines.harness.network import PREFIX
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.machines.harness.site import CLUSTER
@@ -112,8 +112,7 @@ class Member(ControlPlane):
 
         If `cut_off_after` is set, cut the power after that many seconds, and rerun the commands after the reboot.
         """
-        page = commands("getting-started/migration.md", heading).replace("etcd-c", self.name)
-        script = page.replace("https://artifacts.k8s.io/binaries/kops/1.37.0/linux/amd64", f"{SITE}/kops")
+        script = commands("getting-started/migration.md", heading).replace("etcd-c", self.name)
         if cut_off_after:
             self.machine.run(f"systemd-run --unit=operator bash -c {shlex.quote(script)}")
             time.sleep(cut_off_after)
@@ -164,7 +163,8 @@ def test_migration_from_upstream_and_back_keeps_api_available(
     members: tuple[list[Member], SteadyClient],
 ) -> None:
     machines, client = members
-    for heading, order in (("Migrate a machine", (2, 0, 1)), ("Roll back to the upstream agents", (1, 2, 0))):
+    steps = (("Migrate a control-plane node", (2, 0, 1)), ("Roll back to the upstream agents", (1, 2, 0)))
+    for heading, order in steps:
         for index in order:
             member, started = machines[index], time.time()
             member.start_clock()

@@ -19,6 +19,7 @@ from nodeup.resources.revert import FileRevert
 from nodeup.session import SessionOptions, open_session
 from tests.fakes.kops_controller import KopsController
 from tests.nodeup.bad_input.sandbox import CLUSTER, WORKER, NodeSandbox, open_sandbox
+from tests.support.http import FakeResponse, Request, http_server
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 
@@ -161,6 +162,84 @@ def test_worker_migrating_from_upstream_requests_configuration_but_no_certificat
     # nodeup now stores the adopted certificates in its own state directory.
     assert (room.root / "var/lib/node-agents/nodeup/bootstrap/kubelet.key").is_file()
     assert room.run(room.argv("verify", group=WORKER)).returncode == 0
+
+
+def simulate_ready_upstream_worker(room: NodeSandbox, controller: KopsController) -> None:
+    done = room.run(room.argv("apply", "--profile", "kops", group=WORKER))
+    assert done.returncode == 0, done.stderr[-1000:]
+    remove_nodeup_state(room)
+    controller.ready.add("machine-a")
+    controller.requests.clear()
+
+
+def test_ready_upstream_worker_is_previewed_and_migrated_with_a_copy_of_its_configuration(
+    room: NodeSandbox, controller: KopsController
+) -> None:
+    simulate_ready_upstream_worker(room, controller)
+    files, certificates = room.file_digests(), certificate_digests(room)
+    option = f"--node-config={room.node_config_path(WORKER)}"
+
+    preview = room.run(room.argv("plan", option, group=WORKER))
+
+    assert preview.returncode == 2, preview.stderr[-1000:]
+    assert "protokube.service" in preview.stdout
+    assert room.file_digests() == files
+
+    done = room.run(room.argv("apply", option, group=WORKER))
+
+    assert done.returncode == 0, done.stderr[-1000:]
+    assert certificate_digests(room) == certificates
+    assert room.run(room.argv("apply", group=WORKER)).stdout.startswith("0 changes")
+    assert controller.requests == []
+
+
+def test_plan_on_upstream_worker_asks_kops_controller_and_names_the_file_to_copy_if_it_refuses(
+    room: NodeSandbox, controller: KopsController
+) -> None:
+    simulate_ready_upstream_worker(room, controller)
+    files = room.file_digests()
+
+    refused = room.run(room.argv("plan", group=WORKER))
+    controller.ready.clear()
+    shown = room.run(room.argv("plan", group=WORKER))
+
+    assert (refused.returncode, shown.returncode) == (3, 2)
+    assert f"{CLUSTER}/igconfig/node/{WORKER}/nodeupconfig.yaml" in refused.stderr
+    assert room.file_digests() == files
+
+
+def test_copy_of_worker_configuration_is_refused_unless_user_data_has_its_hash(room: NodeSandbox) -> None:
+    files = room.file_digests()
+
+    done = room.run(room.argv("apply", f"--node-config={room.node_config_path()}", group=WORKER))
+
+    assert done.returncode == 3
+    assert "nodeup config hash mismatch" in done.stderr
+    assert not any("node-config" in path for path in room.file_digests().keys() - files.keys())
+
+
+def test_plan_before_first_apply_queries_instance_metadata_without_caching_it(room: NodeSandbox) -> None:
+    room.edit_boot(CloudProvider="aws")
+    provider = f"{'0' * 64}@http://127.0.0.1:1/ecr-credential-provider-linux-amd64"
+    room.edit_config(lambda config: config["Assets"]["amd64"].append(provider))
+    files = room.file_digests()
+    values = {"token": "t", "region": "eu-west-1", "availability-zone": "eu-west-1a", "instance-id": "i-0123"}
+    values |= {"instance-type": "t3.medium", "local-ipv4": "127.0.0.1"}
+
+    def respond(request: Request) -> FakeResponse:
+        value = values.get(request.path.rpartition("/")[2])
+        return FakeResponse(body=value.encode()) if value else FakeResponse(status=404)
+
+    with http_server(respond) as server:
+        room.environment = {"AWS_EC2_METADATA_SERVICE_ENDPOINT": server.url}
+        shown = room.run(room.argv("plan"))
+    failed = room.run(room.argv("plan"))
+
+    assert shown.returncode == 2, shown.stderr[-1000:]
+    assert "+ file /etc/sysconfig/kubelet" in shown.stdout
+    assert room.file_digests() == files
+    assert failed.returncode == 3
+    assert "--facts FILE" in failed.stderr
 
 
 def test_interrupted_migration_from_upstream_resumes_with_existing_certificates(

@@ -1,0 +1,35 @@
+"""Tests for noticing the nodes that came up with upstream's agents."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from agents.kube.node_annotations import AppliedConfiguration
+from nodeup.rollout.objects.nodes import ClusterNode
+from nodeup.rollout.operator.other_agents import describe_nodes_without_agents, find_nodes_without_agents
+
+NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
+APPLIED = AppliedConfiguration(cluster="c", instance_group="g", revision="r", config_hash="h", agents_version="0.4.0")
+
+
+def node(name, created="2026-03-01T11:00:00Z", **fields):
+    return ClusterNode(name=name, uid=name, group="g", created=created, **fields)
+
+
+def test_only_ready_nodes_that_had_time_to_report_are_listed_newest_first():
+    nodes = [
+        node("old", "2026-01-01T00:00:00Z"),
+        node("ours", applied=APPLIED),
+        node("booting", "2026-03-01T11:59:00Z"),
+        node("down", is_ready=False),
+        node("forgotten"),
+    ]
+
+    assert [found.name for found in find_nodes_without_agents(nodes, NOW)] == ["forgotten", "old"]
+
+
+def test_warning_names_the_variable_and_is_short_for_a_large_cluster():
+    text = describe_nodes_without_agents([node(f"node-{index}") for index in range(500)])
+
+    assert "and 495 more" in text
+    assert "KOPS_BASE_URL" in text
