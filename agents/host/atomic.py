@@ -157,7 +157,13 @@ def _remove_leftovers(path: Path) -> None:
 
 
 def _is_process_running(pid: int) -> bool:
-    return Path(f"/proc/{pid}").exists()
+    try:
+        os.kill(pid, 0)
+    except PermissionError:
+        return True
+    except (ProcessLookupError, OverflowError):
+        return False
+    return True
 
 
 def _copy_file_content(source: int, target: int) -> None:
@@ -170,9 +176,9 @@ def _copy_file_content(source: int, target: int) -> None:
     try:
         while os.copy_file_range(source, target, _COPY_CHUNK_BYTES):
             pass
-    except OSError:
-        # copy_file_range fails across file systems before Linux 5.3, and on file systems that do not support it. Start
-        # over with read and write.
+    except (OSError, AttributeError):
+        # copy_file_range fails across file systems before Linux 5.3, and on file systems that do not support it. macOS
+        # and conda's Python lack it. Start over with read and write.
         os.lseek(source, 0, os.SEEK_SET)
         os.lseek(target, 0, os.SEEK_SET)
         os.ftruncate(target, 0)

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import IO
 
@@ -214,11 +215,18 @@ def _terminate_process_group(process: subprocess.Popen[bytes], argv: Sequence[st
         return
     os.killpg(process.pid, signal.SIGTERM)
     kill_at = time.monotonic() + _KILL_GRACE_PERIOD.total_seconds()
-    while time.monotonic() < kill_at and os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is None:
+    while time.monotonic() < kill_at and not _has_exited(process.pid):
         time.sleep(_POLL_SECONDS)
-    os.killpg(process.pid, signal.SIGKILL)
+    # macOS reports EPERM if only zombies are left in the group.
+    with suppress(PermissionError):
+        os.killpg(process.pid, signal.SIGKILL)
     try:
         process.wait(_KILL_GRACE_PERIOD.total_seconds())
     except subprocess.TimeoutExpired:
         log.warning("process %d (%s) did not exit after SIGKILL and is stuck in the kernel", process.pid, process.args)
         _STUCK_PROCESSES[tuple(argv)] = process
+
+
+def _has_exited(pid: int) -> bool:
+    """Return True if a child has exited, without reaping it. On macOS, only Python 3.13 and later can tell."""
+    return hasattr(os, "waitid") and os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None

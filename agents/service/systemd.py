@@ -94,7 +94,7 @@ def _send_datagram(address: str, state: str) -> bool:
     # A leading "@" denotes a Linux abstract socket, whose address starts with a NUL byte.
     target = "\0" + address[1:] if address.startswith("@") else address
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as channel:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
             channel.settimeout(5)
             channel.sendto(state.encode(), target)
     except OSError:
