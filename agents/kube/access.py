@@ -1,24 +1,28 @@
 """Read the API server address and client credentials from a kubeconfig, for use by `agents.kube.api`.
 
-The supported settings are a server, its CA, and a client certificate or token, either inline or in a separate file.
-Commands that an operator runs also support credential plugins. Proxies, passwords and impersonation are rejected with
-an error that names the setting.
+The agents on a node support a server, its CA, and a client certificate or token. Commands that an operator runs support
+the same settings as kubectl (docs/reference/kubeconfig.md). The order of precedence is that of client-go.
 """
 
 from __future__ import annotations
 
-import base64
-import posixpath
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
+from urllib.parse import quote, unquote
 
-from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
-from agents.errors import SpecError
+from agents.codec.documents import as_bool, as_list, as_mapping, as_str
+from agents.errors import AgentError, SpecError
 from agents.host.protocol import Host
+from agents.kube._kubeconfig import Context, Entry, read_context
 from agents.secret import Secret
 
-#: Unsupported kubeconfig settings. Ignoring them would change the server or the identity used, so they are rejected.
-_UNSUPPORTED_SETTINGS = ("insecure-skip-tls-verify", "proxy-url", "auth-provider", "username", "as")
+#: The settings that the agents on a node reject. Ignoring them would change the server or the identity used.
+_OPERATOR_SETTINGS = ("insecure-skip-tls-verify", "proxy-url", "auth-provider", "username", "as", "exec")
+#: Pairs of user settings that kubectl rejects, because they leave the identity unclear.
+_CONFLICTS = (("token", "username"), ("tokenFile", "username"), ("exec", "auth-provider"))
+#: The name of the cluster extension that is passed to credential plugins.
+_PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +39,18 @@ class KubeAccess:
     token: Secret = field(default_factory=lambda: Secret(b""))
     #: The name to verify in the server's certificate. If empty, the host in the URL is used.
     server_name: str = ""
+    #: If True, the server's certificate is not verified.
+    is_insecure: bool = False
+    #: The URL of the proxy, which may include a password. If empty, the connection is direct.
+    proxy: str = field(default="", repr=False)
+    #: "USER:PASSWORD" for HTTP basic authentication, or empty.
+    basic_auth: Secret = field(default_factory=lambda: Secret(b""))
+    #: The names and values of the Impersonate-* headers.
+    impersonation: tuple[tuple[str, str], ...] = ()
+    #: When the credentials expire, or None if that is unknown.
+    expires: datetime | None = None
+    #: The cluster's settings for credential plugins, or None if it has none.
+    plugin_config: object = field(default=None, repr=False, compare=False)
 
 
 #: A function that runs a credential plugin and returns the access with the plugin's credentials. Its arguments are the
@@ -57,72 +73,117 @@ def read_merged_access(
 ) -> KubeAccess:
     """Return the server and credentials of a context, by default the current one, from several kubeconfigs.
 
-    As in kubectl, the first file that defines a name or the current context wins. Credential plugins are rejected
-    unless `run_plugin` is given.
+    As in kubectl, the first file that defines a name or the current context wins. Unless `run_plugin` is given, only
+    the settings that the agents on a node support are accepted.
 
     Raises:
         NotFoundError: If a file does not exist.
         SpecError: If a kubeconfig is invalid or uses an unsupported setting.
     """
-    documents = {path: as_mapping(load_yaml(host.read(path), where=path), where=path) for path in paths}
-    current = (_get_string_field(document, "current-context", path) for path, document in documents.items())
-    context, path = _find_named_entry(documents, "context", context_name or next(filter(None, current), ""))
-    cluster, cluster_path = _find_named_entry(documents, "cluster", _get_string_field(context, "cluster", path))
-    user, user_path = _find_named_entry(documents, "user", _get_string_field(context, "user", path))
-    unsupported = _UNSUPPORTED_SETTINGS if run_plugin else (*_UNSUPPORTED_SETTINGS, "exec")
-    if refused := [name for name in unsupported if cluster.get(name) or user.get(name)]:
-        raise SpecError(
-            f"{path}: {', '.join(refused)} is not supported; use a CA certificate, and a client certificate or a token"
-        )
-    server = _get_string_field(cluster, "server", cluster_path)
-    if not server:
-        raise SpecError(f"{cluster_path}: the server URL is missing")
+    context = read_context(host, paths, context_name)
+    if run_plugin is None:
+        for entry in (context.cluster, context.user):
+            if refused := ", ".join(name for name in _OPERATOR_SETTINGS if entry.settings.get(name)):
+                raise SpecError(
+                    f"{entry.path}: {refused} is not supported; "
+                    "use a CA certificate, and a client certificate or a token"
+                )
+    return add_credentials(host, read_server(host, context), context.user, run_plugin)
+
+
+def read_server(host: Host, context: Context) -> KubeAccess:
+    """Return the access to a context's cluster. Its only credentials are those that the server's URL includes."""
+    cluster = context.cluster
+    server, basic_auth = _split_server_url(cluster)
+    extensions = (as_mapping(item, where=cluster.path) for item in _get_list(cluster, "extensions"))
     access = KubeAccess(
         server=server,
-        authority=_read_inline_or_file(host, cluster, "certificate-authority", cluster_path),
-        server_name=_get_string_field(cluster, "tls-server-name", cluster_path),
+        authority=cluster.read_data(host, "certificate-authority") if _has_tls(server) else b"",
+        server_name=cluster.get_text("tls-server-name"),
+        is_insecure=as_bool(
+            cluster.settings.get("insecure-skip-tls-verify") or False, where=f"{cluster.path}: insecure-skip-tls-verify"
+        ),
+        proxy=cluster.get_text("proxy-url"),
+        basic_auth=basic_auth,
+        plugin_config=next(
+            (item.get("extension") for item in extensions if item.get("name") == _PLUGIN_EXTENSION), None
+        ),
     )
-    token = Secret(_get_string_field(user, "token", user_path).strip()) or Secret(
-        _read_referenced_file(host, user, "tokenFile", user_path).strip()
-    )
-    certificate = _read_inline_or_file(host, user, "client-certificate", user_path)
-    # kubectl does not run the plugin either if the user also has static credentials.
-    if run_plugin and user.get("exec") and not (token or certificate):
-        return run_plugin(access, as_mapping(user["exec"], where=f"{user_path}: exec"), user_path)
-    key = Secret(_read_inline_or_file(host, user, "client-key", user_path))
-    return replace(access, certificate=certificate, key=key, token=token)
+    if access.is_insecure and access.authority:
+        raise SpecError(f"{cluster.path}: insecure-skip-tls-verify and a CA certificate are both set; remove one")
+    return access
 
 
-def _find_named_entry(
-    documents: Mapping[str, Mapping[str, object]], kind: str, name: str
-) -> tuple[dict[str, object], str]:
-    """Return the first context, cluster or user with the given name, and the path of the file that defines it."""
-    names = []
-    for path, document in documents.items():
-        for item in as_list(document.get(f"{kind}s"), where=f"{path}: {kind}s"):
-            entry = as_mapping(item, where=path)
-            if entry.get("name") == name:
-                return as_mapping(entry.get(kind), where=f"{path}: {kind} {name}"), path
-            names.append(str(entry.get("name")))
-    where, found = ", ".join(documents), ", ".join(names) or "none"
-    if kind == "context" and not name:
-        raise SpecError(f"{where}: current-context is not set; available contexts: {found}")
-    raise SpecError(f"{where}: expected a {kind} named {name!r}, found {found}")
+def add_credentials(host: Host, access: KubeAccess, user: Entry, run_plugin: PluginRunner | None) -> KubeAccess:
+    """Return `access` with a user's credentials. As in kubectl, a server without TLS receives none."""
+    _validate_user(user)
+    access = replace(access, impersonation=_build_impersonation(user))
+    if not _has_tls(access.server):
+        return access
+    if certificate := user.read_data(host, "client-certificate"):
+        access = replace(access, certificate=certificate, key=Secret(user.read_data(host, "client-key")))
+    return access if access.basic_auth else _add_authorization(host, access, user, run_plugin)
 
 
-def _get_string_field(fields: Mapping[str, object], name: str, where: str) -> str:
-    return as_str(fields.get(name) or "", where=f"{where}: {name}")
+def _add_authorization(host: Host, access: KubeAccess, user: Entry, run_plugin: PluginRunner | None) -> KubeAccess:
+    if name := user.get_text("username"):
+        return replace(access, basic_auth=Secret(f"{name}:{user.get_text('password')}"))
+    if token := _read_token(host, user):
+        return replace(access, token=token)
+    if user.settings.get("auth-provider"):
+        from agents.kube._oidc import add_id_token
+
+        return add_id_token(host, access, user)
+    if run_plugin and user.settings.get("exec") and not access.certificate:
+        return run_plugin(access, as_mapping(user.settings["exec"], where=f"{user.path}: exec"), user.path)
+    return access
 
 
-def _read_inline_or_file(host: Host, fields: Mapping[str, object], name: str, where: str) -> bytes:
-    """Return the decoded <name>-data field, or else the file that <name> refers to (the same order as kubectl)."""
-    text = _get_string_field(fields, f"{name}-data", where)
+def _has_tls(server: str) -> bool:
+    return server.lower().startswith("https://")
+
+
+def _split_server_url(cluster: Entry) -> tuple[str, Secret]:
+    """Return the server's URL without a user and password, and those as "USER:PASSWORD"."""
+    server = cluster.get_text("server")
+    if not server:
+        raise SpecError(f"{cluster.path}: the server URL is missing")
+    # kubectl defaults to http:// even if the cluster has a CA.
+    scheme, rest = server.split("://", 1) if "://" in server else ("http", server)
+    authority, slash, path = rest.partition("/")
+    login, _, address = authority.rpartition("@")
+    name, _, password = login.partition(":")
+    return f"{scheme}://{address}{slash}{path}", Secret(unquote(f"{name}:{password}") if login else "")
+
+
+def _validate_user(user: Entry) -> None:
+    settings, where = user.settings, f"{user.path}: user {user.name!r}"
+    for first, second in _CONFLICTS:
+        if settings.get(first) and settings.get(second):
+            raise SpecError(f"{where} has both {first} and {second}; remove one")
+    if not settings.get("as") and any(map(settings.get, ("as-uid", "as-groups", "as-user-extra"))):
+        raise SpecError(f"{where} has as-uid, as-groups or as-user-extra, which require a user name in `as`")
+
+
+def _read_token(host: Host, user: Entry) -> Secret:
+    """Return the content of tokenFile, or else the inline token."""
+    inline = Secret(user.get_text("token").strip())
     try:
-        return base64.b64decode(text, validate=True) if text else _read_referenced_file(host, fields, name, where)
-    except ValueError as error:
-        raise SpecError(f"{where}: {name}-data is not valid base64: {error}") from error
+        return Secret(user.read_file(host, "tokenFile").strip()) or inline
+    except AgentError:
+        if not inline:
+            raise
+        return inline
 
 
-def _read_referenced_file(host: Host, fields: Mapping[str, object], name: str, where: str) -> bytes:
-    path = _get_string_field(fields, name, where)
-    return host.read(posixpath.join(posixpath.dirname(where), path)) if path else b""
+def _build_impersonation(user: Entry) -> tuple[tuple[str, str], ...]:
+    where = f"{user.path}: as-user-extra"
+    headers: list[tuple[str, object]] = [("User", user.get_text("as")), ("Uid", user.get_text("as-uid"))]
+    headers += [("Group", group) for group in _get_list(user, "as-groups")]
+    for key, values in as_mapping(user.settings.get("as-user-extra"), where=where).items():
+        headers += [(f"Extra-{quote(key, safe='')}", value) for value in as_list(values, where=where)]
+    return tuple((f"Impersonate-{name}", as_str(value, where=user.path)) for name, value in headers if value)
+
+
+def _get_list(entry: Entry, key: str) -> list[object]:
+    return as_list(entry.settings.get(key), where=f"{entry.path}: {key}")

@@ -1,4 +1,4 @@
-"""A minimal Kubernetes API client. It does not retry requests or cache responses.
+"""A minimal Kubernetes API client. It does not cache responses, and repeats a request only with new credentials.
 
     with KubeApi(read_kubeconfig_access(host, "/var/lib/kops/kubeconfig")) as api:
         api.get("/api/v1/namespaces/kube-system")
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import copy
 import json
-import select
 import socket
 import ssl
 import time
@@ -20,7 +19,6 @@ from collections.abc import Generator, Iterator, Mapping
 from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
-from urllib.parse import SplitResult, urlencode, urlsplit
 
 from agents.codec.documents import parse_json
 from agents.errors import (
@@ -32,9 +30,10 @@ from agents.errors import (
     TransientError,
     VerificationError,
 )
-from agents.host.memory_file import create_memory_file
+from agents.kube._connection import Connector, enable_keepalive, is_closed_by_peer
+from agents.kube._credentials import CredentialSource, SharedCredentials
 from agents.kube.access import KubeAccess
-from agents.net.http import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead, attach_connection
+from agents.net.http import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 
 #: A Kubernetes API object or list, as parsed JSON.
 Document = dict[str, Any]
@@ -46,8 +45,6 @@ CALL_TIMEOUT = timedelta(seconds=30)
 PAGE_SIZE = 500
 #: A watch that is silent for this long after its server-side timeout counts as a lost connection.
 _WATCH_GRACE = timedelta(seconds=10)
-#: TCP keepalive settings for watches. They detect a server that lost power after about 20 s, without any API request.
-_KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 3), (socket.TCP_KEEPCNT, 3))
 
 
 class ApiServerUnreachableError(TransientError):
@@ -88,18 +85,24 @@ class PatchType(Enum):
 
 
 class KubeApi:
-    """A client for one API server that reuses a single connection. It is not thread-safe."""
+    """A client for one API server that reuses a single connection. It is not thread-safe.
 
-    def __init__(self, access: KubeAccess, *, timeout: timedelta = CALL_TIMEOUT) -> None:
-        self._access, self._timeout = access, timeout
-        self._url = _validate_server_url(access)
-        self._context = _build_tls_context(access) if self._url.scheme == "https" else None
+    If the credentials expire or the server rejects them, the client and its clones get new ones from `source`.
+    """
+
+    def __init__(
+        self, access: KubeAccess, *, timeout: timedelta = CALL_TIMEOUT, source: CredentialSource | None = None
+    ) -> None:
+        self._server, self._timeout = access.server, timeout
+        self._credentials = SharedCredentials(access, source)
+        #: The connector of the last request, which opened the connection.
+        self._connector = self._credentials.connector
         self._connection: HTTPConnection | None = None
 
     @property
     def server(self) -> str:
         """The URL of the server."""
-        return self._access.server
+        return self._server
 
     def __enter__(self) -> Self:
         return self
@@ -152,21 +155,13 @@ class KubeApi:
             "resourceVersion": resource_version,
         }
         try:
-            connection = self._get_connection()
-            stream = connection.sock
-            stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in _KEEPALIVE:
-                stream.setsockopt(socket.IPPROTO_TCP, option, value)
-            target = self._build_target(path, {name: value for name, value in query.items() if value})
-            connection.request("GET", target, headers=self._build_headers())
-            with connection.getresponse() as response:
-                if response.status >= 300:
-                    raise self._make_response_error(f"WATCH {path}", response, response.read())
+            response, stream, _ = self._start_request("GET", path, {name: text for name, text in query.items() if text})
+            with response:
                 stream.settimeout((timeout + _WATCH_GRACE).total_seconds())
                 while line := response.readline():
                     yield _parse_watch_event(line, path)
         except (OSError, HTTPException) as error:
-            raise _convert_connection_error(error, f"WATCH {path}", self.server) from error
+            raise self._make_connection_error(f"WATCH {path}", error) from error
         finally:
             self.close()
 
@@ -220,88 +215,74 @@ class KubeApi:
         self, method: str, path: str, query: Mapping[str, str] | None, document: object, content_type: str
     ) -> bytes:
         """Send a request and return the response body, or raise an error if the request fails."""
-        deadline = time.monotonic() + self._timeout.total_seconds()
-        headers, body = self._build_headers(), None
+        body = None
         if document is not None:
-            headers["Content-Type"] = content_type
-            body = document if isinstance(document, bytes) else json.dumps(document).encode()
+            body = content_type, document if isinstance(document, bytes) else json.dumps(document).encode()
         try:
-            connection = self._get_connection()
-            connection.request(method, self._build_target(path, query), body=body, headers=headers)
-            response = connection.getresponse()
-            content = _read_body(connection.sock, response, deadline)
+            response, stream, deadline = self._start_request(method, path, query or {}, body)
+            content = _read_body(None if response.will_close else stream, response, deadline)
         except (OSError, HTTPException) as error:
             self.close()
-            raise _convert_connection_error(error, f"{method} {path}", self.server) from error
+            raise self._make_connection_error(f"{method} {path}", error) from error
         if response.will_close:
             self.close()
-        if response.status >= 300:
-            raise self._make_response_error(f"{method} {path}", response, content)
         return content
 
-    def _build_headers(self) -> dict[str, str]:
-        headers = {"Accept": "application/json", "User-Agent": "node-agents"}
-        if self._access.token:
-            headers["Authorization"] = f"Bearer {self._access.token.reveal().decode('latin-1')}"
-        return headers
+    def _start_request(
+        self, method: str, path: str, query: Mapping[str, str], body: tuple[str, bytes] | None = None
+    ) -> tuple[HTTPResponse, socket.socket, float]:
+        """Send a request, and return the successful response, its socket and the deadline for reading its body.
 
-    def _build_target(self, path: str, query: Mapping[str, str] | None) -> str:
-        return f"{self._url.path.rstrip('/')}{path}{'?' + urlencode(query) if query else ''}"
+        The server has not processed a request that fails with HTTP 401, so it is safe to repeat even a write.
+        """
+        is_watch = "watch" in query
+        connector, may_renew = self._credentials.get_connector(), True
+        while True:
+            # A login can take minutes, which do not count toward the timeout.
+            deadline = time.monotonic() + self._timeout.total_seconds()
+            connection = self._get_connection(connector)
+            stream = connection.sock
+            if is_watch:
+                enable_keepalive(connection)
+            connector.send(connection, method, path, query, body)
+            response = connection.getresponse()
+            if response.status < 300:
+                return response, stream, deadline
+            content = _read_body(connection.sock, response, deadline)
+            renewed = self._credentials.renew(connector) if response.status == 401 and may_renew else connector
+            if renewed is connector:
+                raise self._make_response_error(f"{'WATCH' if is_watch else method} {path}", response, content)
+            connector, may_renew = renewed, False
+
+    def _get_connection(self, connector: Connector) -> HTTPConnection:
+        """Return the open connection, or a new one if the server has closed it or the credentials have changed."""
+        if self._connection is not None and (connector is not self._connector or is_closed_by_peer(self._connection)):
+            self.close()
+        self._connector = connector
+        if self._connection is None:
+            self._connection = connector.connect(timeout=CONNECT_TIMEOUT, proxy_timeout=self._timeout)
+        self._connection.sock.settimeout(self._timeout.total_seconds())
+        return self._connection
 
     def _make_response_error(self, call: str, response: HTTPResponse, content: bytes) -> AgentError:
+        if response.status == 401 and (cause := self._credentials.explain_rejection(self._connector)):
+            return AccessError(f"cannot log in to {self.server} (HTTP 401): {cause}", code="kube-access")
         message = f"{call} to {self.server} failed with HTTP {response.status}: {_extract_error_message(content)}"
         if response.status == 429:
             seconds = response.getheader("Retry-After") or ""
             return ThrottledError(message, retry_after=timedelta(seconds=int(seconds) if seconds.isdecimal() else 1))
         return _make_http_error(response.status, message)
 
-    def _get_connection(self) -> HTTPConnection:
-        """Return the open connection, or a new one if there is none or the server has closed it."""
-        if self._connection is not None and _is_closed_by_peer(self._connection.sock):
-            self.close()
-        if self._connection is None:
-            host, port = self._url.hostname or "", self._url.port or (443 if self._context else 80)
-            connected = socket.create_connection((host, port), timeout=CONNECT_TIMEOUT.total_seconds())
-            connection = self._connection = attach_connection(connected, host, port)
-            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if self._context:
-                connection.sock = self._context.wrap_socket(
-                    connection.sock, server_hostname=self._access.server_name or host
-                )
-        self._connection.sock.settimeout(self._timeout.total_seconds())
-        return self._connection
-
-
-def _validate_server_url(access: KubeAccess) -> SplitResult:
-    parts = urlsplit(access.server)
-    if parts.scheme not in {"https", "http"} or not parts.hostname:
-        raise SpecError(f"invalid API server URL: expected https://HOST:PORT, found {access.server!r}")
-    if parts.scheme == "http" and (access.token or access.certificate):
-        raise SpecError(f"refusing to send credentials to {access.server} without TLS; use an https:// URL")
-    return parts
-
-
-def _build_tls_context(access: KubeAccess) -> ssl.SSLContext:
-    try:
-        # The CA bundle may contain comments with non-ASCII characters, which the ssl module rejects.
-        context = ssl.create_default_context(cadata=access.authority.decode("ascii", "ignore") or None)
-        if access.certificate:
-            with create_memory_file(access.certificate + b"\n" + access.key.reveal()) as path:
-                context.load_cert_chain(path)
-    except ssl.SSLError as error:
-        raise SpecError(
-            f"cannot load the CA, or the client certificate and key, for {access.server}: {error.reason}"
-        ) from error
-    return context
-
-
-def _is_closed_by_peer(connection: socket.socket | None) -> bool:
-    """Return True if an idle connection has been closed. Between requests, a readable socket means end of file."""
-    if connection is None:
-        return True
-    poll = select.poll()
-    poll.register(connection, select.POLLIN)
-    return bool(poll.poll(0))
+    def _make_connection_error(self, call: str, error: Exception) -> AgentError:
+        route = self._connector.route
+        if isinstance(error, ssl.SSLCertVerificationError):
+            message = f"cannot verify the TLS certificate of the API server at {route}: {error.verify_message}"
+            return VerificationError(message, code="kube-certificate")
+        reason = getattr(error, "reason", None) or str(error) or type(error).__name__
+        # A load balancer that verifies client certificates rejects them during the handshake.
+        if "ALERT_CERTIFICATE" in reason and (cause := self._credentials.explain_rejection(self._connector)):
+            return AccessError(f"cannot log in to {self.server} ({reason}): {cause}", code="kube-access")
+        return ApiServerUnreachableError(f"no response from {route} to {call}: {reason}")
 
 
 def _read_body(connection: socket.socket | None, response: HTTPResponse, deadline: float) -> bytes:
@@ -338,14 +319,6 @@ def _parse_watch_event(line: bytes, path: str) -> tuple[str, Document]:
             raise WatchExpiredError(message)
         raise TransientError(message, code="kube-transient")
     return kind, document
-
-
-def _convert_connection_error(error: Exception, call: str, server: str) -> AgentError:
-    if isinstance(error, ssl.SSLCertVerificationError):
-        message = f"cannot verify the TLS certificate of the API server at {server}: {error.verify_message}"
-        return VerificationError(message, code="kube-certificate")
-    reason = error.reason if isinstance(error, ssl.SSLError) and error.reason else str(error) or type(error).__name__
-    return ApiServerUnreachableError(f"no response from {server} to {call}: {reason}")
 
 
 def _extract_error_message(content: bytes) -> str:

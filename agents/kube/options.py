@@ -27,7 +27,7 @@ def add_kubeconfig_option(parser: argparse.ArgumentParser) -> None:
 
 
 def open_cluster_api(arguments: argparse.Namespace) -> KubeApi:
-    """Return a client for the live cluster. The first request opens the connection.
+    """Return a client for the live cluster, which renews its credentials. The first request opens the connection.
 
     Raises:
         NotFoundError: If there is no kubeconfig.
@@ -35,14 +35,11 @@ def open_cluster_api(arguments: argparse.Namespace) -> KubeApi:
         AccessError: If the kubeconfig's credential plugin fails.
     """
     from agents.host.local import LocalHost
-    from agents.kube.access import read_merged_access
+    from agents.kube._login import KubeconfigLogin
     from agents.kube.api import KubeApi
-    from agents.kube.credential_plugin import run_credential_plugin
 
-    paths = _find_kubeconfigs(arguments.kubeconfig)
-    return KubeApi(
-        read_merged_access(LocalHost(), paths, context_name=arguments.context or "", run_plugin=run_credential_plugin)
-    )
+    login = KubeconfigLogin(LocalHost(), _find_kubeconfigs(arguments.kubeconfig), arguments.context or "", os.environ)
+    return KubeApi(login.load(), source=login)
 
 
 def _find_kubeconfigs(option: str | None) -> list[str]:

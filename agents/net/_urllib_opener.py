@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ssl
 import urllib.request
 from collections.abc import Mapping
-from http.client import HTTPResponse
+from http.client import HTTPResponse, HTTPSConnection
 from typing import TYPE_CHECKING, cast
 
 from agents.net.proxies import ProxySettings
+from agents.net.tls import create_client_context
 
 if TYPE_CHECKING:
     from agents.net.http import HttpClient
@@ -20,9 +22,7 @@ def send_request(
     request = urllib.request.Request(url, data=body, method=method)  # noqa: S310 - callers check the scheme
     for name, value in headers.items():
         (request.add_unredirected_header if name == "Authorization" else request.add_header)(name, value)
-    opener = urllib.request.build_opener(
-        ProxyHandler(client.environment or {}), urllib.request.HTTPSHandler(context=client.tls)
-    )
+    opener = urllib.request.build_opener(ProxyHandler(client.environment or {}), _HttpsHandler(client.tls))
     return cast("HTTPResponse", opener.open(request, timeout=client.timeout_seconds))
 
 
@@ -39,3 +39,17 @@ class ProxyHandler(urllib.request.ProxyHandler):
         """Route a request through its proxy, or return None and leave it unchanged if it needs no proxy."""
         proxy = self._proxies.select_proxy(req.full_url)
         return cast("HTTPResponse | None", super().proxy_open(req, proxy, type)) if proxy else None
+
+
+class _HttpsHandler(urllib.request.HTTPSHandler):
+    """A handler that avoids Python's default TLS context, and loads the system's CAs only for an HTTPS request."""
+
+    def __init__(self, tls: ssl.SSLContext | None) -> None:
+        urllib.request.AbstractHTTPHandler.__init__(self)
+        self._tls = tls
+
+    def https_open(self, req: urllib.request.Request) -> HTTPResponse:
+        if self._tls is None:
+            self._tls = create_client_context()
+            self._tls.set_alpn_protocols(["http/1.1"])
+        return self.do_open(HTTPSConnection, req, context=self._tls)

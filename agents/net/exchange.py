@@ -6,7 +6,6 @@ it regularly, because it loads neither `requests` nor `urllib.request`.
 
 from __future__ import annotations
 
-import base64
 import ssl
 from collections.abc import Mapping
 from contextlib import closing
@@ -15,11 +14,12 @@ from datetime import timedelta
 from email.message import Message
 from functools import lru_cache
 from pathlib import Path
-from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.http import HTTPConnection, HTTPException, HTTPSConnection
-from agents.net.proxies import ProxySettings
+from agents.net.proxies import ProxySettings, build_proxy_headers
+from agents.net.tls import create_client_context
 
 #: The errors of a request that got no complete response. ValueError means an invalid URL or header.
 EXCHANGE_ERRORS = (OSError, HTTPException, ValueError)
@@ -64,7 +64,7 @@ def exchange(  # noqa: PLR0913 - the parts of one request
     connection = _create_connection(target, proxy, timeouts[0])
     path = (target.path or "/") + (f"?{target.query}" if target.query else "")
     if proxy.hostname and target.scheme == "http":
-        path, headers = url, {**headers, **_build_proxy_headers(proxy)}
+        path, headers = url, {**headers, **build_proxy_headers(proxy)}
     with closing(connection):
         connection.connect()
         connection.sock.settimeout(timeouts[1])
@@ -85,15 +85,8 @@ def _create_connection(target: SplitResult, proxy: SplitResult, timeout_seconds:
         return HTTPConnection(*address, timeout=timeout_seconds)
     connection = HTTPSConnection(*address, timeout=timeout_seconds, context=_get_tls_context())
     if proxy.hostname:
-        connection.set_tunnel(target.hostname, port, _build_proxy_headers(proxy))
+        connection.set_tunnel(target.hostname, port, build_proxy_headers(proxy))
     return connection
-
-
-def _build_proxy_headers(proxy: SplitResult) -> dict[str, str]:
-    if not proxy.username:
-        return {}
-    credentials = unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
-    return {"Proxy-Authorization": f"Basic {base64.b64encode(credentials).decode()}"}
 
 
 def _get_tls_context() -> ssl.SSLContext:
@@ -108,7 +101,7 @@ def _get_tls_context() -> ssl.SSLContext:
 @lru_cache(maxsize=1)
 def _load_tls_context(bundle: str | None, _version: object) -> ssl.SSLContext:
     """Parse a CA bundle, which costs more CPU time than a request. `_version` invalidates the cache."""
-    return ssl.create_default_context(cafile=bundle)
+    return create_client_context(Path(bundle) if bundle else None)
 
 
 def _exchange_through_tls_proxy(

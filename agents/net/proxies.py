@@ -11,10 +11,11 @@ Source: golang.org/x/net/http/httpproxy.
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_network
-from urllib.parse import quote, urlsplit
+from urllib.parse import SplitResult, quote, unquote_to_bytes, urlsplit
 
 from agents.values.addresses import try_parse_ip
 
@@ -85,6 +86,14 @@ class ProxySettings:
             "proxy_url": proxy,
             "proxy_excludes": ",".join((*METADATA_NETWORKS, *METADATA_NAMES, "127.0.0.0/8", "::1", self.excepted)),
         }
+
+
+def build_proxy_headers(proxy: SplitResult) -> dict[str, str]:
+    """Return the header that logs in to an HTTP proxy, if its URL has a user name."""
+    if not proxy.username:
+        return {}
+    credentials = unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
+    return {"Proxy-Authorization": f"Basic {base64.b64encode(credentials).decode()}"}
 
 
 def _should_bypass_proxy(host: str, port: int, excepted: str) -> bool:

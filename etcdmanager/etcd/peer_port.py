@@ -12,6 +12,8 @@ from contextlib import suppress
 from datetime import timedelta
 from urllib.parse import urlsplit
 
+from agents.net.tls import create_client_context
+
 log = logging.getLogger(__name__)
 
 
@@ -56,6 +58,6 @@ def _build_tls_context(trusted: bytes) -> ssl.SSLContext:
 
     A member's certificate contains the member's name, which may differ from the host in the URL.
     """
-    context = ssl.create_default_context(cadata=trusted.decode("ascii", "ignore"))
+    context = create_client_context(trusted)
     context.check_hostname = False
     return context
