@@ -215,10 +215,10 @@ def _terminate_process_group(process: subprocess.Popen[bytes], argv: Sequence[st
         return
     os.killpg(process.pid, signal.SIGTERM)
     kill_at = time.monotonic() + _KILL_GRACE_PERIOD.total_seconds()
-    while time.monotonic() < kill_at and not _has_exited(process.pid):
+    while time.monotonic() < kill_at and not _has_exited(process):
         time.sleep(_POLL_SECONDS)
-    # macOS reports EPERM if only zombies are left in the group.
-    with suppress(PermissionError):
+    # On macOS, this fails if the group is empty or has only zombies.
+    with suppress(PermissionError, ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     try:
         process.wait(_KILL_GRACE_PERIOD.total_seconds())
@@ -227,6 +227,8 @@ def _terminate_process_group(process: subprocess.Popen[bytes], argv: Sequence[st
         _STUCK_PROCESSES[tuple(argv)] = process
 
 
-def _has_exited(pid: int) -> bool:
-    """Return True if a child has exited, without reaping it. On macOS, only Python 3.13 and later can tell."""
-    return hasattr(os, "waitid") and os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
+def _has_exited(process: subprocess.Popen[bytes]) -> bool:
+    """Return True if a child has exited. It is reaped only on macOS before Python 3.13, which lacks waitid."""
+    if hasattr(os, "waitid"):
+        return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
+    return process.poll() is not None

@@ -113,9 +113,9 @@ def _exchange_through_tls_proxy(
     timeouts: tuple[float, float],
 ) -> WholeResponse:
     """Send the request with `requests`, because the standard library cannot connect to an https:// proxy."""
-    import requests
+    from agents.net.requests_session import create_session
 
-    with requests.Session() as session:
+    with create_session() as session:
         # Ignore the environment, because credentials from .netrc would replace the request's signature.
         session.trust_env = False
         response = session.request(

@@ -10,9 +10,9 @@ import logging
 import ssl
 
 from agents.errors import AgentError, NotFoundError
-from agents.host.memory_file import create_memory_file
 from agents.host.protocol import Host
 from agents.kube.access import read_kubeconfig_access
+from agents.net.tls import create_client_context, create_unverified_context, load_client_certificate
 
 log = logging.getLogger(__name__)
 
@@ -57,15 +57,11 @@ def _build_anonymous_context() -> ssl.SSLContext:
 
     It is used before the cluster's CA is known. No secrets are sent over it, and responses are not trusted.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
+    return create_unverified_context()
 
 
 def _build_node_context(host: Host) -> ssl.SSLContext:
     access = read_kubeconfig_access(host, KUBECONFIG)
-    context = ssl.create_default_context(cadata=access.authority.decode("ascii", "ignore"))
-    with create_memory_file(access.certificate + b"\n" + access.key.reveal()) as pair:
-        context.load_cert_chain(pair)
+    context = create_client_context(access.authority)
+    load_client_certificate(context, access.certificate, access.key)
     return context

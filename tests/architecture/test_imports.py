@@ -105,7 +105,7 @@ ALLOWED_IMPORTERS = {
     "prometheus_client": ("agents/service/metrics.py",),
     "psutil": ("agents/**", "nodeup/facts/observe.py", "protokube/**", "etcdmanager/member/**"),
     "requests": (
-        "agents/net/exchange.py",
+        "agents/net/requests_session.py",
         "agents/stores/http.py",
         "agents/stores/swift*.py",
         "agents/clouds/*.py",

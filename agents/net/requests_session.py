@@ -1,0 +1,34 @@
+"""Create `requests` sessions that verify certificates like `agents.net.tls`. Import this module lazily."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+import requests
+from requests.adapters import HTTPAdapter
+
+
+def create_session() -> requests.Session:
+    """Return a session that accepts private CAs without key identifiers, which urllib3 rejects on Python 3.13."""
+    session = requests.Session()
+    session.mount("https://", _Adapter())
+    return session
+
+
+class _Adapter(HTTPAdapter):
+    def __init__(self) -> None:
+        super().__init__()
+        #: One context for each value of `verify`, because urllib3 loads those CAs into it.
+        self._contexts: dict[object, ssl.SSLContext] = {}
+
+    def build_connection_pool_key_attributes(
+        self, request: requests.PreparedRequest, verify: Any, cert: Any = None
+    ) -> tuple[Any, Any]:
+        host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
+        if not verify:
+            return host, pool
+        if verify not in self._contexts:
+            self._contexts[verify] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            self._contexts[verify].verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        return host, {**pool, "ssl_context": self._contexts[verify]}

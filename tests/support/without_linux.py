@@ -1,0 +1,53 @@
+"""Run a module in a Python that lacks Linux's own calls and /proc, as on macOS: without_linux.py MODULE [ARGUMENT...].
+
+This does not replace a run on a Mac, where some of the remaining calls behave differently.
+"""
+
+from __future__ import annotations
+
+import errno
+import importlib
+import os
+import re
+import runpy
+import sys
+
+_LINUX_NAMES = {
+    "os": "memfd_create MFD_.* O_PATH O_TMPFILE O_DIRECT O_NOATIME fdatasync copy_file_range posix_fa.* POSIX_FADV_.* "
+    "sched_[gs]etaffinity .*pidfd.* P_PIDFD .*xattr eventfd.* pipe2 splice waitid unshare setns CLONE_.* getrandom "
+    "[gs]etres[ug]id",
+    "socket": "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_QUICKACK TCP_CORK SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED SO_MARK "
+    "AF_NETLINK AF_PACKET",
+    "select": "epoll EPOLL.*",
+    "signal": "pidfd_send_signal SIGPWR SIGRT.* sigtimedwait sigwaitinfo",
+    "time": "CLOCK_BOOTTIME CLOCK_TAI",
+    "fcntl": "F_[GS]ETPIPE_SZ F_.*SEAL.* FICLONE.*",
+    "resource": "prlimit",
+    "errno": "EUCLEAN ENOMEDIUM EMEDIUMTYPE EREMOTEIO ENONET ENOKEY EKEY.* EBADE EBADFD",
+}
+
+
+def _refuse_linux_path(path: object) -> None:
+    if isinstance(path, str | os.PathLike) and str(path).startswith(("/proc", "/sys/", "/dev/shm")):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+
+
+def _remove_linux() -> None:
+    for name, patterns in _LINUX_NAMES.items():
+        module = importlib.import_module(name)
+        for attribute in [found for found in vars(module) if re.fullmatch(patterns.replace(" ", "|"), found)]:
+            delattr(module, attribute)
+    # `socket` has imported this module, which has already chosen epoll.
+    importlib.reload(importlib.import_module("selectors"))
+    events = {"open", "os.listdir", "os.scandir"}
+    sys.addaudithook(lambda event, arguments: event in events and _refuse_linux_path(arguments[0]))
+    stat, access = os.stat, os.access
+    os.stat = lambda path, **options: _refuse_linux_path(path) or stat(path, **options)
+    os.access = lambda path, *more, **options: path != "/dev/shm" and access(path, *more, **options)
+
+
+if __name__ == "__main__":
+    _remove_linux()
+    sys.argv.pop(0)
+    sys.path[0] = os.getcwd()  # noqa: PTH109
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
