@@ -47,7 +47,7 @@ def test_every_module_can_be_imported(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("command", "code", "expected"),
-    [("remove-node worker-1 --cluster demo", 0, "worker-1"), ("rollout status", 5, "has had no rollout")],
+    [("remove-node worker-1", 0, "worker-1"), ("rollout status", 5, "has had no rollout")],
 )
 def test_command_logs_in_with_a_client_certificate(tmp_path: Path, command: str, code: int, expected: str) -> None:
     cluster, tls = KubeCluster(), build_server_context()
@@ -56,7 +56,8 @@ def test_command_logs_in_with_a_client_certificate(tmp_path: Path, command: str,
         cluster="demo", instance_group="nodes", revision="r", config_hash="", agents_version="0.3.0"
     )
     annotations = {node_annotations.CONFIGURATION_ANNOTATION: node_annotations.format_annotation(applied)}
-    cluster.put("/api/v1/nodes/worker-1", {"metadata": {"name": "worker-1", "annotations": annotations}})
+    for name, labels in (("control-1", {"node-role.kubernetes.io/control-plane": ""}), ("worker-1", {})):
+        cluster.put(f"/api/v1/nodes/{name}", {"metadata": {"name": name, "labels": labels, "annotations": annotations}})
     tls.verify_mode = ssl.CERT_REQUIRED
     with http_server(cluster.answer, tls=tls) as server:
         write_file(tmp_path / ".kube/config", build_kubeconfig({"server": server.url}, ADMIN.as_user()))
