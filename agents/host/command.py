@@ -12,6 +12,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import IO
 
@@ -214,11 +215,20 @@ def _terminate_process_group(process: subprocess.Popen[bytes], argv: Sequence[st
         return
     os.killpg(process.pid, signal.SIGTERM)
     kill_at = time.monotonic() + _KILL_GRACE_PERIOD.total_seconds()
-    while time.monotonic() < kill_at and os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is None:
+    while time.monotonic() < kill_at and not _has_exited(process):
         time.sleep(_POLL_SECONDS)
-    os.killpg(process.pid, signal.SIGKILL)
+    # On macOS, this fails if the group is empty or has only zombies.
+    with suppress(PermissionError, ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
     try:
         process.wait(_KILL_GRACE_PERIOD.total_seconds())
     except subprocess.TimeoutExpired:
         log.warning("process %d (%s) did not exit after SIGKILL and is stuck in the kernel", process.pid, process.args)
         _STUCK_PROCESSES[tuple(argv)] = process
+
+
+def _has_exited(process: subprocess.Popen[bytes]) -> bool:
+    """Return True if a child has exited. It is reaped only on macOS before Python 3.13, which lacks waitid."""
+    if hasattr(os, "waitid"):
+        return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
+    return process.poll() is not None
