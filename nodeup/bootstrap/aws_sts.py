@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from botocore.credentials import Credentials
 
 _QUERY = "Action=GetCallerIdentity&Version=2011-06-15"
+#: The length of the signed request's body, as a header value.
+CONTENT_LENGTH = str(len(_QUERY))
 #: Lifetime of a presigned request. This is the maximum that the server allows, and it is long enough to tolerate clock
 #: skew.
 _PRESIGNED_SECONDS = 900
@@ -86,7 +88,7 @@ def build_signed_headers(
     from botocore.awsrequest import AWSRequest
 
     headers = {
-        "Content-Length": str(len(_QUERY)),
+        "Content-Length": CONTENT_LENGTH,
         "Content-Type": "application/x-www-form-urlencoded; charset=utf-8",
         "Host": host or sts_host(region),
         "X-Amz-Date": _format_amz_date(now),

@@ -1,4 +1,4 @@
-"""Read this machine's resource ID and attested identity document from the Azure metadata service."""
+"""Read this machine's IDs and attested identity document from the Azure metadata service."""
 
 from __future__ import annotations
 
@@ -14,6 +14,11 @@ def fetch_resource_id(metadata: Metadata) -> str:
         TransientError: If the metadata service does not provide it yet.
     """
     return _require_field(metadata.get("instance/compute?format=json"), "resourceId")
+
+
+def fetch_vm_id(metadata: Metadata) -> str:
+    """Return the machine's unique ID, which only the machine itself and the Azure API know."""
+    return _require_field(metadata.get("instance/compute?format=json"), "vmId")
 
 
 def fetch_attested_document(metadata: Metadata, nonce: str) -> str:

@@ -20,7 +20,7 @@ from agents.secret import Secret
 from nodeup.bootstrap.backoff import BOOTSTRAP_TIMEOUT, FailureCounts, compute_retry_delay
 from nodeup.bootstrap.failure import REQUEST_NOT_SENT, BootstrapFailure, BootstrapFailureReason
 from nodeup.bootstrap.messages import BootstrapRequest, BootstrapResponse, CallbackChallenge
-from nodeup.bootstrap.tokens import Authenticator
+from nodeup.bootstrap.tokens import Authenticator, AzureAuthenticator
 
 log = logging.getLogger(__name__)
 
@@ -121,11 +121,28 @@ def _try_each_server(
         except TransientError as error:
             return BootstrapFailure(reason=BootstrapFailureReason.IDENTITY, message=str(error), hint=error.hint)
         outcome = client.ask(server, request, body, token)
+        if _is_denied(outcome):
+            # A node cannot tell the server's kops release before it has its configuration.
+            retries = (client.ask(server, request, body, older) for older in _list_older_tokens(authenticator))
+            outcome = next((retry for retry in retries if not _is_denied(retry)), outcome)
         if isinstance(outcome, BootstrapResponse) or outcome.reason not in REQUEST_NOT_SENT:
             return outcome
         log.debug("%s", outcome.message)
         refusals.append(outcome)
     return refusals[0]
+
+
+def _is_denied(outcome: BootstrapResponse | BootstrapFailure) -> bool:
+    return isinstance(outcome, BootstrapFailure) and outcome.reason is BootstrapFailureReason.DENIED
+
+
+def _list_older_tokens(authenticator: Authenticator) -> tuple[Secret, ...]:
+    """Return the token formats of older kops releases. Only Azure's format has changed."""
+    try:
+        return authenticator.older_tokens() if isinstance(authenticator, AzureAuthenticator) else ()
+    except TransientError as error:
+        log.debug("cannot build the tokens of older kops releases: %s", error)
+        return ()
 
 
 @contextmanager

@@ -99,7 +99,12 @@ class AwsAuthenticator:
 
     def token(self, body: bytes) -> Secret:
         """Return a token that contains a signed GetCallerIdentity request bound to the body."""
-        from nodeup.bootstrap.aws_sts import build_presigned_request, build_signed_headers, fetch_instance_credentials
+        from nodeup.bootstrap.aws_sts import (
+            CONTENT_LENGTH,
+            build_presigned_request,
+            build_signed_headers,
+            fetch_instance_credentials,
+        )
 
         metadata, environment, now = self._machine.metadata, self._machine.environment, self._machine.now()
         region = metadata.get("placement/region") or environment.get("AWS_REGION", "")
@@ -108,7 +113,9 @@ class AwsAuthenticator:
         credentials = fetch_instance_credentials(metadata)
         if environment.get(AWS_TOKEN_VARIABLE) == "v2":
             return _json_token("x-aws-sts-v2", build_presigned_request(body, credentials, region=region, now=now))
-        return _json_token("x-aws-sts", build_signed_headers(body, credentials, region=region, now=now))
+        headers = build_signed_headers(body, credentials, region=region, now=now)
+        # kops-controller 1.29 rejects a token without this header. Later releases accept a token in either form.
+        return _json_token("x-aws-sts", headers | {"Content-Length": [CONTENT_LENGTH]})
 
 
 class ServerIdAuthenticator:
@@ -144,6 +151,19 @@ class AzureAuthenticator:
         return Secret(
             f"x-azure-id {fetch_resource_id(self._metadata)} {fetch_attested_document(self._metadata, nonce)}"
         )
+
+    def older_tokens(self) -> tuple[Secret, ...]:
+        """Return the tokens that kops-controller expects in kops 1.35 and 1.36, and in earlier releases.
+
+        Raises:
+            TransientError: If the metadata service does not respond.
+        """
+        from nodeup.bootstrap.azure import fetch_resource_id, fetch_vm_id
+
+        resource_id, vm_id = fetch_resource_id(self._metadata), fetch_vm_id(self._metadata)
+        # The resource ID ends with virtualMachineScaleSets/<scale set>/virtualMachines/<index>.
+        scale_set_and_index = " ".join(resource_id.split("/")[-3::2])
+        return Secret(f"x-azure-id {resource_id} {vm_id}"), Secret(f"x-azure-id {vm_id} {scale_set_and_index}")
 
 
 class MetalAuthenticator:

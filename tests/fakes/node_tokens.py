@@ -125,7 +125,10 @@ class Inventory:
         headers = _first_values(document)
         if headers["x-kops-request-sha"] != _sha256_base64(body):
             raise InvalidTokenError("the token is for another request")
-        headers |= {"host": f"sts.{self.region}.amazonaws.com", "content-length": str(len(STS_BODY))}
+        # Source: VerifyToken in upup/pkg/fi/cloudup/awsup/aws_verifier.go of kops 1.29, the strictest release.
+        if headers.get("content-length") != str(len(STS_BODY)):
+            raise InvalidTokenError("incorrect content-length")
+        headers["host"] = f"sts.{self.region}.amazonaws.com"
         fields = dict(
             part.strip().split("=", 1) for part in headers["authorization"].removeprefix("AWS4-HMAC-SHA256 ").split(",")
         )
