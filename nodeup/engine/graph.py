@@ -192,6 +192,15 @@ def _after_listed_files(step: Step, step_index: _StepIndex) -> Iterator[str]:  #
         yield from (f"file:{path}" for path in step.after_files)
 
 
+def _networkd_restarts_after_its_settings(step: Step, step_index: _StepIndex) -> Iterator[str]:
+    """Write systemd-networkd's global settings before a restart, which otherwise deletes the pods' routes and rules."""
+    if _restarts_networkd(step):
+        for other in step_index.by_id.values():
+            # Two files of settings that both restart the service must not wait for each other.
+            if _is_networkd_setting(other) and not (_is_networkd_setting(step) and _restarts_networkd(other)):
+                yield other.id
+
+
 def _after_packages(step: Step, step_index: _StepIndex) -> Iterator[str]:
     match step:
         case File(after_packages=True) | FormattedVolume():  # Formatting needs mkfs.xfs from a package.
@@ -385,6 +394,7 @@ ORDERING_RULES: tuple[tuple[str, Callable[[Step, _StepIndex], Iterator[str]]], .
     ("creates the owner or group", _after_owner),
     ("creates a parent directory", _after_parent_directories),
     ("listed in after_files", _after_listed_files),
+    ("systemd-networkd reads the file at startup", _networkd_restarts_after_its_settings),
     ("packages are installed first", _after_packages),
     ("units start after host setup", _units_after_host_setup),
     ("units start after their files are written", _units_after_their_files),
@@ -403,7 +413,14 @@ ORDERING_RULES: tuple[tuple[str, Callable[[Step, _StepIndex], Iterator[str]]], .
 
 #: Names of the ordering rules whose dependencies `apply --only` also runs, because a step cannot succeed without them.
 #: The other rules only determine the order of steps in a full run.
-FOLLOWED_RULES = frozenset({"provides the content", "creates the owner or group", "creates a parent directory"})
+FOLLOWED_RULES = frozenset(
+    {
+        "provides the content",
+        "creates the owner or group",
+        "creates a parent directory",
+        "systemd-networkd reads the file at startup",
+    }
+)
 
 
 # --- Graph construction helpers
@@ -435,6 +452,14 @@ def _build_steps(resources: Sequence[AnyResource], assets: Sequence[Asset]) -> t
 
 def _is_hook(step: Step) -> bool:
     return isinstance(step, Unit) and step.is_hook
+
+
+def _restarts_networkd(step: Step) -> bool:
+    return isinstance(step, File) and ("systemctl", "restart", "systemd-networkd") in step.on_change
+
+
+def _is_networkd_setting(step: Step) -> bool:
+    return isinstance(step, File) and "/systemd/networkd.conf" in step.path
 
 
 def _depends_on(step_id: str, other: str, dependencies: Mapping[str, tuple[StepDependency, ...]]) -> bool:
