@@ -1,8 +1,9 @@
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 import pytest
@@ -12,7 +13,9 @@ from agents.secret import Secret
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.bootstrap.messages import BootstrapRequest, BootstrapResponse, CallbackChallenge
 from nodeup.bootstrap.retry_loop import BootstrapDependencies, request_with_retries
+from nodeup.bootstrap.tokens import AzureAuthenticator, IdentitySources
 from tests.fakes.clock import FakeClock
+from tests.fakes.host import FakeHost
 
 REQUEST = BootstrapRequest(include_node_config=True)
 ANSWER = BootstrapResponse()
@@ -198,3 +201,27 @@ def test_retries_continue_until_control_plane_is_up() -> None:
     assert request_with_retries(REQUEST, "a", servers, make_dependencies(clock)) is ANSWER
 
     assert [pause.total_seconds() for pause in clock.slept] == [1, 2, 4, 1, 2, 61, 5]
+
+
+@dataclass(frozen=True, slots=True)
+class AzureMetadata:
+    def get(self, path: str) -> str:
+        resource = "/subscriptions/s/providers/Microsoft.Compute/virtualMachineScaleSets/nodes/virtualMachines/7"
+        return json.dumps({"resourceId": resource, "vmId": "id", "signature": "signed"})
+
+
+@pytest.mark.parametrize(
+    ("denials", "ending"),
+    [(0, b"/virtualMachines/7 signed"), (1, b"/virtualMachines/7 id"), (2, b"x-azure-id id nodes 7")],
+)
+def test_denied_azure_request_is_repeated_with_the_tokens_of_older_kops(denials: int, ending: bytes) -> None:
+    """Source: upup/pkg/fi/cloudup/azure/authenticator.go of kops 1.34 and 1.35."""
+    clock = FakeClock()
+    sources = IdentitySources(host=FakeHost(), metadata=AzureMetadata(), now=clock.now, hostname="n", environment={})
+    dependencies = replace(make_dependencies(clock), authenticator=AzureAuthenticator(sources))
+    servers = ScriptedServers({"a": [*[make_failure(BootstrapFailureReason.DENIED)] * denials, ANSWER]})
+
+    assert request_with_retries(REQUEST, "a", servers, dependencies) is ANSWER
+
+    assert servers.tokens[-1].reveal().endswith(ending)
+    assert clock.slept == []
