@@ -10,6 +10,7 @@ from agents.errors import InvariantError, SpecError
 from agents.paths import canonical_path
 from nodeup.assets.catalog import AssetCatalog, CatalogMember
 from nodeup.facts.facts import Facts
+from nodeup.planners._later_files import is_written_only_by_later_kops
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.file_assets import plan_file_assets
 from nodeup.planners.hooks import CLEANUP_DROP_IN_NAME, plan_hooks
@@ -125,7 +126,7 @@ def _resolve_conflict(context: PlanContext, first: _PlannedResource, second: _Pl
             case (File(), Unit()) | (Unit(), File()):
                 # Upstream writes units after files, so the unit replaces the file.
                 return from_operator if isinstance(from_operator.resource, Unit) else from_nodeup
-            case File(), File() | Symlink() if not _is_planned_upstream(context, from_nodeup):
+            case File() | Directory(), File() | Symlink() if _may_be_replaced(context, from_operator, from_nodeup):
                 return from_operator
             case File(), File() | Symlink() if _get_resource_path(from_operator.resource, "") != _get_resource_path(
                 from_nodeup.resource, ""
@@ -147,6 +148,13 @@ def _resolve_conflict(context: PlanContext, first: _PlannedResource, second: _Pl
         f"conflicting definitions of {first.resource.id} from {first.planner.builder} and {second.planner.builder}",
         hint=_CONFLICT_HINT,
     )
+
+
+def _may_be_replaced(context: PlanContext, from_operator: _PlannedResource, from_nodeup: _PlannedResource) -> bool:
+    """Return True if the operator's resource has the path to itself with some supported release of upstream."""
+    if is_written_only_by_later_kops(_get_resource_path(from_nodeup.resource, "")):
+        return True
+    return isinstance(from_operator.resource, File) and not _is_planned_upstream(context, from_nodeup)
 
 
 def _is_planned_upstream(context: PlanContext, claim: _PlannedResource) -> bool:

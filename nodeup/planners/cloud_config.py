@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 from agents.secret import Secret
@@ -14,23 +15,57 @@ from nodeup.spec.boot import CloudProvider
 from nodeup.spec.flags import read_list_items
 
 _PATH = "/etc/kubernetes/cloud.config"
+IN_TREE_CLOUD_CONFIG = "/etc/kubernetes/in-tree-cloud.config"
 
 
 def plan_cloud_config(context: PlanContext) -> Iterator[AnyResource]:
-    """Plan cloud.config, except on Azure and on workers with an external cloud provider (today, all workers)."""
-    if context.cloud is CloudProvider.AZURE:
+    """Plan cloud.config, except on workers with an external cloud provider (today, all workers).
+
+    Azure has the file only up to kops 1.35. Later releases put its settings in a Secret.
+    """
+    if context.cloud is CloudProvider.AZURE and not context.follows_kops_up_to(35):
         return
     if not context.has_api_server and context.spec.kubelet.text("cloudProvider") == "external":
         return
+    yield _build_file(context, _PATH)
+    if uses_in_tree_volume_plugin(context):
+        yield _build_file(context, IN_TREE_CLOUD_CONFIG)
+
+
+def uses_in_tree_volume_plugin(context: PlanContext) -> bool:
+    """Return True if kube-controller-manager runs a cloud's built-in volume plugin, which reads a separate file."""
+    plugin = context.spec.control_plane.section("KubeControllerManager").text("externalCloudVolumePlugin")
+    return bool(plugin) and context.follows_kops_up_to(35)
+
+
+def _build_file(context: PlanContext, path: str) -> File:
     if context.cloud is CloudProvider.OPENSTACK:
         # The file contains credentials, so it gets mode 0600. Upstream leaves it world-readable.
-        yield File(
-            path=_PATH,
-            content=SecretLiteral(Secret(_render_global_section(render_openstack_lines(context)))),
-            mode=0o600,
-        )
-    else:
-        yield File(path=_PATH, content=LiteralContent(_render_global_section(_render_lines(context)).encode()))
+        secret = Secret(_render_global_section(render_openstack_lines(context)))
+        return File(path=path, content=SecretLiteral(secret), mode=0o600)
+    if context.cloud is CloudProvider.AZURE:
+        return File(path=path, content=LiteralContent(_render_azure_settings(context).encode()))
+    # As in upstream, only the external AWS provider gets NodeIPFamilies.
+    lines = (line for line in _render_lines(context) if path == _PATH or not line.startswith("NodeIPFamilies"))
+    return File(path=path, content=LiteralContent(_render_global_section(lines).encode()))
+
+
+def _render_azure_settings(context: PlanContext) -> str:
+    config = context.spec.config
+    settings = {
+        "subscriptionId": config.text("AzureSubscriptionID"),
+        "tenantId": config.text("AzureTenantID"),
+        "cloudConfigType": "file",
+        "vmType": "vmss",
+        "resourceGroup": config.text("AzureResourceGroup"),
+        "location": config.text("AzureLocation"),
+        "routeTableName": config.text("AzureRouteTableName"),
+        "vnetName": context.spec.networking.text("networkID") or context.cluster_name,
+        "useInstanceMetadata": True,
+        "useManagedIdentityExtension": True,
+        "disableAvailabilitySetNodes": True,
+    }
+    return json.dumps({key: value for key, value in settings.items() if value}, separators=(",", ":"))
 
 
 def _render_global_section(lines: Iterator[str]) -> str:

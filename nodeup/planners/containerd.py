@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from urllib.parse import urlsplit
 
 from agents.errors import SpecError
 from agents.host.distribution import DistributionFamily
 from agents.secret import Secret
 from agents.values.versions import Version
-from nodeup.assets.mirrors import ANY_REGISTRY, find_mirror_problems, is_api_root, mirrors_by_registry
+from nodeup.assets.mirrors import ANY_REGISTRY, find_mirror_problems, get_api_root, is_api_root, mirrors_by_registry
 from nodeup.data import read_data_file
 from nodeup.facts.machine_identity import BOOT_ID
 from nodeup.planners.context import PlanContext, Profile
@@ -27,10 +28,12 @@ from nodeup.render.containerd_config import (
     CNI_TEMPLATE,
     ContainerdMachineOptions,
     find_addition_problems,
+    read_registry_additions,
     render_containerd_config,
     render_mirrors,
 )
 from nodeup.render.systemd_unit import UnitSection, join_flags, quote_environment_value, render_unit
+from nodeup.render.toml import TomlValue
 from nodeup.resources.content import SecretLiteral
 from nodeup.resources.file import File
 from nodeup.resources.image_names import normalize_image_name
@@ -56,7 +59,7 @@ _CREDENTIALS_PATTERN = re.compile(r"^\s*(password|auth|identitytoken)\s*=", re.M
 #: CNI configuration template. containerd fills in the pod CIDR as soon as the node has one.
 _CNI_CONFIGURATION = """\
 {
-    "cniVersion": "1.0.0",
+    "cniVersion": "@VERSION@",
     "name": "k8s-pod-network",
     "plugins": [
         {
@@ -111,8 +114,7 @@ def find_containerd_problems(context: PlanContext) -> Iterator[str]:
         yield from find_mirror_problems(containerd)
         yield from find_addition_problems(containerd, _build_render_options(context))
         return
-    is_version_known = containerd.text("version") and not _is_shipped_by_distribution(context)
-    yield from find_override_problems(override, _select_config_version(context) if is_version_known else None)
+    yield from find_override_problems(override, _find_newest_config_version(context))
     if context.spec.kubelet.text("cgroupDriver") == "systemd" and uses_cgroupfs_driver(override):
         yield (
             "containerdConfig.configOverride does not set SystemdCgroup = true in the runc options, but the kubelet "
@@ -170,7 +172,9 @@ def _plan_kubenet(context: PlanContext) -> Iterator[AnyResource]:
     The masquerading rules match those of kubenet. They are omitted if the CIDR is unset or covers all addresses.
     """
     routes = ('{"dst":"0.0.0.0/0"}', *(['{"dst":"::/0"}'] if context.is_ipv6_only else []))
-    yield File(path=CNI_TEMPLATE, content=literal_content(_CNI_CONFIGURATION.replace("@ROUTES@", ",".join(routes))))
+    # Older kops releases install CNI plugins 0.9.1 for Kubernetes before 1.27, which reject the specification 1.0.0.
+    template = _CNI_CONFIGURATION.replace("@VERSION@", "0.4.0" if context.follows_kops_up_to(34) else "1.0.0")
+    yield File(path=CNI_TEMPLATE, content=literal_content(template.replace("@ROUTES@", ",".join(routes))))
     non_masquerade_cidr = context.spec.networking.text("nonMasqueradeCIDR")
     if not non_masquerade_cidr or non_masquerade_cidr.endswith("/0"):
         return
@@ -222,6 +226,8 @@ def _build_render_options(context: PlanContext) -> ContainerdMachineOptions:
         offers_gvisor=is_gvisor_enabled(context),
         has_registry_files=context.profile is not Profile.KOPS and _has_registry_files(context),
         moves_additions=context.profile is not Profile.KOPS,
+        newest_format=_find_newest_config_version(context),
+        inline_mirrors=_list_inline_mirrors(context) if _needs_inline_mirrors(context) else None,
     )
 
 
@@ -254,7 +260,8 @@ def _has_registry_files(context: PlanContext) -> bool:
 def _plan_mirrors(context: PlanContext) -> Iterator[AnyResource]:
     """Plan a hosts.toml for each registry that has mirrors.
 
-    In upstream-compatible mode (the kops profile), the mirrors are written without being normalized.
+    ctr reads these files even if the mirrors are also in config.toml. In upstream-compatible mode (the kops profile),
+    the mirrors are written without being normalized.
     """
     configured = context.spec.containerd.section("registryMirrors")
     mirrors = {registry: configured.texts(registry) for registry in sorted(configured.fields)}
@@ -267,14 +274,71 @@ def _plan_mirrors(context: PlanContext) -> Iterator[AnyResource]:
         yield File(path=f"{directory}/hosts.toml", content=literal_content(render_mirrors(urls, whole_paths=api_roots)))
 
 
+def _needs_inline_mirrors(context: PlanContext) -> bool:
+    """Return True if the mirrors belong in config.toml, where kops wrote them up to 1.35, without `config_path`.
+
+    containerd does not load its CRI plugin if `config_path` is set together with `mirrors` or, in 1.x, with `tls`.
+    """
+    if context.profile is Profile.KOPS:
+        return False
+    added = read_registry_additions(context.spec.containerd)
+    if ("config_path",) in added:
+        return not added["config_path",]
+    adds_mirrors = context.follows_kops_up_to(36) and any(path[0] == "mirrors" for path in added)
+    if adds_mirrors or _has_registry_tls_settings(context, added):
+        return True
+    return context.follows_kops_up_to(35) and not _has_registry_files(context)
+
+
+def _has_registry_tls_settings(context: PlanContext, added: Mapping[tuple[str, ...], TomlValue]) -> bool:
+    """Return True if the additions have TLS settings for a registry, and containerd may be a 1.x that reads them."""
+    has_tls = any(path[0] == "configs" and path[2:3] == ("tls",) for path in added)
+    return has_tls and _find_newest_config_version(context) in {None, 2}
+
+
+def _list_inline_mirrors(context: PlanContext) -> dict[str, tuple[str, ...]]:
+    """Return each registry's endpoints for `registry.mirrors`, which containerd reads differently from hosts.toml.
+
+    There, a path is the complete API root, so the URL with /v2 follows as a second endpoint. An endpoint without a
+    scheme keeps that form, because containerd then chooses HTTP for localhost.
+    """
+    configured = context.spec.containerd.section("registryMirrors")
+    as_typed = {f"https://{text}": text for key in configured.fields for text in configured.texts(key)}
+    return {
+        registry: tuple(
+            as_typed.get(endpoint, endpoint)
+            for url in urls
+            for endpoint in dict.fromkeys((url, get_api_root(url) if urlsplit(url).path else url))
+        )
+        for registry, urls in mirrors_by_registry(context.spec.containerd).items()
+    }
+
+
 def _select_config_version(context: PlanContext) -> int:
-    """Return a config format version that this containerd can read, or 3 if the containerd version is unknown.
+    """Return the config format version to write.
+
+    Every containerd reads version 2. kops wrote it up to 1.35, so hooks and imported files use its keys. If containerd
+    comes from the distribution or from a custom URL, it may be a 1.x, which only kops 1.37 rules out.
+    """
+    containerd = context.spec.containerd
+    declared = containerd.section("configAdditions").fields.get("version")
+    if context.profile is not Profile.KOPS and declared in (2, 3, 4, "2", "3", "4"):
+        return int(str(declared))
+    newest = _find_newest_config_version(context)
+    may_be_older = newest is None or containerd.has("packages")
+    if context.follows_kops_up_to(36 if may_be_older else 35):
+        return 2
+    return newest or 3
+
+
+def _find_newest_config_version(context: PlanContext) -> int | None:
+    """Return the newest config format version that this containerd can read, or None if its version is unknown.
 
     The version of a containerd that ships with the distribution is always unknown.
     """
     text = context.spec.containerd.text("version")
     if _is_shipped_by_distribution(context) or not text:
-        return 3
+        return None
     version = Version.parse(text)
     if version.at_least(2, 3):
         return 4

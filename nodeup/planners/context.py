@@ -38,6 +38,14 @@ class PlanContext:
     profile: Profile
     catalog: AssetCatalog
 
+    def follows_kops_up_to(self, minor: int) -> bool:
+        """Return True if the node keeps a behavior that upstream's nodeup had up to kops 1.`minor`.
+
+        That is the case if no later release can have written the configuration. The kops profile always follows the
+        current release.
+        """
+        return self.profile is not Profile.KOPS and self.spec.newest_kops_minor <= minor
+
     # --- node identity
 
     @property

@@ -10,6 +10,7 @@ from nodeup.planners.certificates import (
     kubeconfig_content,
     plan_serving_certificate,
 )
+from nodeup.planners.cloud_config import IN_TREE_CLOUD_CONFIG, uses_in_tree_volume_plugin
 from nodeup.planners.components import (
     build_ca_certificate_mounts,
     build_log_mount,
@@ -60,6 +61,7 @@ def plan_kube_controller_manager(context: PlanContext) -> Iterator[AnyResource]:
 
 
 def _build_pod(context: PlanContext, section: Section, srv: str) -> StaticPod:
+    cloud_config = HostMount(name="cloudconfig", path=IN_TREE_CLOUD_CONFIG)
     return StaticPod(
         name=_NAME,
         image=resolve_image(context, section),
@@ -72,6 +74,7 @@ def _build_pod(context: PlanContext, section: Section, srv: str) -> StaticPod:
             (
                 build_log_mount(_NAME),
                 *build_ca_certificate_mounts(context),
+                *([cloud_config] if uses_in_tree_volume_plugin(context) else []),
                 HostMount(name="cabundle", path=f"{context.srv_directory}/ca.crt"),
                 HostMount(name="srvkcm", path=srv),
                 HostMount(name="varlibkcm", path="/var/lib/kube-controller-manager"),
@@ -103,6 +106,7 @@ def _build_flags(context: PlanContext, section: Section, srv: str) -> list[str]:
             *build_flags(complete, KUBE_CONTROLLER_MANAGER),
             *build_flags(section.section("leaderElection"), LEADER_ELECTION),
             *_build_request_header_flags(context, srv),
+            *([f"--cloud-config={IN_TREE_CLOUD_CONFIG}"] if uses_in_tree_volume_plugin(context) else []),
             f"--kubeconfig={_KUBECONFIG}",
             # If a flag is given twice, the component uses the last value.
             f"--authentication-kubeconfig={_KUBECONFIG}",

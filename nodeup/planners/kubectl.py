@@ -52,7 +52,10 @@ def plan_kubectl(context: PlanContext) -> Iterator[AnyResource]:
 
 def _find_login_account(context: PlanContext) -> UserAccount | None:
     """Return the first of this distribution's default login accounts that exists on the machine."""
-    if context.cloud is CloudProvider.AZURE:
+    # Older kops releases do not name the user, and use the distribution's.
+    if context.cloud is CloudProvider.AZURE and (
+        context.spec.config.has("AzureAdminUser") or context.profile is Profile.KOPS
+    ):
         names: tuple[str, ...] = (context.spec.config.text("AzureAdminUser"),)
     else:
         names = next((users for prefix, users in _LOGIN_USERS if context.facts.distribution.id.startswith(prefix)), ())

@@ -1,4 +1,4 @@
-"""Plan clock synchronization with chrony: the package, the cloud's time source and the service."""
+"""Plan clock synchronization with chrony or systemd-timesyncd: the package, the cloud's time source and the service."""
 
 from __future__ import annotations
 
@@ -40,6 +40,9 @@ def plan_ntp(context: PlanContext) -> Iterator[AnyResource]:
         DistributionFamily.RPM,
     }:
         return
+    if _uses_timesyncd(context):
+        yield from _plan_timesyncd(context)
+        return
     yield Package(name="chrony")
     if context.cloud in _POOLS:
         yield File(
@@ -48,3 +51,21 @@ def plan_ntp(context: PlanContext) -> Iterator[AnyResource]:
             mode=0o644,
         )
     yield build_running_unit("chrony" if distribution.family is DistributionFamily.DEB else "chronyd")
+
+
+def _uses_timesyncd(context: PlanContext) -> bool:
+    """Return True if kops keeps the image's systemd-timesyncd, which installing chrony would remove."""
+    return (
+        context.facts.distribution.id == "ubuntu2004"
+        and context.cloud not in {CloudProvider.GCE, CloudProvider.AZURE}
+        and "chrony" not in context.spec.config.texts("packages")
+    )
+
+
+def _plan_timesyncd(context: PlanContext) -> Iterator[AnyResource]:
+    path = "/etc/systemd/timesyncd.conf"
+    yield Package(name="systemd-timesyncd")
+    if context.cloud in _POOLS:
+        text = f"# Built by Kops - do NOT edit\n\n[Time]\nNTP={_POOLS[context.cloud]}\n"
+        yield File(path=path, content=literal_content(text), mode=0o644)
+    yield build_running_unit("systemd-timesyncd", restart_on=(path,) if context.cloud in _POOLS else ())

@@ -5,14 +5,43 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.host.distribution import DistributionFamily
+from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
+from nodeup.planners.parts import literal_content
+from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.package import Package
+
+#: Tools that upstream no longer installs, but that hooks and privileged pods may call, as (last kops minor version,
+#: Debian packages, RPM packages). containerd unpacks images faster with pigz.
+_FORMER_PACKAGES = (
+    (33, ("ebtables", "ethtool", "socat"), ("ebtables", "ethtool", "socat")),
+    (34, ("bridge-utils", "conntrack", "pigz"), ("conntrack-tools", "pigz")),
+)
+#: Packages that the default repository of Amazon Linux 2 lacks.
+_NOT_IN_AL2 = frozenset({"container-selinux", "pigz"})
 
 
 def plan_packages(context: PlanContext) -> Iterator[AnyResource]:
     """Plan each package once. Distributions without a package manager get no packages."""
     yield from (Package(name=name) for name in dict.fromkeys(_list_package_names(context)))
+    yield from _plan_package_list_update(context)
+
+
+def _plan_package_list_update(context: PlanContext) -> Iterator[AnyResource]:
+    """Plan one `apt-get update` before the hooks start, if a hook installs packages. Up to 1.34, kops always ran it."""
+    if (
+        context.follows_kops_up_to(34)
+        and context.facts.distribution.family is DistributionFamily.DEB
+        and is_mentioned_by_operator(context, r"\bapt(-get)?\s.*\binstall\b")
+    ):
+        yield File(
+            path="/etc/kops/package-lists-updated",
+            content=literal_content("# Marker: nodeup updated the package lists for hooks that install packages.\n"),
+            after_packages=True,
+            # One unreachable repository must not keep the node from joining. The limit is below ON_CHANGE_DEADLINE.
+            on_change=(("bash", "-c", "timeout 110 apt-get update; true"),),
+        )
 
 
 def _list_package_names(context: PlanContext) -> tuple[str, ...]:
@@ -29,7 +58,17 @@ def _list_package_names(context: PlanContext) -> tuple[str, ...]:
     if context.profile is not Profile.KOPS:
         # Package names never contain spaces or commas, so split an entry that contains them into several names.
         requested = tuple(name for text in requested for name in text.replace(",", " ").split())
-    return (*base, *nftables, "util-linux", *requested)
+    unavailable = _NOT_IN_AL2 if distribution.id == "al2" else frozenset()
+    own = (*base, *nftables, "util-linux", *_iter_former_packages(context))
+    return (*(name for name in own if name not in unavailable), *requested)
+
+
+def _iter_former_packages(context: PlanContext) -> Iterator[str]:
+    distribution = context.facts.distribution
+    for minor, debs, rpms in _FORMER_PACKAGES:
+        # Those kops releases did not support the distributions that have only nftables.
+        if context.follows_kops_up_to(minor) and not distribution.forces_nftables:
+            yield from debs if distribution.family is DistributionFamily.DEB else rpms
 
 
 def _list_rpm_iptables_packages(context: PlanContext) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodeup.data import read_data_file
+from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.kernel_modules import MODULES_FILE
 from nodeup.planners.parts import literal_content
@@ -38,6 +39,15 @@ net.ipv4.conf.all.rp_filter=0
 net.ipv4.conf.lxc*.rp_filter=0
 net.ipv4.conf.cilium_*.rp_filter=0
 """
+_INOTIFY_WATCHES = """\
+# The limit that kops set up to 1.35
+fs.inotify.max_user_watches = 524288
+"""
+_BRIDGED_TRAFFIC = """\
+# Flannel on Amazon Linux 2 needs iptables to see bridged traffic
+net.bridge.bridge-nf-call-ip6tables=1
+net.bridge.bridge-nf-call-iptables=1
+"""
 
 
 def plan_sysctls(context: PlanContext) -> Iterator[AnyResource]:
@@ -52,6 +62,12 @@ def plan_sysctls(context: PlanContext) -> Iterator[AnyResource]:
         *([_AWS] if context.cloud is CloudProvider.AWS else []),
         *([_render_accept_ra_lines(context) + _IPV6_FORWARDING] if context.is_ipv6_only else [_IPV4_FORWARDING]),
         *([_CILIUM] if context.spec.networking.has("cilium") else []),
+        *([_INOTIFY_WATCHES] if _keeps_inotify_limit(context) else []),
+        *(
+            [_BRIDGED_TRAFFIC]
+            if context.spec.networking.has("flannel") and context.facts.distribution.id == "al2"
+            else []
+        ),
     ]
     operator_lines = context.spec.config.texts("SysctlParameters")
     if context.profile is not Profile.KOPS:
@@ -65,6 +81,18 @@ def plan_sysctls(context: PlanContext) -> Iterator[AnyResource]:
         # planning.
         after_files=() if context.profile is Profile.KOPS else (MODULES_FILE,),
     )
+
+
+def _keeps_inotify_limit(context: PlanContext) -> bool:
+    """Return True if kops 1.35 or older may have written the configuration.
+
+    The kernel's default reaches that limit only with 64 GB of memory. A worker's configuration does not distinguish
+    1.35 from 1.36, so such a worker keeps the limit unless a file asset or hook sets it.
+    """
+    if context.follows_kops_up_to(35):
+        return True
+    is_ambiguous = context.follows_kops_up_to(36) and not context.is_control_plane
+    return is_ambiguous and not is_mentioned_by_operator(context, "max_user_watches")
 
 
 def _render_accept_ra_lines(context: PlanContext) -> str:

@@ -24,10 +24,12 @@ def plan_nerdctl(context: PlanContext) -> Iterator[AnyResource]:
 def _plan_tool(context: PlanContext, *, name: str, install_setting: str) -> Iterator[AnyResource]:
     """Plan a tool whose binary is at the root of its archive.
 
-    If kops does not install containerd (`skipInstall`), the tool is installed only if its own setting enables it.
+    If kops does not install containerd (`skipInstall`), the tool is installed only if its own setting enables it. Up
+    to kops 1.33, crictl had no such setting.
     """
     containerd = context.spec.containerd
-    if containerd.boolean("skipInstall") and not containerd.boolean(install_setting):
+    is_enabled = containerd.boolean(install_setting) or (name == "crictl" and context.follows_kops_up_to(33))
+    if containerd.boolean("skipInstall") and not is_enabled:
         return
     if context.catalog.members_known:
         for asset in context.catalog.find_matching(f"^{re.escape(name)}$"):

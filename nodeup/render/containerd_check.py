@@ -35,7 +35,7 @@ def find_override_problems(text: str, newest_format: int | None) -> Iterator[str
             f"{_FIELD} has version = {version}, but this containerd supports config versions up to {newest_format}; "
             "use an older config version, or raise containerd.version"
         )
-    yield from find_document_problems(document, _FIELD)
+    yield from find_document_problems(document, _FIELD, newest_format)
     if newest_format is not None and newest_format > 2:
         for registry in _find_registries_with_tls(document):
             yield (
@@ -44,10 +44,12 @@ def find_override_problems(text: str, newest_format: int | None) -> Iterator[str
             )
 
 
-def find_document_problems(document: Mapping[str, object], field: str) -> Iterator[str]:
+def find_document_problems(
+    document: Mapping[str, object], field: str, newest_format: int | None = None
+) -> Iterator[str]:
     """Yield a message for each setting that prevents containerd from loading the plugins that kubelet needs.
 
-    Each message starts with `field`.
+    Each message starts with `field`. `newest_format` is None if containerd's version is not known.
     """
     yield from (f"{field}: {problem}" for problem in find_type_errors(document))
     disabled = document.get("disabled_plugins")
@@ -57,6 +59,12 @@ def find_document_problems(document: Mapping[str, object], field: str) -> Iterat
         yield (
             f"{field} sets both registry.mirrors and registry.config_path, but containerd accepts only one of them; "
             "move the mirrors to containerd.registryMirrors, or remove config_path"
+        )
+    has_config_path = any(registry.get("config_path") for registry in _get_registry_tables(document))
+    if newest_format == 2 and has_config_path and any(_find_registries_with_tls(document)):
+        yield (
+            f"{field} sets both registry.configs.*.tls and registry.config_path, but containerd 1.x accepts only one "
+            "of them; move the TLS settings to hosts.toml, or remove config_path"
         )
 
 

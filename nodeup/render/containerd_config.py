@@ -24,6 +24,7 @@ from nodeup.spec.section import Section
 
 _ADDITIONS = "containerdConfig.configAdditions"
 _NRI = "io.containerd.nri.v1.nri"
+_REGISTRY = ("plugins", IMAGES, "registry")
 
 #: The directory for registry mirror configuration, with one subdirectory per registry.
 CERTS_DIRECTORY = "/etc/containerd/certs.d"
@@ -47,6 +48,10 @@ class ContainerdMachineOptions:
     #: If True, `configAdditions` entries are migrated to this config version's paths and converted to the expected
     #: types. Upstream writes them unchanged.
     moves_additions: bool = True
+    #: The newest config version that the installed containerd reads, or None if that is unknown.
+    newest_format: int | None = None
+    #: The endpoints to write to `registry.mirrors`, by registry. If None, containerd reads `CERTS_DIRECTORY` instead.
+    inline_mirrors: Mapping[str, tuple[str, ...]] | None = None
 
 
 def render_containerd_config(containerd: Section, place: ContainerdMachineOptions) -> str:
@@ -57,7 +62,16 @@ def render_containerd_config(containerd: Section, place: ContainerdMachineOption
 def find_addition_problems(containerd: Section, place: ContainerdMachineOptions) -> tuple[str, ...]:
     """Return a message for each `configAdditions` entry that is skipped or that containerd would reject or ignore."""
     tree, problems = _build_config_tree(containerd, place)
-    return (*problems, *find_document_problems(tree, _ADDITIONS))
+    return (*problems, *find_document_problems(tree, _ADDITIONS, place.newest_format))
+
+
+def read_registry_additions(containerd: Section) -> dict[tuple[str, ...], TomlValue]:
+    """Return the `configAdditions` entries in the CRI plugin's `registry` table, by their path within that table."""
+    any_machine = ContainerdMachineOptions(
+        format_version=3, uses_cni_template=False, offers_nvidia=False, offers_gvisor=False
+    )
+    additions, _ = _resolve_additions(containerd, any_machine)
+    return {path[3:]: value for path, value in additions.items() if path[:3] == _REGISTRY and path[3:]}
 
 
 def render_mirrors(endpoints: tuple[str, ...], *, whole_paths: frozenset[str] = frozenset()) -> str:
@@ -79,8 +93,10 @@ def _iter_default_settings(containerd: Section, place: ContainerdMachineOptions)
         yield ("plugins", RUNTIME, "enable_selinux"), True
     if sandbox := containerd.text("sandboxImage"):
         yield ("plugins", IMAGES, "pinned_images", "sandbox"), sandbox
-    if containerd.section("registryMirrors") or place.has_registry_files:
-        yield ("plugins", IMAGES, "registry", "config_path"), CERTS_DIRECTORY
+    if place.inline_mirrors is not None:
+        yield from (((*_REGISTRY, "mirrors", name, "endpoint"), urls) for name, urls in place.inline_mirrors.items())
+    elif containerd.section("registryMirrors") or place.has_registry_files:
+        yield (*_REGISTRY, "config_path"), CERTS_DIRECTORY
     if place.uses_cni_template:
         yield ("plugins", RUNTIME, "cni", "conf_template"), CNI_TEMPLATE
     yield ("plugins", RUNTIME, "containerd", "default_runtime_name"), "runc"
@@ -159,7 +175,9 @@ def _resolve_additions(
         new_path = migrate_setting_path(path, place.format_version) if place.moves_additions else path
         # A setting that containerd has removed needs no warning if its value is empty or false, because that was its
         # default.
-        if value and (remedy := find_removed_setting_advice(new_path, place.format_version)):
+        installed = place.newest_format or place.format_version
+        installed_path = migrate_setting_path(path, installed) if place.moves_additions else path
+        if value and (remedy := find_removed_setting_advice(installed_path, installed)):
             problems.append(
                 f"{_ADDITIONS}: {key} is a containerd 1.x setting that was removed in containerd 2; {remedy}"
             )

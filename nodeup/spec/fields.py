@@ -243,6 +243,8 @@ def _api_server_schema() -> dict[str, Shape]:
     server: dict[str, Shape] = {
         "image": Scalar.TEXT,
         "disableBasicAuth": Scalar.BOOLEAN,
+        # Only kops 1.29 has this field.
+        "targetRamMB": Scalar.NUMBER,
         "appendAdmissionPlugins": TEXTS,
         "additionalServiceAccountIssuers": TEXTS,
         "env": ListSchema(Scalar.ANYTHING),

@@ -1,7 +1,7 @@
 """Migrate configurations written by older kops versions to the current format, and reject unsupported ones. No I/O.
 
-All such differences are listed here, so that later code never has to check which kops version wrote the state store.
-Older forms of the etcd-manager pod are handled in `nodeup.spec.etcd_manifest`.
+Older forms of the etcd-manager pod are handled in `nodeup.spec.etcd_manifest`. If an older nodeup did something else
+with the same configuration, the planner checks `PlanContext.follows_kops_up_to`.
 
 Source: pkg/apis/nodeup and nodeup/pkg/model of kops 1.26 to 1.37, and the state stores that the kops tests expect.
 """
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from agents.errors import SpecError
 from agents.values.versions import Version
+from nodeup.spec._kops_release import lists_asset
 from nodeup.spec.section import Section
 
 UPGRADE_HINT = (
@@ -24,9 +25,8 @@ UPGRADE_HINT = (
 #: later do not install them.
 OLDEST_KUBERNETES = (1, 25)
 
-#: Fields from older kops versions that are accepted but ignored. They are obsolete because gossip is now derived from
-#: the cluster name, the Azure settings are in a Secret, containerd is the only runtime, and AWS nodes are named after
-#: their instances.
+#: Fields that only older kops versions write. They are obsolete because gossip is now derived from the cluster name,
+#: the Azure settings are in a Secret, containerd is the only runtime, and AWS nodes are named after their instances.
 IGNORED_FIELDS = (
     "ContainerRuntime", "docker", "useInstanceIDForNodeName",
     "usesLegacyGossip", "GossipConfig",
@@ -53,9 +53,7 @@ def _migrate_cni_assets(config: Section) -> Section:
     Older kops versions always listed and installed the plugins. Current versions list them only if InstallCNIAssets is
     set.
     """
-    listed = config.section("Assets")
-    names = (url.rpartition("/")[2] for architecture in listed.fields for url in listed.texts(architecture))
-    if config.has("InstallCNIAssets") or not any(name.startswith("cni-plugins-") for name in names):
+    if config.has("InstallCNIAssets") or not lists_asset(config, "cni-plugins-"):
         return config
     return config.with_fields({"InstallCNIAssets": True})
 

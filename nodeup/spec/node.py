@@ -13,6 +13,7 @@ from agents.errors import NotFoundError, SpecError
 from agents.pki.keyset import Keyset
 from agents.secret import Secret
 from agents.values.versions import Version
+from nodeup.spec._kops_release import CURRENT_KOPS_MINOR, infer_newest_kops_minor
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
 from nodeup.spec.fields import build_nodeup_config_schema
 from nodeup.spec.migrations import build_missing_version_error, migrate_config
@@ -62,6 +63,8 @@ class NodeSpec:
     manifests: Mapping[str, bytes] = field(default_factory=dict)
     #: Paths of the unrecognized fields in both documents.
     unknown_fields: tuple[str, ...] = ()
+    #: The minor version of the newest kops 1.x that can have written the configuration.
+    newest_kops_minor: int = CURRENT_KOPS_MINOR
 
     @property
     def cluster_name(self) -> str:
@@ -227,6 +230,7 @@ def decode_node_spec(document: object, boot: BootConfig, *, where: str) -> NodeS
         certificate_authorities=ca_bundles,
         keypair_ids=config.text_map("KeypairIDs"),
         unknown_fields=(*boot.unknown_fields, *findings.unknown),
+        newest_kops_minor=infer_newest_kops_minor(config, kubernetes_version),
     )
 
 

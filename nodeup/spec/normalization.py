@@ -29,6 +29,8 @@ def normalize_spec(spec: NodeSpec) -> NodeSpec:
     if volumes := config.sections("VolumeMounts"):
         config = config.with_fields({"VolumeMounts": [volume.fields for volume in _normalize_volumes(volumes)]})
     config = _update_section(config, "KubeletConfig", lambda kubelet: _clean_paths(kubelet, "podManifestPath"))
+    if spec.newest_kops_minor <= 36:
+        config = _update_section(config, "KubeletConfig", _keep_status_report_frequency)
     config = _update_section(
         config, "APIServerConfig.KubeAPIServer", lambda server: _clean_paths(server, "auditLogPath", *API_SERVER_FILES)
     )
@@ -65,6 +67,16 @@ def _normalize_volumes(volumes: Iterable[Section]) -> Iterable[Section]:
         path = canonical_path(configured) if configured.startswith("/") else configured
         by_path[path] = _clean_paths(volume, "device").with_fields({"path": path})
     return by_path.values()
+
+
+def _keep_status_report_frequency(kubelet: Section) -> Section:
+    """Keep the kubelet's default of posting an unchanged node status every five minutes.
+
+    Up to kops 1.35, nodeStatusUpdateFrequency was a flag. In the kubelet's file, it also becomes the default of
+    nodeStatusReportFrequency, so every node would write to the API server every few seconds.
+    """
+    is_set = kubelet.has("nodeStatusUpdateFrequency")
+    return kubelet.with_fields({"nodeStatusReportFrequency": "5m0s"}) if is_set else kubelet
 
 
 def _normalize_api_names(api: Section) -> Section:

@@ -94,6 +94,18 @@ def load_samples(tag: str, clusters: str) -> Iterator[SampleCluster]:
         yield SampleCluster(name=name, objects=dict(_iter_store_objects(files)), boots=boots)
 
 
+def read_file(tag: str, path: str) -> bytes:
+    """Return a file of a release."""
+    return subprocess.run(["git", "-C", REPOSITORY, "show", f"{tag}:{path}"], capture_output=True, check=True).stdout
+
+
+def read_golden_files(tag: str, case: str) -> dict[str, str]:
+    """Return the text files that a release's nodeup writes in one of its builder tests, by path."""
+    documents = read_file(tag, f"nodeup/pkg/model/tests/{case}/tasks.yaml").split(b"\n---\n")
+    tasks = (as_mapping(load_yaml(document, where=case), where=case) for document in documents)
+    return {str(task["path"]): text for task in tasks if isinstance(text := task.get("contents"), str)}
+
+
 def _iter_store_objects(files: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
     for match in _OBJECT.finditer(files.get("kubernetes.tf", b"").decode()):
         content = re.search(r'content\s*= file\("\$\{path\.module\}/([^"]+)"\)', match[1])

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from nodeup.planners.context import PlanContext
 from nodeup.planners.networking.host_network import (
+    has_running_pod_network,
     ignore_hotplugged_interfaces,
     ignore_secondary_interfaces,
     keep_foreign_routes,
@@ -47,24 +48,22 @@ def plan_amazon_vpc(context: PlanContext) -> Iterator[AnyResource]:
                 on_change=(("udevadm", "control", "--reload-rules"),),
             )
         case "rhel9":
-            yield _build_cloud_setup_marker()
+            yield _build_cloud_setup_marker(context)
 
 
-def _build_cloud_setup_marker() -> File:
+def _build_cloud_setup_marker(context: PlanContext) -> File:
     """Build a placeholder file that exists only so that writing it runs the commands that disable nm-cloud-setup.
 
-    The commands also restart the active connections, to undo the changes that nm-cloud-setup made.
+    The commands also restart the active connections, to undo the changes that nm-cloud-setup made. That deletes the
+    pods' routes, so it is skipped on a node whose pods already work without the marker.
     """
+    bounce = () if has_running_pod_network(context) else (("bash", "-c", _BOUNCE_CONNECTIONS),)
     return File(
         path="/etc/kops/nm-cloud-setup-disabled",
         content=literal_content(_CLOUD_SETUP_MARKER),
         on_change=(
             ("bash", "-c", "systemctl disable --now nm-cloud-setup.service nm-cloud-setup.timer 2>/dev/null; true"),
             ("systemctl", "mask", "nm-cloud-setup.service", "nm-cloud-setup.timer"),
-            (
-                "bash",
-                "-c",
-                _BOUNCE_CONNECTIONS,
-            ),
+            *bounce,
         ),
     )

@@ -6,15 +6,18 @@ needs.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from agents.errors import TransientError
-from nodeup.planners.context import PlanContext
+from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.parts import literal_content
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 
 _RESTART_NETWORKD = (("systemctl", "restart", "systemd-networkd"),)
+#: The interfaces that the Amazon VPC CNI and Cilium create for pods.
+_POD_LINK = re.compile(r"eni[0-9a-f]{11}|lxc[0-9a-f_].*|cilium_host")
 
 #: Distributions whose systemd-networkd (249 or later) manages routes that it did not create and assigns persistent MAC
 #: addresses.
@@ -73,7 +76,7 @@ def keep_foreign_routes(context: PlanContext) -> Iterator[AnyResource]:
             path="/usr/lib/systemd/networkd.conf.d/40-disable-manage-foreign-routes.conf",
             content=literal_content(_FOREIGN_ROUTES),
             after_packages=True,
-            on_change=_RESTART_NETWORKD,
+            on_change=_build_networkd_restart(context),
         )
 
 
@@ -84,7 +87,7 @@ def keep_mac_addresses(context: PlanContext) -> Iterator[AnyResource]:
             path="/etc/systemd/network/99-default.link",
             content=literal_content(_DEFAULT_LINK),
             after_packages=True,
-            on_change=_RESTART_NETWORKD,
+            on_change=_build_networkd_restart(context),
         )
 
 
@@ -108,7 +111,7 @@ def ignore_secondary_interfaces(context: PlanContext) -> Iterator[AnyResource]:
         path="/etc/systemd/network/75-eni-secondary.network",
         content=literal_content(_SECONDARY_INTERFACES.format(primary=primary[0])),
         after_packages=True,
-        on_change=_RESTART_NETWORKD,
+        on_change=_build_networkd_restart(context),
     )
 
 
@@ -139,3 +142,18 @@ def remove_policy_routes(context: PlanContext) -> Iterator[AnyResource]:
                 ("systemctl", "restart", "systemd-networkd"),
             ),
         )
+
+
+def has_running_pod_network(context: PlanContext) -> bool:
+    """Return True if the machine has pod interfaces that a restart could disturb. The kops profile ignores them."""
+    interfaces = () if context.profile is Profile.KOPS else context.facts.interfaces
+    return any(_POD_LINK.fullmatch(interface.name) for interface in interfaces)
+
+
+def _build_networkd_restart(context: PlanContext) -> tuple[tuple[str, ...], ...]:
+    """Return the command that restarts systemd-networkd, or no command if the network plugin is already running.
+
+    Such a node works without the new file, which an older kops did not write. A restart would reconfigure interfaces
+    that carry the pods' traffic, so the file takes effect when networkd next starts.
+    """
+    return () if has_running_pod_network(context) else _RESTART_NETWORKD

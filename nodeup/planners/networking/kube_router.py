@@ -25,5 +25,6 @@ def plan_kube_router(context: PlanContext) -> Iterator[AnyResource]:
         mode=0o400,
         before_services=(KUBELET,),
     )
-    if context.facts.distribution.id in _TABLES_IN_ETC:
+    # Up to kops 1.33, the pods mount rt_tables from /etc.
+    if context.facts.distribution.id in _TABLES_IN_ETC and not context.follows_kops_up_to(33):
         yield Symlink(path="/usr/share/iproute2", target="/etc/iproute2")

@@ -1,0 +1,29 @@
+"""Search the operator's hooks and file assets for signs that they rely on a detail of an older nodeup."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from nodeup.planners.context import PlanContext
+from nodeup.planners.file_assets import plan_file_assets
+from nodeup.resources.content import LiteralContent
+from nodeup.resources.file import File
+from nodeup.spec.section import Section
+
+
+def is_mentioned_by_operator(context: PlanContext, pattern: str) -> bool:
+    """Return True if a regular expression matches a hook, or the path or content of a file asset."""
+    return any(re.search(pattern, text) for text in _iter_operator_texts(context))
+
+
+def _iter_operator_texts(context: PlanContext) -> Iterator[str]:
+    for asset in plan_file_assets(context):
+        if isinstance(asset, File) and isinstance(asset.content, LiteralContent):
+            yield asset.path
+            yield asset.content.content.decode(errors="replace")
+    lists = context.spec.config.raw("Hooks")
+    for hooks in lists if isinstance(lists, list) else ():
+        for hook in Section("", {"Hooks": hooks}).sections("Hooks"):
+            yield hook.text("manifest")
+            yield " ".join(hook.section("execContainer").texts("command"))
