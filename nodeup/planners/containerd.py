@@ -17,6 +17,7 @@ from agents.values.versions import Version
 from nodeup.assets.mirrors import ANY_REGISTRY, find_mirror_problems, get_api_root, is_api_root, mirrors_by_registry
 from nodeup.data import read_data_file
 from nodeup.facts.machine_identity import BOOT_ID
+from nodeup.planners._operator_text import is_mentioned_by_operator
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.gvisor import is_gvisor_enabled
 from nodeup.planners.parts import build_running_unit, literal_content, plan_archive_extraction
@@ -32,6 +33,7 @@ from nodeup.render.containerd_config import (
     render_containerd_config,
     render_mirrors,
 )
+from nodeup.render.containerd_layout import CRI, IMAGES, RUNTIME
 from nodeup.render.systemd_unit import UnitSection, join_flags, quote_environment_value, render_unit
 from nodeup.render.toml import TomlValue
 from nodeup.resources.content import SecretLiteral
@@ -326,9 +328,17 @@ def _select_config_version(context: PlanContext) -> int:
         return int(str(declared))
     newest = _find_newest_config_version(context)
     may_be_older = newest is None or containerd.has("packages")
-    if context.follows_kops_up_to(36 if may_be_older else 35):
+    if context.follows_kops_up_to(35):
+        return 2
+    if context.follows_kops_up_to(36) and (may_be_older or _has_scripts_for_config_version_2(context)):
         return 2
     return newest or 3
+
+
+def _has_scripts_for_config_version_2(context: PlanContext) -> bool:
+    """Return True if hooks or file assets name the CRI plugin of version 2, and neither of its successors."""
+    names_old_plugin = is_mentioned_by_operator(context, re.escape(CRI))
+    return names_old_plugin and not is_mentioned_by_operator(context, f"{re.escape(RUNTIME)}|{re.escape(IMAGES)}")
 
 
 def _find_newest_config_version(context: PlanContext) -> int | None:

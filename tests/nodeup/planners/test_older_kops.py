@@ -135,6 +135,13 @@ def test_config_version_is_one_that_worked_with_the_kops_release(
     assert read_config(older_context(minor, distribution=distribution, containerd=containerd))["version"] == expected
 
 
+@pytest.mark.parametrize(("plugin", "expected"), [(CRI, 2), ("io.containerd.cri.v1.runtime", 3)])
+def test_worker_of_kops_1_35_or_1_36_gets_the_config_version_that_its_hook_edits(plugin: str, expected: int) -> None:
+    hook = {"name": "kata.service", "manifest": f"ExecStart=/opt/add-runtime {plugin}"}
+
+    assert read_config(older_context(35, config={"Hooks": [None, [hook]]}))["version"] == expected
+
+
 def test_setting_removed_in_containerd_2_gets_warning_in_config_version_2() -> None:
     (problem,) = find_containerd_problems(older_context(34, containerd={"configAdditions": {f"{TLS}.ca_file": "/ca"}}))
 
