@@ -20,8 +20,8 @@ def infer_newest_kops_minor(config: Section, kubernetes: Version) -> int:
     containerd = config.section("containerdConfig")
     # Every release sets the sandbox image. kops 1.35 moved it from the kubelet's section to containerd's.
     if config.section("KubeletConfig").text("podInfraContainerImage") and not containerd.has("sandboxImage"):
-        # Since kops 1.34, crictl is listed only on request.
-        return 33 if lists_asset(config, "crictl-") and not containerd.boolean("installCriCtl") else 34
+        # Since kops 1.34, nerdctl is listed only on request.
+        return 33 if lists_asset(config, "nerdctl-") and not containerd.boolean("installNerdCtl") else 34
     # kops 1.36 replaced the list of channels with a pod, and dropped Kubernetes 1.30.
     if config.has("channels") or not kubernetes.at_least(1, 31):
         return 35

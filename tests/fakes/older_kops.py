@@ -27,7 +27,7 @@ def older_context(
     version = "1.7.28" if minor <= 33 else "2.1.9"
     names = ["kubelet", "ecr-credential-provider-linux-amd64", f"containerd-{version}-linux-amd64.tar.gz", "runc.amd64"]
     if minor <= 33:
-        names.append("crictl-v1.29.0-linux-amd64.tar.gz")
+        names += ["nerdctl-1.7.4-linux-amd64.tar.gz", "crictl-v1.29.0-linux-amd64.tar.gz"]
     return plan_context(
         config={
             "Assets": {"amd64": [f"{'0' * 64}@https://example.com/{name}" for name in names]},
