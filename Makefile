@@ -83,6 +83,7 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/undelete/test_never_destroys.py \
 		tests/nodeup/rollout/*/test_real_api_server.py tests/nodeup/removal/test_real_api_server.py \
 		tests/protokube/watch/test_real_api_server.py \
+		tests/agents/kube/test_real_api_server.py tests/agents/kube/test_kubeconfig_forms.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"
 
 test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node Kubernetes cluster from user data (needs root)

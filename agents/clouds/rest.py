@@ -100,11 +100,13 @@ class RestApi:
         """
         import requests
 
+        from agents.net.requests_session import create_session
+
         remaining = ends - time.monotonic()
         if remaining <= 0:
             raise DeadlineError(f"timed out before the {self._service} API request {call} could be sent")
         try:
-            with requests.Session() as session:
+            with create_session() as session:
                 session.trust_env = False
                 response = session.request(
                     call.method,

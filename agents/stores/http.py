@@ -127,14 +127,15 @@ class HttpStore:
 
     def _send_request(self, method: str, key: str) -> Response:
         """Send a request and return the successful response with its body unread. The caller must close it."""
-        import requests
+        from agents.net.requests_session import create_session
 
         where = f"{self._base}/{quote(check_key(key))}" if key else self._original_url
         timeouts = (min(CONNECT_TIMEOUT, self._timeout).total_seconds(), self._timeout.total_seconds())
         proxies = ProxySettings.from_environment(self._environment).build_requests_proxies(where)
-        response = requests.request(
-            method, where, stream=True, timeout=timeouts, proxies=proxies, verify=find_system_ca_bundle()
-        )
+        with create_session() as session:
+            response = session.request(
+                method, where, stream=True, timeout=timeouts, proxies=proxies, verify=find_system_ca_bundle()
+            )
         # requests has already followed all valid redirects, so a remaining 3xx response is an error.
         if response.status_code >= 300:
             response.close()

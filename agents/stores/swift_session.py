@@ -175,10 +175,10 @@ class SwiftSession:
             raise TransientError(f"{where} returned an invalid token response", code="store-keystone") from error
 
     def _get_http_session(self) -> Session:
-        import requests
+        from agents.net.requests_session import create_session
 
         if self._http is None:
-            session = requests.Session()
+            session = create_session()
             # Ignore the environment, because variables such as REQUESTS_CA_BUNDLE would silently override these
             # settings.
             session.trust_env = False

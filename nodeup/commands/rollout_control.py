@@ -101,7 +101,7 @@ def _follow(arguments: argparse.Namespace, clock: Clock, stored: StoredRollout) 
         stream.flush()
 
     try:
-        rollout, groups = Follower(lambda: open_cluster_api(arguments), clock, stored, report).run()
+        rollout, groups = Follower(open_cluster_api(arguments).clone, clock, stored, report).run()
     except KeyboardInterrupt:
         sys.stderr.write(
             "\nThe rollout continues without this command.\n"

@@ -16,8 +16,9 @@ from collections.abc import Mapping
 
 from agents.codec.documents import as_mapping
 from agents.errors import AccessError, SpecError, TransientError
-from agents.host.memory_file import create_memory_file
 from agents.net.http import HttpClient, HTTPError, HTTPException
+from agents.net.tls import create_client_context, load_client_certificate
+from agents.secret import Secret
 
 TIMEOUT_SECONDS = 30.0
 #: The field manager for server-side apply. It is the same as upstream's, so that either nodeup can register the same
@@ -65,7 +66,6 @@ def _build_request_url(url: str, document: Mapping[str, object]) -> str:
 
 
 def _build_tls_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    with create_memory_file(certificate) as certificate_path, create_memory_file(key) as key_path:
-        context.load_cert_chain(certificate_path, key_path)
+    context = create_client_context()
+    load_client_certificate(context, certificate, Secret(key))
     return context

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from agents.errors import TransientError
 from agents.host.local import LocalHost
-from agents.host.memory_file import create_memory_file
 from agents.net.local_get import fetch_local_url
+from agents.net.tls import create_client_context, load_client_certificate
 from etcdmanager.config.identity import ManagerIdentity
 from etcdmanager.config.spec import ManagerConfig, format_endpoint
 from etcdmanager.doctor.view import DiskLatency
@@ -70,10 +70,9 @@ def _build_tls_context(config: ManagerConfig, identity: ManagerIdentity, now: da
         return None
     ca = load_ca(LocalHost(), config.pki_dir, CLIENTS_CA)
     pair = issue_etcd_client_keypair(ca, identity.peer_id, now=now, lifetime=_CLIENT_CERT_LIFETIME)
-    context = ssl.create_default_context(cadata=ca.bundle.decode("ascii", "ignore"))
+    context = create_client_context(ca.bundle)
     # The request goes to an IP address, but a member's certificate holds its name. Skipping the check is safe because
     # this CA signs server certificates only for members.
     context.check_hostname = False
-    with create_memory_file(pair.certificate_pem + b"\n" + pair.key.reveal()) as path:
-        context.load_cert_chain(path)
+    load_client_certificate(context, pair.certificate_pem, pair.key)
     return context

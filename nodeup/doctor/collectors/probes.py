@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import ssl
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -15,6 +14,7 @@ from typing import TypeVar
 
 from agents.diagnostics.diagnosis import Observed, Unknown, try_observe
 from agents.net.http import HttpClient, HTTPError, HTTPException
+from agents.net.tls import create_unverified_context
 from nodeup.doctor.view import EndpointCheck, ResolvedName
 
 Value = TypeVar("Value")
@@ -103,9 +103,7 @@ def probe_server(server: ServerProbeTarget, now: Callable[[], datetime]) -> Serv
 
     The certificate is not verified, because the probe checks only reachability and the server's clock.
     """
-    context = ssl.create_default_context()
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
+    context = create_unverified_context()
     client = HttpClient(
         timeout_seconds=PROBE_TIMEOUT_SECONDS, tls=context, environment=os.environ if server.through_proxy else None
     )

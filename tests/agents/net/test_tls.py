@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from pathlib import Path
 
@@ -45,3 +46,12 @@ def test_only_the_trusted_ca_is_accepted(get, tmp_path: Path, monkeypatch: pytes
         bundle.write_bytes(OTHER_CA.pem)
         with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
             get(f"https://127.0.0.1:{server.port}/", bundle)
+
+
+def test_no_module_uses_a_default_tls_context() -> None:
+    root = Path(__file__).parents[3]
+    sources = (
+        path for name in ("agents", "nodeup", "protokube", "etcdmanager") for path in root.glob(f"{name}/**/*.py")
+    )
+    calls = re.compile(r"(ssl\.create_default_context|requests\.Session|requests\.request)\(")
+    assert [path.name for path in sources if calls.search(path.read_text())] == ["requests_session.py"]
