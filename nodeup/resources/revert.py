@@ -224,11 +224,11 @@ class UnitRevert:
         context.end(self.id)
 
     def _should_stop(self, properties: Mapping[str, str]) -> bool:
-        """Return True if the unit is active and is not a mount.
+        """Return True if the unit is active and is neither a mount nor a slice.
 
-        A mount is left until the next boot, because containers may be using it.
+        Those are left until the next boot. Containers may be using a mount, and stopping a slice stops its services.
         """
-        return properties.get("ActiveState") not in _STOPPED_STATES and not self.name.endswith(".mount")
+        return properties.get("ActiveState") not in _STOPPED_STATES and not self.name.endswith((".mount", ".slice"))
 
     def _read_file_revert(self, host: Host, context: RunContext) -> FileRevert | None:
         if not self.path:
