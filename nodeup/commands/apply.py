@@ -77,10 +77,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     # `nodeup rollout execute` passes this option. That process holds the apply lock for the whole trial.
     parser.add_argument("--trial", action="store_true", help=argparse.SUPPRESS)
+    # nodeup-warm-pool.service passes this option. The apply is left to nodeup's own unit.
+    parser.add_argument("--when-in-service", action="store_true", help=argparse.SUPPRESS)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Apply the plan, with retries. After SIGTERM or Ctrl-C, running steps finish but no new step starts."""
+    return _apply_when_in_service() if vars(arguments).get("when_in_service") else _apply_now(arguments)
+
+
+def _apply_now(arguments: argparse.Namespace) -> ExitCode:
     from agents.clock import SystemClock
     from agents.service.signals import stop_on_signals
     from nodeup.commands._stored_config import accept_stored_config
@@ -121,6 +127,16 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                 progress.report_failure(error)
             raise
     show_result(arguments, result)
+    return ExitCode.OK
+
+
+def _apply_when_in_service() -> ExitCode:
+    from agents.clock import SystemClock
+    from agents.clouds.select import create_metadata_client
+    from agents.host.local import LocalHost
+    from nodeup.run.warm_pool import apply_when_in_service
+
+    apply_when_in_service(create_metadata_client("aws", os.environ), LocalHost(), SystemClock())
     return ExitCode.OK
 
 

@@ -43,6 +43,7 @@ from nodeup.planners.reserved_cgroups import (
 )
 from nodeup.planners.shutdown_delay import plan_shutdown_delay
 from nodeup.planners.volumes import list_volume_unit_paths
+from nodeup.planners.warm_pool import is_in_warm_pool, plan_kubelet_delay
 from nodeup.render.kubelet_config import KubeletMachineOptions, build_kubelet_configuration
 from nodeup.render.systemd_unit import UnitSection, join_flags, quote_environment_value, render_unit
 from nodeup.resources.content import Content
@@ -98,6 +99,7 @@ def plan_kubelet(context: PlanContext) -> Iterator[AnyResource]:
     yield from plan_credential_provider(context)
     yield from _plan_slices(context, kubelet)
     yield from plan_shutdown_delay(context, kubelet, before=KUBELET)
+    yield from plan_kubelet_delay(context)
     yield _build_service_unit(context, kubelet)
     yield File(path=f"{context.kubelet_directory}/kubelet", content=context.catalog.require("kubelet"), mode=0o755)
 
@@ -321,12 +323,7 @@ def _build_runtime_endpoint_flag(context: PlanContext) -> tuple[str, ...]:
 
 
 def _plan_slices(context: PlanContext, kubelet: Section) -> Iterator[Unit]:
-    """Plan a systemd slice for each cgroup in the kubelet configuration.
-
-    Cgroups on which the kubelet enforces reservations are skipped if the operator creates them.
-    """
-    named = (slice_name(context, key) for key in ("kubeletCgroups", "runtimeCgroups", "systemCgroups"))
-    cgroups = (*named, *list_missing_slices(context, kubelet))
+    """Plan a systemd slice for each cgroup in the kubelet configuration, unless the machine gets it in another way."""
     definition = render_unit(
         UnitSection(
             name="Unit",
@@ -337,7 +334,7 @@ def _plan_slices(context: PlanContext, kubelet: Section) -> Iterator[Unit]:
             ),
         )
     )
-    yield from (Unit(name=f"{cgroup}.slice", definition=definition) for cgroup in dict.fromkeys(cgroups) if cgroup)
+    yield from (Unit(name=f"{cgroup}.slice", definition=definition) for cgroup in list_missing_slices(context, kubelet))
 
 
 def _build_service_unit(context: PlanContext, kubelet: Section) -> Unit:
@@ -388,8 +385,8 @@ def _build_service_unit(context: PlanContext, kubelet: Section) -> Unit:
     return Unit(
         name=KUBELET,
         definition=definition,
-        enabled=not context.is_warm_pool_instance,
-        running=not context.is_warm_pool_instance,
+        enabled=not is_in_warm_pool(context),
+        running=not is_in_warm_pool(context),
         restart_on=tuple(inputs),
         manage_state=True,
         smart_restart=True,
