@@ -33,7 +33,7 @@ from nodeup.assets.transport import OFFLINE, DownloadStream, DownloadTransport
 HEDGE_AFTER = timedelta(seconds=3)
 #: A mirror below this rate counts as stalled. At this rate, a 60 MB kubelet would take 15 minutes.
 SLOW_BYTES_PER_SECOND = 64 * 1024
-#: Timeout for one file across all of its mirrors. After a timeout, nodeup's outer retry loop resumes the download.
+#: A download fails if no mirror sends 1 MiB within this time. nodeup's outer retry loop then resumes it.
 DOWNLOAD_TIMEOUT = timedelta(minutes=30)
 #: Write-back to disk is started after this many bytes, while the download continues. Flushing 50 MB only at the end
 #: took a fifth of the total transfer time.
@@ -94,7 +94,7 @@ class Downloader:
             raise SpecError(f"cannot download {name}: it has no URL")
         with translate_os_errors("make", str(self.directory)):
             self.directory.mkdir(parents=True, exist_ok=True)
-        race = _HedgedDownload(self, name, sha256, time.monotonic() + deadline.total_seconds())
+        race = _HedgedDownload(self, name, sha256, deadline)
         return race.run(tuple(urls))
 
     def transport(self) -> DownloadTransport:
@@ -118,11 +118,14 @@ class _HedgedDownload:
     The thread that called `fetch` coordinates the attempts, and each running attempt transfers data in its own thread.
     """
 
-    def __init__(self, downloader: Downloader, name: str, sha256: str | None, ends: float) -> None:
+    def __init__(self, downloader: Downloader, name: str, sha256: str | None, timeout: timedelta) -> None:
         self._downloader = downloader
         self._name = name
         self._sha256 = sha256
-        self._deadline = ends
+        self._timeout = timeout
+        self._deadline = time.monotonic() + timeout.total_seconds()
+        #: The bytes that each attempt had received when the deadline was last extended.
+        self._counted: dict[_DownloadAttempt, int] = {}
         self._finished: queue.Queue[_DownloadAttempt] = queue.Queue()
         self._running: list[_DownloadAttempt] = []
         self._errors: list[AgentError] = []
@@ -189,18 +192,26 @@ class _HedgedDownload:
             try:
                 attempt = self._finished.get(timeout=max(0.0, until - time.monotonic()))
             except queue.Empty:
-                if time.monotonic() >= self._deadline:
+                if time.monotonic() >= self._deadline and not self._extend_deadline():
                     raise DeadlineError(
                         f"timed out downloading {self._name}; {len(self._running)} mirror(s) are too slow"
                     ) from None
                 fastest = max(attempt.received - before[attempt] for attempt in self._running)
-                if fastest < self._downloader.min_bytes_per_window:
+                if may_hedge and fastest < self._downloader.min_bytes_per_window:
                     return None
                 before = {attempt: attempt.received for attempt in self._running}
                 window_end = time.monotonic() + self._downloader.hedge_after_seconds
                 continue
             self._running.remove(attempt)
             return attempt
+
+    def _extend_deadline(self) -> bool:
+        """Extend the deadline and return True if an attempt has received 1 MiB since the last extension."""
+        if all(attempt.received - self._counted.get(attempt, 0) < 1 << 20 for attempt in self._running):
+            return False
+        self._counted = {attempt: attempt.received for attempt in self._running}
+        self._deadline = time.monotonic() + self._timeout.total_seconds()
+        return True
 
     def _stop_all(self) -> None:
         """Signal the remaining attempts to stop, without waiting for them.

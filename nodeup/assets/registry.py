@@ -27,12 +27,11 @@ from nodeup.resources.image_names import normalize_image_name
 
 #: Timeout for connecting, and for each read.
 TIMEOUT_SECONDS = 30.0
-#: Timeout for downloading one blob, which allows for etcd's 60 MB at 100 KB/s. Without it, a registry that sends an
-#: occasional byte would block the node forever.
+#: Timeout for each MiB of a blob. Without it, a registry that sends an occasional byte would block the node forever.
 BLOB_TIMEOUT = timedelta(minutes=10)
 #: Size limit for indexes and manifests, which are normally a few kilobytes.
 MAX_MANIFEST_BYTES = 4 << 20
-#: Size limit for a layer. Layers are downloaded in full, and etcd's image is 60 MB.
+#: Size limit for a layer, unless its manifest declares a larger size.
 MAX_LAYER_BYTES = 1 << 30
 _CHUNK_BYTES = 1 << 20
 _HINT_LOGIN = "provide credentials for this registry with `kops create secret dockerconfig`"
@@ -172,18 +171,21 @@ class RegistryClient:
         """Write a blob to a file, then raise VerificationError if it does not match its digest."""
         hasher = hashlib.sha256()
         deadline = time.monotonic() + BLOB_TIMEOUT.total_seconds()
+        limit_bytes = max(MAX_LAYER_BYTES, blob.size_bytes)
         with self._open(f"{self._root}/blobs/{blob.digest}") as response:
             size = 0
             for chunk in _iter_chunks(response):
+                if (size + len(chunk)) >> 20 > size >> 20:
+                    deadline = time.monotonic() + BLOB_TIMEOUT.total_seconds()
                 size += len(chunk)
-                if size > MAX_LAYER_BYTES:
+                if size > limit_bytes:
                     raise VerificationError(
-                        f"layer {blob.digest} is larger than {MAX_LAYER_BYTES >> 20} MiB", code="image-digest"
+                        f"layer {blob.digest} is larger than {limit_bytes >> 20} MiB", code="image-digest"
                     )
                 if time.monotonic() > deadline:
                     raise DeadlineError(
-                        f"timed out after {BLOB_TIMEOUT} downloading {blob.digest} from {self._base} ({size} bytes "
-                        "received)"
+                        f"timed out downloading {blob.digest} from {self._base}: less than 1 MiB in {BLOB_TIMEOUT} "
+                        f"({size} bytes received)"
                     )
                 hasher.update(chunk)
                 file.write(chunk)

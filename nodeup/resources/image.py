@@ -14,11 +14,13 @@ from agents.errors import AgentError, NotFoundError, RefusedError, TransientErro
 from agents.host.protocol import CommandResult, Host
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.render.containerd_config import CERTS_DIRECTORY
-from nodeup.resources.ctr import build_ctr_command
+from nodeup.resources._long_command import STALL_TIMEOUT, run_while_progressing
+from nodeup.resources.ctr import build_ctr_command, transfer_image
 from nodeup.resources.protocol import RunContext
 
 QUERY_DEADLINE = timedelta(seconds=20)
-IMPORT_DEADLINE = timedelta(minutes=10)
+#: The longest time for which a pull or an import can be stalled before it is killed.
+IMPORT_DEADLINE = 2 * STALL_TIMEOUT
 #: Directory with one record file for each imported image archive. The file is named after the archive's hash and lists
 #: the names that its images have in containerd.
 IMPORTS = f"{STATE_DIRECTORY}/images"
@@ -94,10 +96,7 @@ class PulledImage:
         ctr uses the registry's mirrors but gets no credentials. It accepts a password only on its command line, where
         every local user could read it.
         """
-        pulled = host.run(
-            [*build_ctr_command(host), "images", "pull", "--hosts-dir", CERTS_DIRECTORY, self.name],
-            timeout=IMPORT_DEADLINE,
-        )
+        pulled = transfer_image(host, "pull", "--hosts-dir", CERTS_DIRECTORY, self.name)
         if pulled.ok:
             return
         pull_error = f"failed to pull {self.name} with containerd: {pulled.stderr.strip()[-2000:]}"
@@ -183,9 +182,9 @@ def _import_archive(host: Host, *arguments: str) -> CommandResult:
     By default containerd 2 uses its transfer service, which takes three times as much CPU time. containerd 1.6 always
     imports locally and does not know `--local`, so the command is retried without the flag.
     """
-    result = host.run([*build_ctr_command(host), "images", "import", "--local", *arguments], timeout=IMPORT_DEADLINE)
+    result = transfer_image(host, "import", "--local", *arguments)
     if not result.ok and "flag provided but not defined" in result.stderr:
-        return host.run([*build_ctr_command(host), "images", "import", *arguments], timeout=IMPORT_DEADLINE)
+        return transfer_image(host, "import", *arguments)
     return result
 
 
@@ -220,7 +219,8 @@ def _as_plain_tar(archive: str, host: Host) -> Iterator[str]:
 
 def _decompress_zstd(archive: str, copy: str, host: Host) -> bool:
     """Decompress a zstd file. Return False if that fails or the zstd binary is not installed."""
+    argv = ["zstd", "--decompress", "--quiet", "--force", archive, "-o", copy]
     try:
-        return host.run(["zstd", "--decompress", "--quiet", "--force", archive, "-o", copy], timeout=IMPORT_DEADLINE).ok
+        return run_while_progressing(host, argv, lambda: host.stat(copy)).ok
     except NotFoundError:
         return False

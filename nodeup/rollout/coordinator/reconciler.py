@@ -48,6 +48,7 @@ class _Step:
     node: ActiveNode
     since: float
     phase: TaskPhase | None = None
+    message: str = ""
     seen: StepObservation = field(default_factory=StepObservation)
     act_at: float = -math.inf
     replaced_addons: set[str] = field(default_factory=set)
@@ -143,6 +144,9 @@ class Reconciler:
                     result, addons = self._read_result(step.node), self._find_outdated_addons(step.node)
                     step.seen, step.act_at = replace(step.seen, result=result, outdated_addons=addons), -math.inf
                 step.phase, step.since = status.phase, now
+            if status is not None and step.node.step is NodeStep.PREPARING and status.message != step.message:
+                # A node keeps reporting during a long download, and ends a stalled one itself.
+                step.message, step.since = status.message, now
             observed[uid] = replace(step.seen, waited=timedelta(seconds=now - step.since))
         gate = self._gate.observe(self.stored.rollout)
         return Observations(steps=observed, is_cleaned_up=self._is_cleaned_up, gate=gate)

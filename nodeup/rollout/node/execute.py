@@ -28,6 +28,7 @@ from nodeup.approval import pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import decode_node_config
+from nodeup.rollout.node._heartbeat import report_while_running
 from nodeup.rollout.node.applied import read_applied_configuration, refuse_skipped_rotation_step
 from nodeup.rollout.node.etcd_gate import find_etcd_obstacle
 from nodeup.rollout.node.health import measure_baseline
@@ -178,11 +179,12 @@ class _Executor:
             return self._rehearse(task, config)
         from nodeup.rollout.node.preview import preview_task
 
-        if task.kind is TaskKind.PREPARE:
-            # Fail now, before the node is drained in vain.
-            refuse_if_hold_file_exists(self.host)
-            self.node.report_progress(task.id, "downloading")
-        return preview_task(self.options, task, config, download=task.kind is TaskKind.PREPARE)
+        if task.kind is TaskKind.PREVIEW:
+            return preview_task(self.options, task, config, download=False)
+        # Fail now, before the node is drained in vain.
+        refuse_if_hold_file_exists(self.host)
+        with report_while_running("downloading", self._reporter(task)):
+            return preview_task(self.options, task, config, download=True)
 
     def _rehearse(self, task: Task, config: NodeConfig) -> Outcome:
         from nodeup.rollout.rehearsal.run import rehearse
