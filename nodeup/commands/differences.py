@@ -45,6 +45,7 @@ def show_differences(arguments: argparse.Namespace, options: SessionOptions, *, 
 def _build_report(session: NodeSession) -> PlanReport:
     from nodeup.engine.converge import detect_drift
     from nodeup.engine.report import build_plan_report
+    from nodeup.run.edited_files import find_node_overwrites
 
-    outcomes = detect_drift(session.graph, session.host, session.context)
+    outcomes = detect_drift(session.graph, session.host, session.context, overwrites=find_node_overwrites(session))
     return build_plan_report(session.graph.steps, outcomes, unit_directory=session.facts.distribution.unit_directory)

@@ -12,7 +12,7 @@ import logging
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -22,12 +22,16 @@ from enum import Enum
 from agents.errors import AgentError, InvariantError, TransientError
 from agents.host.protocol import Host
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
+from nodeup.engine.edits import Overwrite, find_overwrites
 from nodeup.engine.graph import Step, StepGraph
+from nodeup.engine.hook_edits import assign_hooks, await_hooks, request_hook_runs, write_files_before_hooks
 from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
+from nodeup.resources.file import File
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
 from nodeup.resources.package import AptSource, PackageSet
 from nodeup.resources.protocol import RunContext
+from nodeup.resources.unit import Unit
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +87,8 @@ class StepOutcome:
     reason: str = ""
     started: timedelta = timedelta()
     duration: timedelta = timedelta()
+    #: Why the step's file differed from the plan. None if the step overwrites no file.
+    overwrite: Overwrite | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,16 +108,20 @@ class ConvergeResult:
         return not self.with_status(StepStatus.FAILED) and not self.with_status(StepStatus.SKIPPED)
 
 
-def detect_drift(graph: StepGraph, host: Host, context: RunContext) -> tuple[StepOutcome, ...]:
+def detect_drift(
+    graph: StepGraph, host: Host, context: RunContext, *, overwrites: Sequence[Overwrite] | None = None
+) -> tuple[StepOutcome, ...]:
     """Compare every step with the machine, without changing anything.
 
     Each outcome is UNCHANGED, CHANGED (the resource differs) or FAILED (the resource cannot be read). Steps are read in
     graph order because some produce outputs when read, such as a stored certificate and the kubeconfig built from it.
+    `overwrites` is the same as for `converge`.
     """
-    return tuple(_observe_step(step, host, context) for step in graph.steps)
+    overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
+    return tuple(_add_overwrite(_observe_step(step, host, context), overwrites, context) for step in graph.steps)
 
 
-def converge(
+def converge(  # noqa: PLR0913 - the last four arguments are optional
     graph: StepGraph,
     host: Host,
     context: RunContext,
@@ -119,6 +129,7 @@ def converge(
     on_event: Callable[[str, StepOutcome | None], None] | None = None,
     is_stopping: Callable[[], bool] | None = None,
     before_change: Callable[[Step, ResourceDiff, RunContext], None] | None = None,
+    overwrites: Sequence[Overwrite] | None = None,
 ) -> ConvergeResult:
     """Bring every step to its desired state and return the outcome of each.
 
@@ -127,10 +138,19 @@ def converge(
     `on_event` is called with the step id and None when a step starts, and with the id and the outcome when it finishes.
     Once `is_stopping` returns True, all steps that have not started are skipped. `before_change` is called in a worker
     thread before a step is applied. If it raises, the step fails with that error and is not applied.
+
+    `overwrites` lists the files that differ from the plan, with the hooks that must then run again. If it is None, they
+    are found from the graph alone.
     """
+    overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
+    request_hook_runs(overwrites, context)
+    graph = write_files_before_hooks(graph, context)
     run = _GraphExecution(graph, host, context, on_event, is_stopping, before_change)
-    outcomes = run.execute()
-    return ConvergeResult(outcomes=tuple(outcomes[step.id] for step in graph.steps), duration=run.elapsed())
+    outcomes = run.execute(overwrites)
+    return ConvergeResult(
+        outcomes=tuple(_add_overwrite(outcomes[step.id], overwrites, context) for step in graph.steps),
+        duration=run.elapsed(),
+    )
 
 
 def select_lane(step: Step) -> ConcurrencyLane:
@@ -172,7 +192,7 @@ class _GraphExecution:
     def elapsed(self) -> timedelta:
         return timedelta(seconds=time.monotonic() - self._started_at)
 
-    def execute(self) -> dict[str, StepOutcome]:
+    def execute(self, overwrites: Sequence[Overwrite]) -> dict[str, StepOutcome]:
         with (
             _shorten_switch_interval(),
             ThreadPoolExecutor(max_workers=sum(LANE_LIMITS.values()), thread_name_prefix="nodeup") as pool,
@@ -180,7 +200,7 @@ class _GraphExecution:
             while self._waiting or self._running:
                 for step in list(self._take_ready_steps()):
                     self._emit_event(step.id, None)
-                    self._running[pool.submit(self._apply, step)] = step
+                    self._running[pool.submit(self._apply, step, overwrites)] = step
                 if not self._running:
                     continue
                 done, _ = wait(self._running, return_when=FIRST_COMPLETED)
@@ -221,7 +241,14 @@ class _GraphExecution:
                 return f"{dependency.on} {outcome.status.value} ({dependency.rule})"
         return ""
 
-    def _apply(self, step: Step) -> StepOutcome:
+    def _apply(self, step: Step, overwrites: Sequence[Overwrite]) -> StepOutcome:
+        if isinstance(step, Unit) and not step.is_hook:
+            needed = {dependency.on for dependency in self._graph.dependencies[step.id]}
+            earlier = [other for other in self._graph.steps if other.id in needed]
+            try:
+                step = await_hooks(step, earlier, overwrites, self._host, self._context)
+            except AgentError as error:
+                return StepOutcome(id=step.id, status=StepStatus.FAILED, error=error, started=self.elapsed())
         return _converge_step(step, self._host, self._context, self._started_at, self._before_change)
 
     def _record_outcome(self, outcome: StepOutcome) -> None:
@@ -241,6 +268,21 @@ def _shorten_switch_interval() -> Iterator[None]:
         yield
     finally:
         sys.setswitchinterval(previous_interval)
+
+
+def _find_overwrites(graph: StepGraph, host: Host, context: RunContext) -> tuple[Overwrite, ...]:
+    return assign_hooks(find_overwrites(graph.steps, host, context), graph.steps, host, context)
+
+
+def _add_overwrite(outcome: StepOutcome, overwrites: Sequence[Overwrite], context: RunContext) -> StepOutcome:
+    match None if outcome.difference is None else outcome.difference.desired:
+        case File(path=path):
+            pass
+        case Unit(definition=str()) as unit:
+            path = unit.path(context)
+        case _:
+            return outcome
+    return replace(outcome, overwrite=next((one for one in overwrites if one.path == path), None))
 
 
 def _observe_step(step: Step, host: Host, context: RunContext) -> StepOutcome:
@@ -287,6 +329,10 @@ def _converge_step(
 def _verify_applied(step: Step, host: Host, context: RunContext, difference: ResourceDiff) -> StepOutcome:
     """Read an applied step again and return CHANGED if it now matches, or raise TransientError if it does not."""
     remaining = diff_resource(step, step.read(host, context))
+    if isinstance(step, Unit) and not step.is_hook and remaining is not None and _is_only_stale(remaining):
+        # A hook that is not ordered before the service has edited its files during the start.
+        step.apply(host, context, step.read(host, context))
+        remaining = diff_resource(step, step.read(host, context))
     if remaining is None:
         return StepOutcome(id=step.id, status=StepStatus.CHANGED, difference=difference)
     where = (
@@ -296,6 +342,10 @@ def _verify_applied(step: Step, host: Host, context: RunContext, difference: Res
     raise TransientError(
         f"{step.id} still differs from the desired state after it was applied: {where}", code="not-converged"
     )
+
+
+def _is_only_stale(difference: ResourceDiff) -> bool:
+    return [change.field for change in difference.changes] == ["stale"]
 
 
 def _collect_outcome(future: Future[StepOutcome], step: Step) -> StepOutcome:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from agents.errors import NotFoundError
 from agents.host.protocol import FileKind, Host
 from nodeup.engine.diff import ResourceDiff
+from nodeup.engine.edits import FileState
 from nodeup.engine.graph import Step
 from nodeup.engine.history import RecordedChange, RecordedRun, write_change, write_run
 from nodeup.resources.archive import ArchiveMembers
@@ -36,6 +37,8 @@ class ChangeRecorder:
         self._lock = threading.Lock()
         self._is_written = False
         self.run = run
+        #: The files that earlier attempts of this run brought to their planned state, by path.
+        self.written: dict[str, FileState] = {}
 
     def record_before_change(self, step: Step, difference: ResourceDiff, context: RunContext) -> None:
         """Record the state that the step is about to change. The record is on disk when this method returns."""

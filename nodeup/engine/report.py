@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import difflib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from agents.redaction import redact
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
 from nodeup.engine.diff import FieldChange, ResourceDiff, format_field_value
+from nodeup.engine.edits import Overwrite, describe_edits
 from nodeup.engine.graph import Step
 from nodeup.engine.restarts import PredictedRestart, predict_restarts
 from nodeup.resources.asset import Asset
@@ -30,6 +32,8 @@ class PlanReport:
     differences: tuple[ResourceDiff, ...]
     unreadable: tuple[StepOutcome, ...]
     restarts: tuple[PredictedRestart, ...]
+    #: The files with edits by hooks or other programs that the plan overwrites.
+    edits: tuple[Overwrite, ...] = ()
 
     @property
     def changes(self) -> tuple[ResourceDiff, ...]:
@@ -59,19 +63,25 @@ class PlanReport:
 
 
 def build_plan_report(steps: Sequence[Step], outcomes: Sequence[StepOutcome], *, unit_directory: str) -> PlanReport:
-    """Build a plan report from the outcomes of reading every step."""
-    differences = tuple(outcome.difference for outcome in outcomes if outcome.difference is not None)
+    """Build a plan report from the outcomes of reading every step.
+
+    A hook's edit is not a difference if the hook makes it again, because a run then ends with the same file.
+    """
+    differences = tuple(
+        outcome.difference for outcome in outcomes if outcome.difference is not None and not _is_only_repeated(outcome)
+    )
     return PlanReport(
         differences=differences,
         unreadable=tuple(outcome for outcome in outcomes if outcome.status is StepStatus.FAILED),
         restarts=predict_restarts(steps, differences, unit_directory=unit_directory),
+        edits=_list_edits(outcomes),
     )
 
 
 def format_plan_lines(report: PlanReport, *, with_diffs: bool = True) -> Iterator[str]:
     """Yield the plan as human-readable lines.
 
-    The markers are + created, ~ changed, - removed, ↓ downloaded, ↻ restarted and ! unreadable.
+    The markers are + created, ~ changed, - removed, ↓ downloaded, ↻ restarted, ! unreadable and ✎ edited by others.
     """
     for difference in report.differences:
         if isinstance(difference.desired, Kubeconfig):
@@ -83,6 +93,7 @@ def format_plan_lines(report: PlanReport, *, with_diffs: bool = True) -> Iterato
         yield f"↻ {restart.unit} restart, because {restart.because}"
     for outcome in report.unreadable:
         yield f"! {outcome.id} cannot be read: {outcome.error}"
+    yield from (f"✎ {note}" for note in describe_edits(report.edits))
     yield report.summary
 
 
@@ -94,6 +105,7 @@ def build_plan_document(report: PlanReport) -> dict[str, object]:
         "items": [_build_difference_document(difference) for difference in report.differences],
         "restarts": [{"unit": restart.unit, "because": restart.because} for restart in report.restarts],
         "unreadable": [{"id": outcome.id, "error": str(outcome.error)} for outcome in report.unreadable],
+        "edits": [_build_edit_document(edit) for edit in report.edits],
         "summary": {
             "changes": len(report.changes),
             "restarts": len(report.restarts),
@@ -142,6 +154,7 @@ def build_result_document(result: ConvergeResult) -> dict[str, object]:
             for outcome in result.outcomes
             if outcome.status is not StepStatus.UNCHANGED
         ],
+        "edits": [_build_edit_document(edit) for edit in _list_edits(result.outcomes)],
         "timeline": build_timeline(result),
     }
 
@@ -161,6 +174,23 @@ def build_timeline(result: ConvergeResult) -> list[dict[str, object]]:
             {"phase": name, "from": round(begin, 3), "to": round(end, 3), "steps": len(outcomes), "changed": changed}
         )
     return sorted(rows, key=lambda row: (row["from"], row["phase"]))
+
+
+def _list_edits(outcomes: Iterable[StepOutcome]) -> tuple[Overwrite, ...]:
+    return tuple(one.overwrite for one in outcomes if one.overwrite is not None and one.overwrite.is_edit)
+
+
+def _is_only_repeated(outcome: StepOutcome) -> bool:
+    edit, changes = outcome.overwrite, () if outcome.difference is None else outcome.difference.changes
+    is_repeated = edit is not None and edit.is_repeated and bool(edit.hooks)
+    return is_repeated and all(
+        change.field in {"content", "mode", "owner", "group", "definition"} for change in changes
+    )
+
+
+def _build_edit_document(edit: Overwrite) -> dict[str, object]:
+    (text,) = describe_edits((edit,))
+    return {"path": edit.path, "origin": edit.origin.value, "hooks": list(edit.hooks), "text": text}
 
 
 def _format_headline(difference: ResourceDiff) -> str:
@@ -235,10 +265,17 @@ def _format_content_diff(difference: ResourceDiff) -> Iterator[str]:
         before, after = _get_diffable_texts(change)
         if before is None or after is None:
             continue
-        for line in difflib.unified_diff(
-            before.splitlines(), after.splitlines(), "current", "desired", lineterm="", n=2
-        ):
+        # Another program may have added credentials to the file, such as a registry's password.
+        redacted, planned = redact(before.encode(), ()).decode(errors="replace"), after.splitlines()
+        current = _restore_planned_lines(redacted.splitlines(), set(before.splitlines()).intersection(planned))
+        for line in difflib.unified_diff(current, planned, "current", "desired", lineterm="", n=2):
             yield f"    {line}"
+
+
+def _restore_planned_lines(lines: Iterable[str], planned: Iterable[str]) -> list[str]:
+    """Undo the redaction of the lines that the plan has too, so that they do not appear as changed."""
+    originals = {redact(line.encode(), ()).decode(errors="replace"): line for line in planned}
+    return [originals.get(line, line) for line in lines]
 
 
 def _get_diffable_texts(change: FieldChange) -> tuple[str | None, str | None]:

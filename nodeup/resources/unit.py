@@ -70,6 +70,8 @@ class Unit:
     #: True for a user-defined hook. As in upstream, its start is only queued, so a failure of the hook never fails the
     #: run.
     is_hook: bool = False
+    #: Input files whose change does not cause a restart in this run. Only the engine sets this field.
+    ignored_inputs: tuple[str, ...] = ()
 
     @property
     def id(self) -> str:
@@ -144,6 +146,11 @@ class Unit:
         """The key under which nodeup records that the unit was started but has not yet been checked for crash loops."""
         return f"{self.id} lasts"
 
+    @property
+    def rerun_journal_key(self) -> str:
+        """The key under which nodeup records that a hook must run again (see `nodeup.engine.hook_edits`)."""
+        return f"unit:{self.full_name} runs again"
+
     def path(self, context: RunContext) -> str:
         """Return the path of the unit file that nodeup writes."""
         return f"{context.distribution.unit_directory}/{self.full_name}"
@@ -173,6 +180,8 @@ class Unit:
             or is_running(properties or {})
             or (self.is_hook and self._is_start_already_queued(properties or {}, host, context))
         )
+        if self.running is False and _awaits_condition(properties or {}):
+            running = False
         managed_state = self.is_managed and self.running is not None
         unready = "the unit is still starting" if starting else ""
         if running and not starting and context.is_pending(self.id):
@@ -190,7 +199,7 @@ class Unit:
 
     def _is_start_already_queued(self, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
         """Return True if an inactive hook needs no start, because systemd is starting it or nodeup has queued it."""
-        if shown.get("ActiveState") == "activating" or _has_job(shown):
+        if shown.get("ActiveState") == "activating" or has_job(shown):
             return True
         return context.is_pending(self.stability_journal_key) and host.stat(self._ran_marker_path) is not None
 
@@ -239,9 +248,10 @@ class Unit:
 
     def _converge_run_state(self, host: Host, context: RunContext, actual: Unit | None) -> None:
         was_running = actual is not None and bool(actual.running)
-        if self.running is False and was_running:
+        if self.running is False:
             clear_start_records(host, self.full_name)
-            systemctl(host, "stop", self.full_name)
+            if was_running:
+                systemctl(host, "stop", self.full_name)
         elif self.running:
             changed = actual is None or (self.definition is not None and actual.definition != self.definition)
             if changed or not was_running or (actual is not None and actual.stale):
@@ -260,14 +270,18 @@ class Unit:
             TransientError: If systemd rejects the job.
         """
         digests = self._compute_input_digests(host, context)
-        systemctl(host, "restart", "--no-block", self.full_name)
+        # A restart of an active hook would otherwise also restart the units that require it, such as a mount.
+        is_repeated = context.is_pending(self.rerun_journal_key) and _is_active(context.show_unit(host, self.full_name))
+        options = ("--job-mode=ignore-requirements",) if is_repeated else ()
+        systemctl(host, "restart", "--no-block", *options, self.full_name)
+        context.end(self.rerun_journal_key)
         context.begin(self.stability_journal_key, "a hook whose start was queued")
         host.write(self._ran_marker_path, b"", mode=0o600)
         self._write_input_digests(digests, {}, host)
 
         def describe_problem() -> str:
             shown = context.show_unit(host, self.full_name) or {}
-            return "the file system is not mounted yet" if is_starting(shown) or _has_job(shown) else ""
+            return "the file system is not mounted yet" if is_starting(shown) or has_job(shown) else ""
 
         if self.full_name.endswith(".mount"):
             context.wait(
@@ -506,6 +520,8 @@ class Unit:
 
         A unit that its package started, and that has no known inputs, counts as up to date.
         """
+        if self.is_hook and context.is_pending(self.rerun_journal_key):
+            return "files that the hook may edit were rewritten"
         ran_once = properties.get("Type") == "oneshot" and properties.get("ActiveState") != "active"
         kind = "was run" if ran_once else "was started"
         stamp = _read_text_or_none(host, f"{STAMP_DIRECTORY}/{self.full_name}.json")
@@ -523,8 +539,10 @@ class Unit:
         changed = sorted(
             name
             for name in current_digests.keys() | recorded_digests.keys()
-            if current_digests.get(name) != recorded_digests.get(name)
+            if current_digests.get(name) != recorded_digests.get(name) and name not in self.ignored_inputs
         )
+        if self.path(context) in self.ignored_inputs:
+            changed = [name for name in changed if name != "definition"]
         if self.is_hook and context.is_pending(self.stability_journal_key):
             # Ignore changes that a running hook may be making itself, such as downloading its own binary or writing its
             # own environment file.
@@ -599,7 +617,7 @@ def read_restart_count_at_start(host: Host, name: str) -> int:
         return 0
 
 
-def _has_job(shown: Mapping[str, str]) -> bool:
+def has_job(shown: Mapping[str, str]) -> bool:
     """Return True if systemd has a job for the unit. The unit stays inactive while the job waits for earlier units."""
     return shown.get("Job", "") not in {"", "0"}
 
@@ -607,6 +625,10 @@ def _has_job(shown: Mapping[str, str]) -> bool:
 def _awaits_condition(shown: Mapping[str, str]) -> bool:
     was_evaluated = shown.get("ConditionTimestampMonotonic", "0") not in {"0", ""}
     return shown.get("ActiveState") == "inactive" and shown.get("ConditionResult") == "no" and was_evaluated
+
+
+def _is_active(shown: Mapping[str, str] | None) -> bool:
+    return shown is not None and shown.get("ActiveState") == "active"
 
 
 def _is_enabled(shown: Mapping[str, str]) -> bool:

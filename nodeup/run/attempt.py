@@ -14,12 +14,15 @@ from nodeup.assets.download import DISK_FULL
 from nodeup.assets.prune import collect_used_cache_names, free_cache_space, prune_cache
 from nodeup.bootstrap.state import compute_config_hash, save_config_copy, try_read_config_copy
 from nodeup.engine.converge import ConvergeResult, StepStatus, converge
+from nodeup.engine.edits import Overwrite, describe_edits, list_planned_states, record_writes
 from nodeup.engine.graph import StepGraph
 from nodeup.engine.history import KEPT_RUNS, RecordedRun, generate_run_id, prune_history, read_last_run_id, read_runs
+from nodeup.engine.hook_edits import keep_files, list_hooks, write_files_before_hooks
 from nodeup.engine.ownership import read_manifest, update_after_complete_run, write_manifest
 from nodeup.engine.recorder import ChangeRecorder
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.protocol import RunContext
+from nodeup.run.edited_files import find_node_overwrites
 from nodeup.run.kernel_modules import load_kernel_modules
 from nodeup.run.loop import StoppableClock, StopRequested
 from nodeup.run.stability_check import check_stability
@@ -88,16 +91,21 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     )
     for path in session.foreign:
         log.warning("%s is no longer in the plan, but is not removed because it was modified outside of nodeup", path)
+    remaining, overwrites = select_writes(graph, find_node_overwrites(session), recorder, session.context)
+    for note in describe_edits(overwrites):
+        log.warning("%s", note)
     unloaded = load_kernel_modules(session.host, session.kernel_modules if choose is None else ())
     try:
         result = converge(
-            graph,
+            remaining,
             session.host,
             session.context,
             on_event=progress.on_step_event,
             is_stopping=stopping.is_set,
             before_change=recorder.record_before_change,
+            overwrites=overwrites,
         )
+        remember_writes(graph, result, recorder, session.context)
         result = check_stability(result, graph, session.host, session.context)
     finally:
         session.context.digests.save()
@@ -122,6 +130,26 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     if stopping.is_set() and not result.is_complete:
         raise StopRequested("nodeup received a stop request; the next run will complete the remaining steps")
     return result
+
+
+def select_writes(
+    graph: StepGraph, overwrites: Sequence[Overwrite], recorder: ChangeRecorder, context: RunContext
+) -> tuple[StepGraph, tuple[Overwrite, ...]]:
+    """Return the steps and overwrites of an attempt, without the files that earlier attempts of the run have written.
+
+    Otherwise every retry would undo the hooks' edits and run the hooks again.
+    """
+    planned = list_planned_states(graph.steps, context)
+    written = {path for path, state in planned.items() if recorder.written.get(path) == state}
+    kept = written.intersection(one.path for one in overwrites) if list_hooks(graph.steps) else set()
+    return keep_files(graph, kept, context), tuple(one for one in overwrites if one.path in planned.keys() - kept)
+
+
+def remember_writes(graph: StepGraph, result: ConvergeResult, recorder: ChangeRecorder, context: RunContext) -> None:
+    """Remember the files that an attempt has brought to their planned state, for `select_writes`."""
+    done = {outcome.id for outcome in result.outcomes if outcome.status in {StepStatus.CHANGED, StepStatus.UNCHANGED}}
+    steps = write_files_before_hooks(graph, context).steps
+    recorder.written |= list_planned_states((step for step in steps if step.id in done), context)
 
 
 def _save_config(session: NodeSession, *, is_whole_plan: bool) -> None:
@@ -177,6 +205,7 @@ def finalize_run_records(
             earlier = [run.id for run in read_runs(host) if run.id < recorder.run.id]
             manifest = replace(manifest, settled=earlier[-1] if earlier else "")
         write_manifest(host, manifest)
+        record_writes(graph.steps, host, context, complete=complete)
         prune_history(host, manifest.restorable_digests, most_runs=KEPT_RUNS if complete else KEPT_UNFINISHED_RUNS)
     except AgentError as error:
         log.warning("failed to update the ownership manifest and run history: %s", error)

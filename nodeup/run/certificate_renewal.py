@@ -19,6 +19,7 @@ from agents.errors import NotFoundError, SpecError, VerificationError
 from nodeup.certificates.inventory import stored_certificate_path
 from nodeup.certificates.kubelet_reload import find_reloading_kubelet, record_reloaded_certificates
 from nodeup.engine.graph import Step, StepGraph
+from nodeup.engine.hook_edits import keep_files
 from nodeup.resources.certificate import Certificate
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
         BusyError: If another nodeup run holds the lock.
     """
     from nodeup.run.attempt import create_recorder, run_attempt
+    from nodeup.run.edited_files import find_node_overwrites
     from nodeup.run.hold import refuse_if_hold_file_exists
     from nodeup.run.loop import select_primary_error
     from nodeup.session import open_host
@@ -87,7 +89,9 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
             if kubelet is not None and kubelet.id in ids:
                 ids -= {kubelet.id}
                 after_success.append(partial(record_reloaded_certificates, kubelet, host, session.context))
-            chosen = build_renewal_graph(session.graph, ids, validities)
+            # A renewal runs no hooks, so it must not undo a hook's edit to the unit that it restarts.
+            edited = {one.path for one in find_node_overwrites(session) if one.is_edit}
+            chosen = keep_files(build_renewal_graph(session.graph, ids, validities), edited, session.context)
             for name in sorted(locally_signed):
                 _invalidate_stored_certificate(host, name, keep_key=renewal.keep_keys)
             return chosen

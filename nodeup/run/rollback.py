@@ -74,9 +74,9 @@ def plan_rollback(
 def execute_rollback(graph: StepGraph, host: Host, context: EngineContext, recorder: ChangeRecorder) -> ConvergeResult:
     """Apply a rollback graph. The rollback is recorded like any other run, so it can be rolled back too."""
     try:
-        result = check_stability(
-            converge(graph, host, context, before_change=recorder.record_before_change), graph, host, context
-        )
+        # The saved files have the hooks' edits already, and a hook that appends would make its edit twice.
+        result = converge(graph, host, context, before_change=recorder.record_before_change, overwrites=())
+        result = check_stability(result, graph, host, context)
     finally:
         context.digests.save()
     recorder.record_end(complete=result.is_complete)

@@ -14,6 +14,7 @@ from nodeup.approval import load_running_spec
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY
 from nodeup.engine.converge import detect_drift
+from nodeup.engine.edits import describe_edits
 from nodeup.engine.report import PlanReport, build_plan_report
 from nodeup.paths import MANIFESTS
 from nodeup.planners import build_plan_context
@@ -38,6 +39,7 @@ from nodeup.rollout.node.preview_rules import (
 )
 from nodeup.rollout.node.preview_settings import compare_settings
 from nodeup.rollout.objects.task import Preview, Task
+from nodeup.run.edited_files import find_node_overwrites
 from nodeup.session import NodeSession, SessionOptions, open_config_source, open_session
 from nodeup.spec.flags import read_list_items
 from nodeup.spec.node import NodeSpec
@@ -63,7 +65,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     downloads = download and not replace_reasons
     if downloads:
         download_assets(session)
-    outcomes = detect_drift(session.graph, session.host, session.context)
+    outcomes = detect_drift(session.graph, session.host, session.context, overwrites=find_node_overwrites(session))
     report = build_plan_report(session.graph.steps, outcomes, unit_directory=session.facts.distribution.unit_directory)
     resources = [difference.id for difference in report.changes]
     if downloads:
@@ -86,6 +88,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         replace_reasons=replace_reasons,
         notes=(
             *find_notes(change),
+            *describe_edits(report.edits),
             *(f"{outcome.id} cannot be read: {outcome.error}" for outcome in report.unreadable),
         ),
         kubernetes_version=str(current.kubernetes_version),

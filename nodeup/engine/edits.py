@@ -1,0 +1,243 @@
+"""Find the planned files that a hook or another program has edited, and that a run would overwrite.
+
+A file that differs from the plan is either outdated or edited. To tell which, nodeup keeps a record of the states in
+which it has written each file. The ownership manifest cannot serve, because it holds what was on disk after the hooks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from enum import Enum
+
+from agents.codec.decode import decode
+from agents.codec.documents import load_json
+from agents.errors import AgentError, NotFoundError
+from agents.host.protocol import Host
+from agents.host.reading import read_bytes_if_exists
+from nodeup.engine.graph import Step
+from nodeup.engine.history import KEPT_RUNS
+from nodeup.engine.ownership import read_manifest
+from nodeup.paths import STATE_DIRECTORY
+from nodeup.resources.content import FromAsset, reveal_literal
+from nodeup.resources.file import File
+from nodeup.resources.protocol import RunContext
+from nodeup.resources.revert import signature_from_stat
+from nodeup.resources.unit import Unit
+
+log = logging.getLogger(__name__)
+
+_RECORD_PATH = f"{STATE_DIRECTORY}/written.json"
+#: A rollback can bring back the state from before the oldest run in the history.
+_KEPT_STATES = KEPT_RUNS + 1
+
+
+class EditOrigin(Enum):
+    """The reason why a file differs from its plan."""
+
+    #: The file is as nodeup wrote it, and the plan has changed.
+    NODEUP = "nodeup"
+    #: The file is as it was at the end of a run in which hooks ran.
+    HOOK = "hook"
+    #: The file changed after nodeup wrote it.
+    PROGRAM = "program"
+    #: nodeup has no record of the file, as on a machine that upstream's nodeup configured.
+    UNKNOWN = "unknown"
+    #: Nothing points to an edit, but the records cannot rule one out.
+    UNLIKELY = "unlikely"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Overwrite:
+    """A planned file that differs from the plan, so that a run would overwrite it."""
+
+    path: str
+    origin: EditOrigin
+    #: True if a hook edited the file and its plan is unchanged, so that a run should end with the same file.
+    is_repeated: bool = False
+    #: The names of the finished hooks that run again because the file is overwritten.
+    hooks: tuple[str, ...] = ()
+
+    @property
+    def is_edit(self) -> bool:
+        """True if the operator should know that the file is overwritten."""
+        return self.origin in {EditOrigin.HOOK, EditOrigin.PROGRAM, EditOrigin.UNKNOWN}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileState:
+    """The content and attributes of a file. An attribute is None if the plan does not manage it."""
+
+    #: In the format of `read_signature`. Empty if there is no file, or if the planned content is not downloaded yet.
+    signature: str = ""
+    mode: int | None = None
+    owner: str | None = None
+    group: str | None = None
+
+    def matches(self, actual: FileState) -> bool:
+        """Return True if an existing file is in this state."""
+        pairs = ((self.mode, actual.mode), (self.owner, actual.owner), (self.group, actual.group))
+        return self.signature == actual.signature != "" and all(ours in {None, theirs} for ours, theirs in pairs)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Write:
+    planned: FileState
+    #: The state at the end of the run if hooks left the file in another state, and otherwise None.
+    after_hooks: FileState | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Record:
+    #: The most recent writes to each path, oldest first.
+    files: Mapping[str, tuple[_Write, ...]] = field(default_factory=dict)
+
+
+def list_planned_states(steps: Iterable[Step], context: RunContext) -> dict[str, FileState]:
+    """Return the planned state of each file and unit file, by path. Certificates and keys are left out."""
+    states = {}
+    for step in steps:
+        match step:
+            case File() if not step.only_if_absent and (signature := _compute_signature(step, context)) is not None:
+                states[step.path] = FileState(signature=signature, mode=step.mode, owner=step.owner, group=step.group)
+            case Unit(definition=str(definition)):
+                states[step.path(context)] = FileState(signature=hashlib.sha256(definition.encode()).hexdigest())
+    return states
+
+
+def find_overwrites(steps: Sequence[Step], host: Host, context: RunContext) -> tuple[Overwrite, ...]:
+    """Return the files of these steps that differ from the plan. A new file is not included."""
+    differing = [
+        (path, planned, actual)
+        for path, planned, actual in _iter_states(steps, host, context)
+        if not planned.matches(actual)
+    ]
+    record = _read_record(host) if differing else _Record()
+    has_unrecorded = any(path not in record.files and actual.signature for path, _, actual in differing)
+    managed = read_manifest(host).things if has_unrecorded else {}
+    return tuple(
+        _classify(
+            path, planned, actual, record.files.get(path, ()), managed[path].signatures if path in managed else ()
+        )
+        for path, planned, actual in differing
+        if actual.signature or path in record.files
+    )
+
+
+def record_writes(steps: Sequence[Step], host: Host, context: RunContext, *, complete: bool) -> None:
+    """Add the files of a run to the record. After an incomplete run, a file that differs may not have been written."""
+    hooks_ran = complete and any(isinstance(step, Unit) and step.is_hook and step.running for step in steps)
+    earlier = _read_record(host).files
+    files = {} if complete else dict(earlier)
+    for path, planned, actual in _iter_states(steps, host, context):
+        is_intact = planned.matches(actual)
+        if complete or is_intact:
+            write = _Write(planned=planned, after_hooks=actual if hooks_ran and not is_intact else None)
+            files[path] = (*(other for other in earlier.get(path, ()) if other != write), write)[-_KEPT_STATES:]
+    content = json.dumps(asdict(_Record(files=files)), sort_keys=True).encode() + b"\n"
+    if read_bytes_if_exists(host, _RECORD_PATH) != content:
+        host.write(_RECORD_PATH, content, mode=0o600)
+
+
+def dismiss_known_files(
+    overwrites: Iterable[Overwrite], known: Mapping[str, FileState], host: Host, context: RunContext
+) -> tuple[Overwrite, ...]:
+    """Mark the files of unknown origin as outdated if they have the content in `known`."""
+
+    def is_known(path: str) -> bool:
+        return path in known and known[path].signature == _read_state(path, host, context).signature
+
+    return tuple(
+        replace(one, origin=EditOrigin.NODEUP) if one.origin is EditOrigin.UNKNOWN and is_known(one.path) else one
+        for one in overwrites
+    )
+
+
+def describe_edits(overwrites: Iterable[Overwrite]) -> Iterator[str]:
+    """Yield a note for each edit that a run overwrites. Notes have no file content, because it may be secret."""
+    unknown: list[Overwrite] = []
+    for one in overwrites:
+        if one.origin is EditOrigin.UNKNOWN:
+            unknown.append(one)
+        elif one.origin is EditOrigin.HOOK and one.hooks:
+            yield f"{one.path} was edited while the hooks ran: nodeup rewrites it and runs {', '.join(one.hooks)} again"
+        elif one.is_edit:
+            yield f"{one.path} was edited after nodeup wrote it, and {_describe_loss((one,))}"
+    if unknown:
+        yield (
+            f"nodeup has no record of writing {', '.join(one.path for one in unknown)}; the content differs from the "
+            f"plan, and if the cause is an edit and not another version of kops, {_describe_loss(unknown)}"
+        )
+
+
+def _describe_loss(overwrites: Collection[Overwrite]) -> str:
+    hooks = sorted({name for one in overwrites for name in one.hooks})
+    exception = f" unless a hook makes it again ({', '.join(hooks)})" if hooks else ""
+    fields = dict.fromkeys(_name_spec_field(one.path) for one in overwrites)
+    return (
+        f"the edit is lost{exception}; to make it last, use {' or '.join(fields)} or a oneshot hook, "
+        "and if a DaemonSet made it, restart its pod afterwards"
+    )
+
+
+def _name_spec_field(path: str) -> str:
+    if path.startswith("/etc/containerd/"):
+        return "spec.containerd (configAdditions, configOverride, registryMirrors)"
+    if path in {"/etc/sysconfig/kubelet", "/var/lib/kubelet/kubelet.conf"}:
+        return "spec.kubelet"
+    return "a drop-in in spec.fileAssets" if "/systemd/system/" in path else "the cluster spec"
+
+
+def _classify(
+    path: str, planned: FileState, actual: FileState, writes: Sequence[_Write], managed_signatures: Collection[str]
+) -> Overwrite:
+    if any(write.planned.matches(actual) for write in writes):
+        return Overwrite(path=path, origin=EditOrigin.NODEUP)
+    if edited := [write for write in writes if write.after_hooks == actual]:
+        is_repeated = any(write.planned == planned for write in edited)
+        return Overwrite(path=path, origin=EditOrigin.HOOK, is_repeated=is_repeated)
+    # Some systems lose /etc at every boot. Earlier releases kept only the manifest, which includes edits by hooks.
+    if not actual.signature or (not writes and actual.signature in (*managed_signatures, planned.signature)):
+        return Overwrite(path=path, origin=EditOrigin.UNLIKELY)
+    return Overwrite(path=path, origin=EditOrigin.PROGRAM if writes or managed_signatures else EditOrigin.UNKNOWN)
+
+
+def _iter_states(steps: Sequence[Step], host: Host, context: RunContext) -> Iterator[tuple[str, FileState, FileState]]:
+    """Yield each path with its planned and actual state. An unreadable file is left for its step to report."""
+    for path, planned in list_planned_states(steps, context).items():
+        try:
+            actual = _read_state(path, host, context)
+        except AgentError as error:
+            log.debug("cannot check %s for edits: %s", path, error)
+            continue
+        yield path, planned, actual
+
+
+def _read_state(path: str, host: Host, context: RunContext) -> FileState:
+    if (stat := host.stat(path)) is None:
+        return FileState()
+    signature = signature_from_stat(stat, path, context) or ""
+    return FileState(signature=signature, mode=stat.mode, owner=stat.owner, group=stat.group)
+
+
+def _compute_signature(file: File, context: RunContext) -> str | None:
+    if isinstance(file.content, FromAsset):
+        try:
+            return context.asset_digest(file.content.key, file.content.path) or ""
+        except AgentError:
+            return ""
+    content = reveal_literal(file.content)
+    return None if content is None else hashlib.sha256(content).hexdigest()
+
+
+def _read_record(host: Host) -> _Record:
+    try:
+        return decode(_Record, load_json(host.read(_RECORD_PATH), where=_RECORD_PATH), where=_RECORD_PATH).value
+    except NotFoundError:
+        return _Record()
+    except AgentError as error:
+        log.warning("cannot tell edited files from outdated files: %s", error)
+        return _Record()
