@@ -134,9 +134,10 @@ def _apply_when_in_service() -> ExitCode:
     from agents.clock import SystemClock
     from agents.clouds.select import create_metadata_client
     from agents.host.local import LocalHost
+    from nodeup.install import UNIT
     from nodeup.run.warm_pool import apply_when_in_service
 
-    apply_when_in_service(create_metadata_client("aws", os.environ), LocalHost(), SystemClock())
+    apply_when_in_service(create_metadata_client("aws", os.environ), LocalHost(), SystemClock(), unit=UNIT)
     return ExitCode.OK
 
 

@@ -26,7 +26,7 @@ from nodeup.resources.systemctl import START_DEADLINE
 from nodeup.resources.unit import Unit, has_job, is_starting
 
 #: The services that start after the hooks, unless a hook depends on them.
-_NODE_SERVICES = frozenset({"containerd.service", "kubelet.service"})
+NODE_SERVICES = frozenset({"containerd.service", "kubelet.service"})
 #: Time for a hook to repeat its edit if the hook does not order itself before the service. Such a hook may never end.
 _UNORDERED_HOOK_TIMEOUT = timedelta(minutes=1)
 _ABSOLUTE_PATH = re.compile(r"/[\w./+@-]+")
@@ -38,6 +38,8 @@ class _ObservedHook:
     properties: Mapping[str, str]
     #: The unit file, followed by the scripts that it starts.
     text: str
+    #: False if the run is about to start the hook for the first time.
+    is_installed: bool
 
 
 def list_hooks(steps: Iterable[Step]) -> tuple[Unit, ...]:
@@ -76,7 +78,7 @@ def write_files_before_hooks(graph: StepGraph, context: RunContext) -> StepGraph
     services = {
         step.id: File(path=step.path(context), content=LiteralContent(step.definition.encode()))
         for step in graph.steps
-        if isinstance(step, Unit) and step.full_name in _NODE_SERVICES and step.definition is not None
+        if isinstance(step, Unit) and step.full_name in NODE_SERVICES and step.definition is not None
     }
     # These files may wait only for what every hook waits for. Certificates, for example, may depend on a hook.
     shared = set.intersection(*({needed.on for needed in graph.dependencies[hook.id]} for hook in hooks))
@@ -89,7 +91,7 @@ def write_files_before_hooks(graph: StepGraph, context: RunContext) -> StepGraph
         step
         for step in graph.steps
         if isinstance(step, File)
-        and _NODE_SERVICES.intersection(step.before_services)
+        and NODE_SERVICES.intersection(step.before_services)
         and shared.issuperset(needed.on for needed in graph.dependencies[step.id])
     )
     for file, hook in product((*services.values(), *configuration), hooks):
@@ -161,6 +163,8 @@ def _must_run_again(hook: _ObservedHook, overwrite: Overwrite) -> bool:
         # Upstream runs a hook with RemainAfterExit= once per boot, and it may do anything, such as format a disk.
         has_finished = not _has_process(hook.properties) and _remains_after_exit(hook.unit)
         return has_finished and may_lose_edit and names_file and not hook.unit.get_setting_values("ExecStop")
+    if not hook.is_installed:
+        return False
     # A hook that is still starting may have made its edit already. systemd itself repeats one that waits to restart.
     return hook.properties.get("SubState") != "auto-restart" and (may_lose_edit or names_file)
 
@@ -178,8 +182,9 @@ def _observe_hook(hook: Unit, host: Host, context: RunContext) -> _ObservedHook:
     scripts = (_read_script(host, path) for path in set(_ABSOLUTE_PATH.findall(commands)))
     return _ObservedHook(
         unit=hook,
-        properties=none_on_error(AgentError, lambda: context.show_unit(host, hook.full_name)) or {},
+        properties=none_on_error(AgentError, lambda: context.show_unit(host, hook.full_name) or {}) or {},
         text="\n".join((hook.definition or "", *scripts)),
+        is_installed=none_on_error(AgentError, lambda: host.stat(hook.path(context))) is not None,
     )
 
 

@@ -70,10 +70,11 @@ def build_plan_report(steps: Sequence[Step], outcomes: Sequence[StepOutcome], *,
     differences = tuple(
         outcome.difference for outcome in outcomes if outcome.difference is not None and not _is_only_repeated(outcome)
     )
+    restarts = predict_restarts(steps, differences, unit_directory=unit_directory)
     return PlanReport(
         differences=differences,
         unreadable=tuple(outcome for outcome in outcomes if outcome.status is StepStatus.FAILED),
-        restarts=predict_restarts(steps, differences, unit_directory=unit_directory),
+        restarts=(*restarts, *_predict_hook_runs(outcomes, {restart.unit for restart in restarts})),
         edits=_list_edits(outcomes),
     )
 
@@ -174,6 +175,12 @@ def build_timeline(result: ConvergeResult) -> list[dict[str, object]]:
             {"phase": name, "from": round(begin, 3), "to": round(end, 3), "steps": len(outcomes), "changed": changed}
         )
     return sorted(rows, key=lambda row: (row["from"], row["phase"]))
+
+
+def _predict_hook_runs(outcomes: Iterable[StepOutcome], known: set[str]) -> Iterator[PredictedRestart]:
+    overwrites = (one.overwrite for one in outcomes if one.overwrite is not None and not _is_only_repeated(one))
+    paths = {hook: overwrite.path for overwrite in overwrites for hook in overwrite.hooks if hook not in known}
+    return (PredictedRestart(unit=hook, because=f"{path} is rewritten") for hook, path in paths.items())
 
 
 def _list_edits(outcomes: Iterable[StepOutcome]) -> tuple[Overwrite, ...]:

@@ -6,11 +6,12 @@ This module does no I/O, except through the callback that reads saved unit files
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agents.errors import NotFoundError
 from nodeup.engine.graph import StepGraph, build_graph
 from nodeup.engine.history import RecordedChange, RecordedRun
+from nodeup.engine.hook_edits import NODE_SERVICES
 from nodeup.resources.container_restart import ContainerRestarts, ReadOnceContainer
 from nodeup.resources.revert import FileRevert, SavedVersion, UnitRevert
 from nodeup.resources.unit import Unit
@@ -74,6 +75,7 @@ def build_rollback_graph(
             (),
             [_build_file_rollback_step(change, reason, ()) for change in earliest_changes.values() if change.path],
         )
+    earliest_changes = _join_new_unit_files(earliest_changes)
     reverts: list[FileRevert | UnitRevert] = []
     restored_units: list[Unit] = []
     for change in earliest_changes.values():
@@ -95,6 +97,20 @@ def build_rollback_graph(
         (),
         (*reverts, ContainerRestarts(readers=units.readers)) if units.readers else reverts,
     )
+
+
+def _join_new_unit_files(changes: Mapping[str, RecordedChange]) -> dict[str, RecordedChange]:
+    """Make the creation of a unit file part of its unit's change, so that the unit is stopped before the file is gone.
+
+    On a node with hooks, the two are separate steps. See `nodeup.engine.hook_edits`.
+    """
+    joined = dict(changes)
+    for file in changes.values():
+        name = file.path.rpartition("/systemd/system/")[2]
+        if name in NODE_SERVICES and file.before is None and not file.unit and f"unit {name}" in joined:
+            del joined[f"unit {name}"]
+            joined[file.key] = replace(file, unit=name)
+    return joined
 
 
 def _build_rollback_step(

@@ -9,7 +9,6 @@ from agents.clock import Clock
 from agents.clouds.protocol import Metadata
 from agents.errors import AgentError
 from agents.host.protocol import Host
-from nodeup.install import UNIT
 from nodeup.resources.systemctl import systemctl
 
 log = logging.getLogger(__name__)
@@ -17,12 +16,12 @@ log = logging.getLogger(__name__)
 _POLL_INTERVAL = timedelta(seconds=2)
 
 
-def apply_when_in_service(metadata: Metadata, host: Host, clock: Clock) -> None:
-    """Wait until the instance is no longer in a warm pool, which can take weeks, and then queue a run of nodeup."""
+def apply_when_in_service(metadata: Metadata, host: Host, clock: Clock, *, unit: str) -> None:
+    """Wait until the instance is no longer in a warm pool, which can take weeks, and then queue a start of the unit."""
     while _is_still_warm(metadata):
         clock.sleep(_POLL_INTERVAL)
-    log.info("the instance has left its warm pool; starting %s", UNIT)
-    systemctl(host, "start", "--no-block", UNIT)
+    log.info("the instance has left its warm pool; starting %s", unit)
+    systemctl(host, "start", "--no-block", unit)
 
 
 def _is_still_warm(metadata: Metadata) -> bool:

@@ -200,6 +200,25 @@ def test_download_waits_for_slow_mirror_if_no_other_exists(tmp_path: Path) -> No
     assert_only_the_file(tmp_path)
 
 
+@pytest.mark.slow
+def test_download_continues_past_deadline_while_it_makes_progress(tmp_path: Path) -> None:
+    def serve_slowly() -> None:
+        with listener.accept()[0] as connection:
+            connection.recv(65536)
+            connection.sendall(f"HTTP/1.1 200 OK\r\nContent-Length: {8 * len(BODY)}\r\n\r\n".encode())
+            for _ in range(8):
+                connection.sendall(BODY)
+                threading.Event().wait(0.5)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve_slowly, daemon=True).start()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/image.tar"
+
+        downloaded = make_downloader(tmp_path).fetch("image.tar", [url], None, deadline=timedelta(seconds=2))
+
+    assert downloaded.size_bytes == 8 * len(BODY)
+
+
 def test_download_fails_at_deadline(tmp_path: Path) -> None:
     release = threading.Event()
 

@@ -172,6 +172,14 @@ def test_rollback_and_next_run_end_with_one_edit(path: str) -> None:
     assert site.host.read(path) == site.loaded[-1] == before
 
 
+def test_rollback_of_first_run_stops_kubelet_and_removes_its_unit_file() -> None:
+    site = Site()
+    site.apply()
+    runs = read_runs(site.host)
+
+    assert "former-unit:kubelet.service" in plan_rollback(site.host, runs, runs[0]).dependencies
+
+
 @pytest.mark.parametrize("path", [FLAGS, UNIT_FILE])
 def test_retry_does_not_run_hook_again(path: str) -> None:
     site = Site(path)
@@ -205,6 +213,7 @@ def test_plan_shows_repeated_edit_as_note_and_not_as_change() -> None:
         f"✎ {FLAGS} was edited while the hooks ran: nodeup rewrites it and runs tune.service again",
         "0 changes, 0 restarts, 0 downloads.",
     ]
+    assert f"↻ tune.service restart, because {FLAGS} is rewritten" in site.machine.plan(*site.resources(4))
 
 
 def test_plan_names_edit_of_another_program_without_its_secrets() -> None:

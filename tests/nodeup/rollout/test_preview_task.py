@@ -123,6 +123,14 @@ def test_labels_and_taints_are_those_of_the_current_configuration(site: Site, ro
     assert (preview.drain_reasons, preview.notes) == ((), ())
 
 
+def test_edit_that_would_be_lost_is_a_note(site: Site, root: Path) -> None:
+    (root / "etc/containerd/config.toml").write_text("[plugins.nvidia]\n")
+
+    (note,) = site.preview(root, site.load()).notes
+
+    assert note.startswith("/etc/containerd/config.toml was edited after nodeup wrote it, and the edit is lost")
+
+
 def test_reason_to_reboot_is_also_a_reason_to_drain(site: Site, root: Path) -> None:
     preview = site.preview(root, site.edit("KubeProxy:\n", "KubeProxy:\n  proxyMode: nftables\n"))
 

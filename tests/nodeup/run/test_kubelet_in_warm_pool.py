@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agents.clouds.aws import ENDPOINT_VARIABLE, AwsMetadata
+from nodeup.install import UNIT
 from nodeup.planners.kubelet import plan_kubelet
 from nodeup.resources.kinds import AnyResource
 from nodeup.run.warm_pool import apply_when_in_service
@@ -54,6 +55,6 @@ def test_nodeup_is_started_only_after_instance_has_left_the_pool() -> None:
         return FakeResponse(body=b"token") if request.method == "PUT" else states.pop(0)
 
     with http_server(answer) as server:
-        apply_when_in_service(AwsMetadata({ENDPOINT_VARIABLE: server.url}), machine.host, FakeClock())
+        apply_when_in_service(AwsMetadata({ENDPOINT_VARIABLE: server.url}), machine.host, FakeClock(), unit=UNIT)
 
     assert (states, machine.systemd.mutating_commands()) == ([], ["start --no-block kops-configuration.service"])

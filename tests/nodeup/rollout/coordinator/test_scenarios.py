@@ -238,6 +238,20 @@ def test_new_node_of_an_earlier_group_waits_for_the_active_group() -> None:
     assert applied(simulation) == ["db-0", "web-0", "db-1"]
 
 
+@pytest.mark.parametrize(("message", "is_stopped"), [("downloading for {}0m", False), ("downloading", True)])
+def test_long_download_stops_the_rollout_only_if_the_node_is_silent(message: str, is_stopped: bool) -> None:
+    simulation = Simulation({"web": (1, "1")})
+    (active,) = simulation.run(is_in(NodeStep.PREPARING, "web-0")).active
+
+    for count in range(12):
+        status = TaskStatus(task=active.task, phase=TaskPhase.RUNNING, message=message.format(count))
+        simulation.agents.report("web-0", status)
+        simulation.coordinator.run_pass()
+        simulation.clock.sleep(timedelta(minutes=10))
+
+    assert (simulation.rollout.phase is RolloutPhase.STOPPED) == is_stopped
+
+
 def test_pause_lets_the_active_node_finish() -> None:
     simulation = Simulation({"web": (2, "1")})
     simulation.run(is_in(NodeStep.PREPARING, "web-0"))
