@@ -29,7 +29,7 @@ from tests.crashes.steps import normalize_name
 _NODEUP = "var/lib/node-agents/nodeup"
 _CACHE = "var/cache/nodeup/"
 #: Files in which nodeup records its runs.
-_RUN_RECORDS = ("digests.json", "last-run.json", "cache-uses.json")
+_RUN_RECORDS = ("digests.json", "last-run.json", "cache-uses.json", "written.json")
 #: Paths that are not compared, including everything below them.
 _NOT_COMPARED = (
     "run",
