@@ -13,6 +13,7 @@ from agents.codec.documents import dump_yaml
 from agents.errors import SpecError
 from nodeup.facts.facts import AzureFacts, OtherCloudFacts
 from nodeup.facts.instance_types import get_instance_type, is_max_pods_derived_from_addresses, uses_cilium_eni
+from nodeup.planners._older_kubelet import list_older_kubelet_flags
 from nodeup.planners.certificates import (
     KUBELET,
     bootstrap_output,
@@ -82,13 +83,15 @@ def plan_kubelet(context: PlanContext) -> Iterator[AnyResource]:
     in_file, as_flags = _split_config_and_flags(context, kubelet)
     if can_reload_certificates(context):
         as_flags = as_flags.with_fields({"kubeconfigPath": RELOADING_KUBECONFIG})
+    configuration = build_kubelet_configuration(in_file, _build_render_options(context))
+    flags = sorted([*build_flags(as_flags, KUBELET_FLAGS), *list_older_kubelet_flags(context, configuration)])
     yield File(
         path=_CONFIG,
-        content=literal_content(dump_yaml(build_kubelet_configuration(in_file, _build_render_options(context)))),
+        content=literal_content(dump_yaml(configuration)),
         before_services=(KUBELET,),
         on_change=_build_cpu_manager_state_cleanup(context, kubelet),
     )
-    yield File(path=_ENVIRONMENT, content=literal_content(_render_environment_file(context, as_flags)))
+    yield File(path=_ENVIRONMENT, content=literal_content(_render_environment_file(context, flags)))
     if kubelet.text("podManifestPath"):
         # systemd starts the kubelet in /, so a relative path is resolved from there.
         yield build_directory(posixpath.join("/", kubelet.text("podManifestPath")))
@@ -292,12 +295,12 @@ def _plan_kubeconfig(context: PlanContext) -> Iterator[AnyResource]:
 # --- service
 
 
-def _render_environment_file(context: PlanContext, kubelet: Section) -> str:
+def _render_environment_file(context: PlanContext, flags: list[str]) -> str:
     """Render the kubelet's environment file, which holds the settings that are passed as flags."""
     is_kops = context.profile is Profile.KOPS
     join = join_flags_like_upstream if is_kops else join_flags
     arguments = [
-        *([join(flags)] if (flags := build_flags(kubelet, KUBELET_FLAGS)) else []),
+        *([join(flags)] if flags else []),
         *(f"--node-ip={address}" for address in _list_node_ips(context)),
         f"--config={_CONFIG}",
         *_build_runtime_endpoint_flag(context),
