@@ -318,6 +318,9 @@ def _after_obsolete_removal(step: Step, step_index: _StepIndex) -> Iterator[str]
             yield from step_index.ids_by_kind(UnitRevert, FileRevert)
         case FileRevert():
             yield from step_index.ids_by_kind(UnitRevert)
+        case UnitRevert() if step.name.endswith(".service"):
+            # A socket or timer that is still active would start the service again.
+            yield from (name for name in step_index.ids_by_kind(UnitRevert) if name.endswith((".socket", ".timer")))
         case File() if step.path.startswith(f"{MANIFESTS}/"):
             yield from step_index.ids_by_kind(UnitRevert)
             # The kubelet rejects a new static pod if its requests do not fit next to those of the pod that it replaces.

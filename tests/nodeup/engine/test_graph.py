@@ -19,7 +19,7 @@ from nodeup.resources.image import ImageArchive, PulledImage
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.mount import BindMount, FormattedVolume
 from nodeup.resources.package import AptSource, Package
-from nodeup.resources.revert import FileRevert
+from nodeup.resources.revert import FileRevert, UnitRevert
 from nodeup.resources.unit import Unit
 from nodeup.resources.user import User
 
@@ -316,3 +316,11 @@ def test_static_pod_is_added_after_obsolete_pods_are_removed() -> None:
     new = File(path="/etc/kubernetes/manifests/etcd-main-a.manifest", content=EMPTY)
 
     assert old.id in {dependency.on for dependency in build_graph([new], former=[old]).dependencies[new.id]}
+
+
+def test_obsolete_service_is_stopped_after_the_socket_that_would_start_it_again() -> None:
+    service, socket = UnitRevert(name="protokube-spare.service"), UnitRevert(name="protokube-spare.socket")
+
+    graph = build_graph([], (), (service, socket))
+
+    assert dependency_ids(graph, service.id) == {socket.id}
