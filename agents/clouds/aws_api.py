@@ -1,7 +1,7 @@
-"""Call AWS APIs with the instance's credentials, and convert boto3 errors to this project's errors.
+"""Call AWS APIs with the identity that kops would use, and convert botocore's errors to this project's errors.
 
-This module does not cache responses, and leaves retries beyond boto3's own to the caller. The boto3 client is created
-on the first call, because boto3 is slow to import and fetches credentials when the client is created.
+This module does not cache responses, and leaves retries beyond botocore's own to the caller. The client is created on
+the first call, because botocore is slow to import and fetches credentials when the client is created.
 """
 
 from __future__ import annotations
@@ -11,19 +11,21 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from agents.clouds import aws_config
+from agents.clouds.aws_credentials import require_metadata_service, resolve_keys
+from agents.clouds.aws_identity import AssumedRole, AwsKeys, InstanceRole, select_identity
 from agents.clouds.protocol import CloudApiError
 from agents.clouds.retry_after import parse_retry_after
 from agents.errors import AccessError, AgentError, NotFoundError, TransientError
-from agents.net.ca_bundle import find_system_ca_bundle, get_certificate_hint
+from agents.net.ca_bundle import get_certificate_hint
 
 if TYPE_CHECKING:
     from botocore.exceptions import BotoCoreError, ClientError
 
-#: Connection timeout. boto3's defaults (60 seconds, five attempts) could block a node for six minutes without any log
-#: output.
-CONNECT_SECONDS = 5
-READ_SECONDS = 15
-ATTEMPTS = 2
+CONNECT_SECONDS, READ_SECONDS, ATTEMPTS = aws_config.CONNECT_SECONDS, aws_config.READ_SECONDS, aws_config.ATTEMPTS
+
+#: The services for which kops assumes KOPS_AWS_ROLE_ARN. It does not assume that role for the state store.
+_KOPS_ROLE_SERVICES = frozenset({"ec2", "autoscaling"})
 
 #: Error codes that can be fixed only by changing the IAM permissions or the instance's role.
 _ACCESS_DENIED_CODES = frozenset({"UnauthorizedOperation", "AccessDenied", "OptInRequired", "InvalidClientTokenId"})
@@ -42,10 +44,12 @@ class AwsApi:
     def __init__(self, service: str, region: str, environment: Mapping[str, str], *, endpoint_variable: str) -> None:
         self._service = service
         self._region = region
-        # The variables with which the AWS SDKs override the endpoint, for tests, VPC endpoints or IPv6.
-        variables = (endpoint_variable, "AWS_ENDPOINT_URL")
-        self._endpoint = next((environment[name] for name in variables if environment.get(name)), None)
-        #: The boto3 client, cached because loading EC2's service description takes half a second. It is cached only
+        self._environment = environment
+        # The variable with which the AWS SDKs override the endpoint, for tests, VPC endpoints or IPv6.
+        self._endpoint = environment.get(endpoint_variable) or None
+        #: The keys that the client signs with, or None if it fetches those of the instance's role itself.
+        self._keys: AwsKeys | None = None
+        #: The client, cached because loading EC2's service description takes half a second. It is cached only
         #: after a successful call, because a client created before the machine had credentials would never get any.
         self._client: Any = None
 
@@ -58,24 +62,11 @@ class AwsApi:
             CloudRefusalError: If the service returns any other error code.
             TransientError: If the request fails without a valid response.
         """
-        from boto3 import Session
-        from botocore.config import Config
         from botocore.exceptions import BotoCoreError, ClientError
         from botocore.parsers import ResponseParserError
 
-        config = Config(
-            connect_timeout=CONNECT_SECONDS,
-            read_timeout=READ_SECONDS,
-            retries={"total_max_attempts": ATTEMPTS, "mode": "standard"},
-        )
         try:
-            client = self._client or Session().client(
-                self._service,
-                region_name=self._region,
-                endpoint_url=self._endpoint,
-                config=config,
-                verify=_select_ca_bundle(),
-            )
+            client = self._get_client()
             response: dict[str, Any] = getattr(client, operation)(**parameters)
             self._client = client
         except ClientError as error:
@@ -92,6 +83,28 @@ class AwsApi:
                 f"cannot parse the response from {self._service} to {operation}: {str(error)[:200]}"
             ) from error
         return response
+
+    def _get_client(self) -> Any:
+        """Return the cached client, or a new one if the keys have been renewed."""
+        from agents.clouds.aws_session import ConfiguredSession
+
+        config = aws_config.load_aws_config({**os.environ, **self._environment})
+        identity = select_identity(config)
+        if self._service in _KOPS_ROLE_SERVICES and (role_arn := config.get_variable("KOPS_AWS_ROLE_ARN")):
+            identity = AssumedRole(source=identity, role_arn=role_arn)
+        keys = None if isinstance(identity, InstanceRole) else resolve_keys(identity, config)
+        if keys != self._keys:
+            self._client, self._keys = None, keys
+        if keys is None and self._client is None:
+            require_metadata_service(config)
+        return self._client or ConfiguredSession(config).create_client(
+            self._service,
+            region_name=self._region,
+            endpoint_url=self._endpoint,
+            aws_access_key_id=keys and keys.access_key,
+            aws_secret_access_key=keys and keys.secret_key,
+            aws_session_token=(keys and keys.token) or None,
+        )
 
 
 def _convert_client_error(error: ClientError, service: str, operation: str) -> AgentError:
@@ -122,8 +135,3 @@ def _raise_botocore_error(error: BotoCoreError, service: str, operation: str) ->
     raise TransientError(
         f"cannot call {service} {operation}: {error}", hint=get_certificate_hint(str(error))
     ) from error
-
-
-def _select_ca_bundle() -> str | bool | None:
-    """Return the CA bundle for boto3's `verify` argument, or None to let boto3 use AWS_CA_BUNDLE."""
-    return None if os.environ.get("AWS_CA_BUNDLE") else find_system_ca_bundle()

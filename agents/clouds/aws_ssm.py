@@ -8,10 +8,13 @@ Source: the Systems Manager API reference, GetParameter.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from agents.clouds.aws import ENDPOINT_VARIABLE
+from agents.clouds.aws_config import AwsConfig, load_aws_config
+from agents.clouds.aws_credentials import require_metadata_service, resolve_keys
+from agents.clouds.aws_identity import InstanceRole, select_identity
 from agents.clouds.aws_partitions import get_partition_domain
 from agents.codec.documents import as_mapping, dump_json, load_json
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError, none_on_error
@@ -42,13 +45,14 @@ def get_parameter(region: str, name: str, environment: Mapping[str, str]) -> Sec
     from botocore.exceptions import BotoCoreError, ClientError
 
     context = f"cannot read SSM parameter {name} in {region}"
+    config = load_aws_config({**os.environ, **environment})
     try:
-        credentials = _find_credentials(environment)
+        credentials = _find_credentials(config)
         if credentials is None:
             raise AccessError(
                 f"{context}: found no AWS credentials", hint="attach an IAM role to the instance, or set AWS_PROFILE"
             )
-        response = _send_get_parameter(region, name, credentials, environment)
+        response = _send_get_parameter(region, name, credentials, config)
     except (BotoCoreError, ClientError) as error:
         raise TransientError(f"{context}: {error}", hint=get_certificate_hint(str(error))) from error
     # A proxy or load balancer may respond with something other than JSON.
@@ -60,43 +64,33 @@ def get_parameter(region: str, name: str, environment: Mapping[str, str]) -> Sec
             raise _convert_error_response(context, response.status_code, body)
 
 
-def _find_credentials(environment: Mapping[str, str]) -> ReadOnlyCredentials | None:
-    """Return the credentials in `environment`, or otherwise those that the AWS CLI would use.
-
-    The fallback covers profiles, SSO and the instance role.
-    """
+def _find_credentials(config: AwsConfig) -> ReadOnlyCredentials | None:
+    """Return the keys of the selected identity, or None if that is the instance's role and the instance has none."""
     from botocore.credentials import ReadOnlyCredentials
-    from botocore.session import Session
 
-    key_id, key = environment.get("AWS_ACCESS_KEY_ID"), environment.get("AWS_SECRET_ACCESS_KEY")
-    if key_id and key:
-        return ReadOnlyCredentials(key_id, key, environment.get("AWS_SESSION_TOKEN"))
-    session = Session(profile=environment.get("AWS_PROFILE") or None)
-    if endpoint := environment.get(ENDPOINT_VARIABLE):
-        session.set_config_variable("ec2_metadata_service_endpoint", endpoint)
-    resolved = session.get_credentials()
+    from agents.clouds.aws_session import ConfiguredSession
+
+    if not isinstance(identity := select_identity(config), InstanceRole):
+        keys = resolve_keys(identity, config)
+        return ReadOnlyCredentials(keys.access_key, keys.secret_key, keys.token or None)
+    require_metadata_service(config)
+    resolved = ConfiguredSession(config).get_credentials()
     return resolved.get_frozen_credentials() if resolved is not None else None
 
 
-def _send_get_parameter(
-    region: str, name: str, credentials: ReadOnlyCredentials, environment: Mapping[str, str]
-) -> AWSResponse:
+def _send_get_parameter(region: str, name: str, credentials: ReadOnlyCredentials, config: AwsConfig) -> AWSResponse:
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.httpsession import URLLib3Session
 
-    url = (
-        environment.get("AWS_ENDPOINT_URL_SSM")
-        or environment.get("AWS_ENDPOINT_URL")
-        or f"https://ssm.{region}.{get_partition_domain(region)}"
-    )
+    url = config.find_endpoint("ssm") or f"https://ssm.{region}.{get_partition_domain(region)}"
     request = AWSRequest(
         method="POST", url=url, headers=_HEADERS, data=dump_json({"Name": name, "WithDecryption": True}).encode()
     )
     SigV4Auth(credentials, "ssm", region).add_auth(request)
-    proxy = ProxySettings.from_environment(environment).select_proxy(url)
+    proxy = ProxySettings.from_environment(config.environment).select_proxy(url)
     http = URLLib3Session(
-        verify=environment.get("AWS_CA_BUNDLE") or find_system_ca_bundle(),
+        verify=config.find_ca_bundle() or find_system_ca_bundle(),
         proxies={"http": proxy, "https": proxy} if proxy else None,
         timeout=_TIMEOUT_SECONDS,
     )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 
+from agents.clouds.login import LOGIN_REQUIRED, make_login_error
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError, TransientError
 from agents.net.ca_bundle import get_certificate_hint
 from agents.stores.protocol import (
@@ -32,6 +33,10 @@ _THROTTLED_STATUS = 429
 _ACCESS_STATUS = frozenset({401, 403})
 #: Google returns this error, with status 400, if a service account key cannot be exchanged for a token.
 _INVALID_GRANT = "invalid_grant"  # RFC 6749, section 5.2
+#: Matches Google's descriptions of that error for a user's login.
+_EXPIRED_GOOGLE_LOGIN = re.compile(r"reauth|invalid_rapt|expired or revoked", re.IGNORECASE)
+#: Matches the class and the message of an error that one of this project's credential providers raised.
+_PROVIDER_ERROR = re.compile(r"External \w+ credential provider: (\w+): (.*)")
 #: Text in obstore's error messages that identifies an S3 error, and a request without TLS.
 _S3_ERROR_PREFIX, _PLAIN_HTTP_REQUEST = "Generic S3 error", re.compile(r"performing \w+ http://")
 _S3_WRITE = re.compile(r"performing (PUT|POST) ")
@@ -47,7 +52,8 @@ _NO_IDENTITY_STATUS = frozenset({400, 401, 403, 404, 405})
 _MISSING_KEY_MESSAGE = "missing field `AccessKeyId`"
 _ROLE_HINT = (
     "no credentials are set, so the machine's role is used; if the machine has no role, "
-    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_KEY"
+    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_KEY; "
+    "on a workstation, run aws sso login, gcloud auth application-default login, or az login"
 )
 _NO_IDENTITY_HINT = (
     "credentials usually become available within two minutes of boot; if they do not, attach an instance profile, "
@@ -107,7 +113,8 @@ def convert_obstore_error(error: Exception, where: str) -> AgentError:
     error_text, _, details = str(error).partition("\n\nDebug source")
     error_text = _TIMING_DETAILS.sub("", error_text.strip())
     if (
-        converted := _match_connection_error(error_text, details, where)
+        converted := _match_login_error(error_text)
+        or _match_connection_error(error_text, details, where)
         or _match_unreadable_object(error_text, where)
         or _match_known_message(error_text, where)
     ) is not None:
@@ -123,6 +130,18 @@ def convert_obstore_error(error: Exception, where: str) -> AgentError:
             return _make_access_error(error_text, where)
         case _:
             return _convert_by_status(error_text, where)
+
+
+def _match_login_error(error_text: str) -> AgentError | None:
+    """Return the error for credentials that could not be fetched or renewed, or None for any other failure."""
+    if raised := _PROVIDER_ERROR.search(error_text):
+        if raised[1] == AccessError.__name__:
+            return AccessError(raised[2], code=LOGIN_REQUIRED)
+        return TransientError(raised[2], code="store-transient")
+    response = _extract_response_text(error_text)
+    if _INVALID_GRANT in response and _EXPIRED_GOOGLE_LOGIN.search(response):
+        return make_login_error("the Google Cloud login has expired", "run: gcloud auth application-default login")
+    return None
 
 
 def _match_connection_error(error_text: str, details: str, where: str) -> TransientError | None:

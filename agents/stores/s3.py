@@ -9,14 +9,15 @@ a multipart upload, and a bucket policy that requires the header may deny parts 
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import AgentError
 from agents.stores.objects import (
     CONNECT_TIMEOUT,
     BucketClients,
@@ -25,9 +26,9 @@ from agents.stores.objects import (
     build_service_options,
 )
 from agents.stores.protocol import REQUEST_TIMEOUT
+from agents.stores.s3_credentials import build_credential_options
 from agents.stores.s3_regions import build_s3_endpoint, fetch_bucket_region
-from agents.stores.s3_settings import KEY_PAIR_EXPECTATION, S3Settings
-from agents.stores.settings import make_setting_error
+from agents.stores.s3_settings import S3Settings
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as ObjectClient
@@ -97,23 +98,8 @@ class _S3ClientFactory:
     def _create_client(self, timeout: timedelta, retries: int, *, acl: str | None) -> ObjectClient:
         # Build the credentials before looking up the region, so that an invalid setting is reported even if S3 is
         # unreachable.
-        credentials = self._build_credential_options()
+        credentials = build_credential_options(self.settings)
         return _make_client(self.settings, self._resolve_region(), timeout, retries, credentials=credentials, acl=acl)
-
-    def _build_credential_options(self) -> dict[str, object]:
-        settings = self.settings
-        if settings.profile is not None:
-            return {"credential_provider": _create_profile_provider(settings.profile)}
-        if settings.missing_key_variable is not None:
-            return {"credential_provider": _create_role_provider(settings, settings.missing_key_variable)}
-        if settings.access_key_id is None or settings.secret_access_key is None:
-            return {}
-        token = {} if settings.session_token is None else {"session_token": settings.session_token.reveal().decode()}
-        return {
-            "access_key_id": settings.access_key_id,
-            "secret_access_key": settings.secret_access_key.reveal().decode(),
-            **token,
-        }
 
     def clear_cached_region(self) -> None:
         """Clear the cached region, because the bucket may have been recreated in another region."""
@@ -191,6 +177,8 @@ def _make_client(
 
     service = settings.endpoint or build_s3_endpoint(region)
     client_options = build_service_options(service, timeout, settings.proxies)
+    if bundle := settings.get_aws_config().find_ca_bundle():
+        client_options["root_certificate"] = Path(bundle).read_bytes()
     if acl is not None:
         # Extend the read timeout, because no response arrives until the whole object has been sent.
         client_options |= {"default_headers": {"x-amz-acl": acl}, "read_timeout": min(timeout, _SINGLE_PUT_TIMEOUT)}
@@ -204,6 +192,8 @@ def _make_client(
         "client_options": client_options,
         "retry_config": build_retry_options(retries, within=timeout),
     }
+    if "AWS_ENDPOINT_URL_S3" in os.environ:  # obstore would prefer the variable to the endpoint option.
+        options["aws_endpoint_url_s3"] = service
     if settings.metadata_endpoint is not None:
         options["metadata_endpoint"] = settings.metadata_endpoint
     if settings.checksums:
@@ -213,45 +203,3 @@ def _make_client(
     if settings.kms_key_id is not None:
         options["sse_kms_key_id"] = settings.kms_key_id
     return Client(settings.bucket, **options)  # type: ignore[arg-type] # obstore validates the option names at run time
-
-
-def _create_profile_provider(profile: str) -> object:
-    """Return a boto3 credential provider for a profile in ~/.aws (including SSO), which obstore cannot read."""
-    from boto3 import Session
-    from botocore.exceptions import ConfigParseError, PartialCredentialsError, ProfileNotFound
-    from obstore.auth.boto3 import Boto3CredentialProvider
-
-    try:
-        return Boto3CredentialProvider(Session(profile_name=profile))
-    except (ConfigParseError, PartialCredentialsError, ProfileNotFound, ValueError):
-        problem = f"selects the profile {profile!r}, which is missing, invalid or has no credentials"
-        raise make_setting_error("AWS_PROFILE", problem, "a profile that `aws configure list-profiles` lists") from None
-
-
-def _create_role_provider(settings: S3Settings, missing: str) -> object:
-    """Return a credential provider for the instance role.
-
-    obstore's built-in provider fails if the environment has only one half of a key pair.
-    """
-    from agents.stores.s3_requests import resolve_s3_keys
-
-    def fetch() -> dict[str, object]:
-        credentials = resolve_s3_keys(settings)
-        # Report that the credentials expire in eight minutes. obstore renews five minutes before expiry, so it fetches
-        # them again every three minutes. That is often enough, because EC2 replaces credentials at least five minutes
-        # before they expire.
-        expires_at = datetime.now(UTC) + timedelta(minutes=8)
-        return {
-            "access_key_id": credentials.access_key,
-            "secret_access_key": credentials.secret_key,
-            "token": credentials.token,
-            "expires_at": expires_at,
-        }
-
-    try:
-        fetch()
-    except AgentError as error:
-        raise make_setting_error(
-            missing, "is not set, and no instance role is available", KEY_PAIR_EXPECTATION
-        ) from error
-    return fetch

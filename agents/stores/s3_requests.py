@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 from xml.etree import ElementTree as ET
 
-from agents.clouds.select import create_metadata_client
-from agents.codec.documents import parse_json
-from agents.errors import AccessError, TransientError
+from agents.clouds.aws_credentials import resolve_keys
+from agents.errors import TransientError
 from agents.stores.http_request import send_store_request
 from agents.stores.protocol import REQUEST_TIMEOUT
-from agents.stores.s3_settings import ENDPOINT_VARIABLE, S3Settings
+from agents.stores.s3_settings import S3Settings
 from agents.stores.s3_signature import S3Keys, build_signed_headers
 
 if TYPE_CHECKING:
@@ -98,27 +97,6 @@ def resolve_s3_credentials(settings: S3Settings) -> Credentials:
 
 
 def resolve_s3_keys(settings: S3Settings) -> S3Keys:
-    """Return the S3 credentials, from the same sources that obstore uses.
-
-    Static keys and instance roles, which nodes use, do not load botocore.
-    """
-    if settings.access_key_id is not None and settings.secret_access_key is not None:
-        token = settings.session_token.reveal().decode() if settings.session_token is not None else None
-        secret_key = settings.secret_access_key.reveal().decode()
-        return S3Keys(access_key=settings.access_key_id, secret_key=secret_key, token=token)
-    if settings.has_instance_role:
-        metadata = create_metadata_client("aws", {ENDPOINT_VARIABLE: settings.metadata_endpoint or ""})
-        role = metadata.get("iam/security-credentials/")
-        document = parse_json(metadata.get(f"iam/security-credentials/{role.split()[0]}") or "{}") if role else {}
-        if "AccessKeyId" not in document:
-            raise TransientError("this machine has no cloud identity yet", code="store-no-identity")
-        return S3Keys(
-            access_key=document["AccessKeyId"], secret_key=document["SecretAccessKey"], token=document["Token"]
-        )
-    from botocore.session import Session
-
-    credentials = Session(profile=settings.profile).get_credentials()
-    if credentials is None:
-        raise AccessError("no S3 credentials found", code="store-access")
-    frozen = credentials.get_frozen_credentials()
-    return S3Keys(access_key=frozen.access_key, secret_key=frozen.secret_key, token=frozen.token)
+    """Return valid keys of the identity that accesses the bucket."""
+    keys = resolve_keys(settings.select_identity(), settings.get_aws_config())
+    return S3Keys(access_key=keys.access_key, secret_key=keys.secret_key, token=keys.token or None)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 
-from agents.errors import SpecError
+from agents.clouds.aws_config import AwsConfig, load_aws_config
+from agents.clouds.aws_identity import AwsIdentity, AwsKeys, InstanceRole, select_environment_identity, select_identity
+from agents.errors import SpecError, none_on_error
 from agents.net.proxies import ProxySettings
 from agents.secret import Secret
 from agents.stores.s3_regions import DEFAULT_REGION
@@ -33,12 +35,6 @@ _ACLS = (
     "public-read",
     "public-read-write",
 )
-#: Variables that select an identity other than a key pair, a profile or the instance role.
-_OTHER_IDENTITY_VARIABLES = (
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-)
 #: Set this variable to "SHA256" to send checksums to S3-compatible services too. It is off by default, because some
 #: services reject the header.
 CHECKSUM_VARIABLE = "NODE_AGENTS_S3_CHECKSUM"
@@ -50,7 +46,7 @@ ENDPOINT_VARIABLE = "AWS_EC2_METADATA_SERVICE_ENDPOINT"
 class S3Settings:
     """The location of an S3 bucket and the credentials for it.
 
-    Credentials that are None come from the default chain (environment, web identity, ECS, IMDSv2).
+    Without an access key, the identity is the one that `aws` selects.
     """
 
     scheme: str
@@ -76,6 +72,23 @@ class S3Settings:
     acl: str | None = None
     #: Name of the missing variable if the environment has only one half of a key pair.
     missing_key_variable: str | None = None
+    #: The AWS variables and profiles, or None to read those of this process.
+    aws: AwsConfig | None = field(default=None, compare=False)
+
+    def get_aws_config(self) -> AwsConfig:
+        """Return the AWS variables and profiles."""
+        overrides = {"AWS_PROFILE": self.profile, ENDPOINT_VARIABLE: self.metadata_endpoint}
+        return self.aws or load_aws_config({**os.environ, **{name: text for name, text in overrides.items() if text}})
+
+    def select_identity(self) -> AwsIdentity:
+        """Return the identity that signs the requests. Raise SpecError if the AWS profile is missing or invalid."""
+        if self.access_key_id is None or self.secret_access_key is None:
+            return InstanceRole() if self.has_instance_role else select_identity(self.get_aws_config())
+        return AwsKeys(
+            access_key=self.access_key_id,
+            secret_key=self.secret_access_key.reveal().decode(),
+            token="" if self.session_token is None else self.session_token.reveal().decode(),
+        )
 
     def get_validated_acl(self) -> str | None:
         """Validate and return the canned ACL for writes. As in kops, reads still work if the ACL is invalid."""
@@ -94,7 +107,8 @@ class S3Settings:
         Raises:
             SpecError: If a variable is invalid or a required one is missing.
         """
-        settings = cls(scheme=scheme, bucket=bucket, proxies=ProxySettings.from_environment(environment))
+        aws = load_aws_config(environment)
+        settings = cls(scheme=scheme, bucket=bucket, proxies=ProxySettings.from_environment(environment), aws=aws)
         settings = _add_write_settings(settings, environment)
         if service := read_endpoint_setting(environment, "S3_ENDPOINT"):
             return _configure_custom_endpoint(settings, service, environment)
@@ -103,7 +117,7 @@ class S3Settings:
                 f"{scheme}://{bucket} requires the environment variables S3_ENDPOINT, "
                 "S3_ACCESS_KEY_ID and S3_SECRET_ACCESS_KEY"
             )
-        return _add_aws_credentials(_configure_aws_endpoint(settings, environment), environment)
+        return _add_aws_credentials(_configure_aws_endpoint(settings, aws), aws)
 
 
 def _add_write_settings(settings: S3Settings, environment: Mapping[str, str]) -> S3Settings:
@@ -135,10 +149,11 @@ def _configure_custom_endpoint(settings: S3Settings, service: str, environment: 
     return replace(settings, endpoint=service, region=region, access_key_id=key_id, secret_access_key=Secret(key))
 
 
-def _configure_aws_endpoint(settings: S3Settings, environment: Mapping[str, str]) -> S3Settings:
-    service = read_endpoint_setting(environment, "AWS_ENDPOINT_URL_S3") or read_endpoint_setting(
-        environment, "AWS_ENDPOINT_URL"
-    )
+def _configure_aws_endpoint(settings: S3Settings, aws: AwsConfig) -> S3Settings:
+    environment, url = aws.environment, aws.find_endpoint("s3")
+    variables = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+    source = next((name for name in variables if aws.get_variable(name)), "the AWS profile's endpoint_url")
+    service = read_endpoint_setting({source: url}, source)
     read_region = _read_custom_region if service else _read_aws_region
     try:
         region = read_region(environment, "S3_REGION")
@@ -146,42 +161,51 @@ def _configure_aws_endpoint(settings: S3Settings, environment: Mapping[str, str]
         log.warning("ignoring S3_REGION, which kops reads only together with S3_ENDPOINT: %s", error)
         region = ""
     node_region = (
-        read_region(environment, "AWS_REGION") or read_region(environment, "AWS_DEFAULT_REGION") or DEFAULT_REGION
+        read_region(environment, "AWS_REGION")
+        or read_region(environment, "AWS_DEFAULT_REGION")
+        or aws.region
+        or DEFAULT_REGION
     )
+    metadata_endpoint = read_endpoint_setting(environment, ENDPOINT_VARIABLE, default_scheme="http")
     return replace(
         settings,
+        aws=replace(aws, environment={**environment, ENDPOINT_VARIABLE: metadata_endpoint}),
         endpoint=service or None,
         checksums=not service or settings.checksums,
         region=region or (node_region if service else None),
         node_region=node_region,
-        metadata_endpoint=read_endpoint_setting(environment, ENDPOINT_VARIABLE, default_scheme="http") or None,
+        metadata_endpoint=metadata_endpoint or None,
     )
 
 
-def _add_aws_credentials(settings: S3Settings, environment: Mapping[str, str]) -> S3Settings:
+def _add_aws_credentials(settings: S3Settings, aws: AwsConfig) -> S3Settings:
     """Add the AWS credentials to the settings. An incomplete key pair is ignored, as in the AWS SDK for Go."""
     pair = {
-        name: read_token_setting(environment, name, expected="only the key")
+        name: read_token_setting(aws.environment, name, expected="only the key")
         for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
     }
-    key_id, key = pair.values()
-    if key_id and key:
-        token = read_token_setting(environment, "AWS_SESSION_TOKEN", expected="only the token")
-        settings = replace(
+    identity, from_environment = (
+        none_on_error(SpecError, lambda: select_identity(aws)),
+        select_environment_identity(aws),
+    )
+    if isinstance(from_environment, AwsKeys):
+        token = read_token_setting(aws.environment, "AWS_SESSION_TOKEN", expected="only the token")
+        return replace(
             settings,
-            access_key_id=key_id,
-            secret_access_key=Secret(key),
+            access_key_id=from_environment.access_key,
+            secret_access_key=Secret(from_environment.secret_key),
             session_token=Secret(token) if token else None,
         )
-        return replace(settings, profile=_select_profile(environment))
-    profile = _select_profile({**environment, "AWS_ACCESS_KEY_ID": ""})
-    has_role = profile is None and not any(environment.get(name) for name in _OTHER_IDENTITY_VARIABLES)
-    missing = next(name for name, value in pair.items() if not value) if key_id or key else None
+    missing = next(name for name, value in pair.items() if not value) if any(pair.values()) else None
     if missing is not None:
-        if profile is None and not has_role:
-            raise make_setting_error(missing, "is not set", KEY_PAIR_EXPECTATION)
         log.warning("%s is not set, so the other half of the AWS access key pair is ignored", missing)
-    return replace(settings, profile=profile, has_instance_role=has_role, missing_key_variable=missing)
+    has_profile = aws.profile_name != "default" or "profile default" in aws.sections
+    return replace(
+        settings,
+        profile=aws.profile_name if has_profile and from_environment is None else None,
+        has_instance_role=isinstance(identity, InstanceRole),
+        missing_key_variable=missing,
+    )
 
 
 def _read_aws_region(environment: Mapping[str, str], name: str) -> str:
@@ -198,15 +222,3 @@ def _read_custom_region(environment: Mapping[str, str], name: str) -> str:
     return read_pattern_setting(
         environment, name, r"[^/,]+", expected="a region name such as us-east-1, fr-par or auto"
     )
-
-
-def _select_profile(environment: Mapping[str, str]) -> str | None:
-    """Return the ~/.aws profile to use, or None if there is none, as on a node.
-
-    This is AWS_PROFILE if set, or `default` if ~/.aws/credentials exists and no other credentials are configured.
-    """
-    if named := environment.get("AWS_PROFILE"):
-        return named
-    has_other_credentials = environment.get("AWS_ACCESS_KEY_ID") or environment.get("AWS_WEB_IDENTITY_TOKEN_FILE")
-    home = environment.get("HOME")
-    return "default" if not has_other_credentials and home and Path(home, ".aws", "credentials").is_file() else None

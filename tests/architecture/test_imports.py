@@ -118,7 +118,10 @@ ALLOWED_IMPORTERS = {
 #: For stores and clouds, the modules that other code may import. All other modules of these packages are adapters.
 ADAPTER_ENTRY_POINTS = {
     "agents.stores": ("generations", "old_versions", "protocol", "url"),
-    "agents.clouds": ("protocol", "select", "volume", "aws_partitions", "keystone"),
+    "agents.clouds": (
+        *("protocol", "select", "volume", "keystone", "login"),
+        *("aws_config", "aws_credentials", "aws_identity", "aws_partitions"),
+    ),
 }
 
 #: Libraries that must not be imported until a subcommand needs them.

@@ -1,0 +1,129 @@
+"""Read the AWS variables and the files in ~/.aws as kops does.
+
+botocore's own parser is not used, for two reasons. Nodes must not pay for its import. It also rejects or misreads files
+that kops accepts, such as those with a repeated section, a comment after a value, or a quoted value.
+
+Source: aws-sdk-go-v2, config/env_config.go, config/shared_config.go and config/internal/ini.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from agents.errors import SpecError
+
+#: The error code for an invalid variable or profile. Stores use the same code for their other settings.
+INVALID_SETTING = "store-invalid-setting"
+#: Connection timeout. botocore's defaults (60 seconds, five attempts) could block a node for six minutes without any
+#: log output.
+CONNECT_SECONDS = 5
+READ_SECONDS = 15
+ATTEMPTS = 2
+
+_REGION = re.compile(r"[a-z]{2,4}(-[a-z]+)+-\d+")
+_KEY_PAIR = ("aws_access_key_id", "aws_secret_access_key")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AwsConfig:
+    """The AWS settings of a process. They include secrets."""
+
+    environment: Mapping[str, str] = field(repr=False)
+    #: The sections of both files, by names such as "profile default" and "sso-session work". A nested setting has a
+    #: dotted key, such as "s3.endpoint_url".
+    sections: Mapping[str, Mapping[str, str]] = field(repr=False)
+    #: The user's home directory, or "" for a system service.
+    home: str = ""
+
+    @property
+    def profile_name(self) -> str:
+        """The name of the selected profile, which may not exist."""
+        return self.get_variable("AWS_PROFILE", "AWS_DEFAULT_PROFILE") or "default"
+
+    @property
+    def profile(self) -> Mapping[str, str]:
+        """The settings of the selected profile."""
+        return self.sections.get(f"profile {self.profile_name}", {})
+
+    @property
+    def region(self) -> str:
+        """The user's default region, or "" if no valid one is set."""
+        region = (self.get_variable("AWS_REGION", "AWS_DEFAULT_REGION") or self.profile.get("region", "")).lower()
+        return region if _REGION.fullmatch(region) else ""
+
+    def get_variable(self, *names: str) -> str:
+        """Return the first of the variables that has a value, or ""."""
+        return next(filter(None, (self.environment.get(name, "").strip() for name in names)), "")
+
+    def find_endpoint(self, service: str) -> str:
+        """Return the URL that overrides the endpoint of a service, such as "sso_oidc", or "" if there is none."""
+        ignored = self.get_variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") or self.profile.get(
+            "ignore_configured_endpoint_urls", ""
+        )
+        if ignored.lower() == "true":
+            return ""
+        services = self.sections.get(f"services {self.profile.get('services', '')}", {})
+        return (
+            self.get_variable(f"AWS_ENDPOINT_URL_{service.upper()}", "AWS_ENDPOINT_URL")
+            or services.get(f"{service}.endpoint_url")
+            or self.profile.get("endpoint_url", "")
+        )
+
+    def find_ca_bundle(self) -> str:
+        """Return the path of the CA bundle for AWS, or "" to use the system's. Raise SpecError if it is unreadable."""
+        path = self.get_variable("AWS_CA_BUNDLE") or self.profile.get("ca_bundle", "")
+        path = os.path.expanduser(path)  # noqa: PTH111 - Path("") would be the current directory
+        if path and not (os.access(path, os.R_OK) and Path(path).is_file()):
+            raise SpecError(
+                f"cannot read {path}, which AWS_CA_BUNDLE or the AWS profile's ca_bundle names", code=INVALID_SETTING
+            )
+        return path
+
+
+def load_aws_config(environment: Mapping[str, str]) -> AwsConfig:
+    """Read the configuration that `environment` selects. As in kops, an unreadable file counts as empty.
+
+    systemd starts the agents without HOME. They then read ~/.aws only if a variable names a profile, so that files that
+    someone left in /root/.aws cannot replace the instance's role.
+    """
+    home = environment.get("HOME", "")
+    if not home and (environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE")):
+        home = os.path.expanduser("~")  # noqa: PTH111 - Path.home raises an error for a user without a home directory
+    config, credentials = (
+        _parse_ini(_read_text(environment.get(variable) or (home and f"{home}/.aws/{name}")))
+        for variable, name in (("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials"))
+    )
+    sections = {"profile default": config.pop("default"), **config} if "default" in config else config
+    for name, settings in credentials.items():
+        # Half of a key pair is never combined with the other half from the config file.
+        ignored = () if all(key in settings for key in _KEY_PAIR) else (*_KEY_PAIR, "aws_session_token")
+        sections.setdefault(f"profile {name}", {}).update({key: settings[key] for key in settings.keys() - ignored})
+    return AwsConfig(environment=environment, sections=sections, home=home)
+
+
+def _read_text(path: str) -> str:
+    try:
+        return Path(path).expanduser().read_text(encoding="utf-8-sig", errors="replace") if path else ""
+    except (OSError, RuntimeError):
+        return ""
+
+
+def _parse_ini(text: str) -> dict[str, dict[str, str]]:
+    """Return the sections of a file. Later values replace earlier ones, and lines without a meaning are skipped."""
+    sections: dict[str, dict[str, str]] = {}
+    section: dict[str, str] = {}
+    parent = ""
+    for line in text.splitlines():
+        if header := re.fullmatch(r"\s*\[([^#;]*)\]\s*([#;].*)?", line):
+            section, parent = sections.setdefault(" ".join(header[1].split()), {}), ""
+        elif setting := re.fullmatch(r"(\s*)([^\s#;=:][^=:]*)[=:](.*?)([ \t][#;].*)?", line):
+            key, value = setting[2].strip().lower(), re.sub(r"""^(["'])(.*)\1$""", r"\2", setting[3].strip())
+            if setting[1] and parent:
+                section[f"{parent}.{key}"] = value
+            else:
+                section[key], parent = value, "" if value else key
+    return sections
