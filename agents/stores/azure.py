@@ -2,7 +2,8 @@
 
 The supported credentials are an account key or SAS token (AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN), a
 federated token (AZURE_FEDERATED_TOKEN_FILE with AZURE_CLIENT_ID and AZURE_TENANT_ID) and a client secret. Without any
-of these, the machine's managed identity is used. AZURE_STORAGE_ENDPOINT overrides the public cloud's endpoint.
+of these, an Azure VM uses its managed identity, and another machine uses the account from `az login`.
+AZURE_STORAGE_ENDPOINT overrides the public cloud's endpoint.
 
 A URL normally names both the account and the container. For etcd-manager, kops puts only the container in the URL and
 the account in AZURE_STORAGE_ACCOUNT (resolveAzureBackupStore in pkg/model/components/etcdmanager/model.go). Before kops
@@ -12,11 +13,13 @@ the account in AZURE_STORAGE_ACCOUNT (resolveAzureBackupStore in pkg/model/compo
 from __future__ import annotations
 
 import base64
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.net.proxies import ProxySettings
@@ -39,7 +42,8 @@ _OPTION_BY_VARIABLE = {
     "AZURE_CLIENT_SECRET": "client_secret",
     "AZURE_FEDERATED_TOKEN_FILE": "federated_token_file",
 }
-
+#: The chassis asset tag of every Azure VM.
+_AZURE_ASSET_TAG = "7783-7084-3265-9085-8269-3286-77"
 
 #: Matches a valid Azure container name, to distinguish a container from a key prefix in a URL. A key prefix starts with
 #: a cluster name, which contains a dot and therefore never matches.
@@ -75,6 +79,8 @@ class _AzureSettings:
     #: Credentials as pairs of obstore option name and value.
     credentials: tuple[tuple[str, Secret], ...]
     proxies: ProxySettings
+    #: The directory with the login of the az program, or "" if that login is not used.
+    az_directory: str
 
 
 def open_azure(
@@ -102,6 +108,7 @@ def open_azure_location(
         endpoint=read_endpoint_setting(environment, "AZURE_STORAGE_ENDPOINT"),
         credentials=_read_credentials(environment),
         proxies=ProxySettings.from_environment(environment),
+        az_directory=_find_az_login(environment),
     )
     clients = BucketClients(
         make=partial(_make_client, settings),
@@ -130,6 +137,25 @@ def _read_credentials(environment: Mapping[str, str]) -> tuple[tuple[str, Secret
     return tuple((option, Secret(values[name])) for name, option in _OPTION_BY_VARIABLE.items() if values[name])
 
 
+def _find_az_login(environment: Mapping[str, str]) -> str:
+    """Return az's configuration directory if kops would use its login, which comes after all other credentials."""
+    home = environment.get("HOME")
+    directory = environment.get("AZURE_CONFIG_DIR") or (f"{home}/.azure" if home else "")
+    if not directory or not os.access(f"{directory}/azureProfile.json", os.R_OK):
+        return ""
+    if environment.get("AZURE_TOKEN_CREDENTIALS", "").lower() in {"dev", "azureclicredential"}:
+        return directory
+    has_secret = any(environment.get(name) for name in _OPTION_BY_VARIABLE if not name.endswith("_ID"))
+    return "" if has_secret or _is_azure_vm() else directory
+
+
+def _is_azure_vm() -> bool:
+    try:
+        return Path("/sys/class/dmi/id/chassis_asset_tag").read_text(errors="replace").strip() == _AZURE_ASSET_TAG
+    except OSError:
+        return False
+
+
 def _build_fallback_lister(
     settings: _AzureSettings, environment: Mapping[str, str], timeout: timedelta
 ) -> Callable[[str], Iterable[StoreEntry]] | None:
@@ -139,7 +165,7 @@ def _build_fallback_lister(
     """
     credentials = dict(settings.credentials)
     key = credentials.get("account_key")
-    if key is None and set(credentials) - {"client_id"}:
+    if key is None and (settings.az_directory or set(credentials) - {"client_id"}):
         return None
     url = f"{_get_service_url(settings)}/{settings.container}"
 
@@ -181,6 +207,10 @@ def _make_client(settings: _AzureSettings, timeout: timedelta, retries: int) -> 
         "retry_config": build_retry_options(retries, within=timeout),
         **{option: secret.reveal().decode() for option, secret in settings.credentials},
     }
+    if settings.az_directory:
+        from agents.stores._cli_tokens import create_az_provider
+
+        options["credential_provider"] = create_az_provider(settings.az_directory)
     if settings.endpoint:
         options["endpoint"] = settings.endpoint
     # The type check is skipped, because obstore validates the option names at run time.

@@ -1,8 +1,8 @@
 """Open stores in Google Cloud Storage. The store operations are implemented in `agents.stores.objects`.
 
-Google's application default credentials are used: the file named by GOOGLE_APPLICATION_CREDENTIALS, or the instance's
-metadata server. As in Google's libraries, STORAGE_EMULATOR_HOST overrides the endpoint, which is then accessed without
-credentials.
+Google's application default credentials are used: the file named by GOOGLE_APPLICATION_CREDENTIALS, the file from
+`gcloud auth application-default login`, or the instance's metadata server. As in Google's libraries,
+STORAGE_EMULATOR_HOST overrides the endpoint, which is then accessed without credentials.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agents.codec.documents import parse_json
 from agents.net.proxies import ProxySettings
 from agents.stores.objects import (
     BucketClients,
@@ -32,6 +34,10 @@ if TYPE_CHECKING:
 
 
 _SERVICE = "https://storage.googleapis.com"
+#: Relative to the home directory.
+_GCLOUD_CREDENTIALS = ".config/gcloud/application_default_credentials.json"
+#: The types of credentials that kops supports and obstore does not.
+_GCLOUD_ONLY_TYPES = ("impersonated_service_account", "external_account", "external_account_authorized_user")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +56,7 @@ def open_gcs(
     """Open the store at a key prefix in a bucket. Conditional writes use `x-goog-if-generation-match`."""
     settings = _GcsSettings(
         bucket=bucket,
-        credentials=environment.get("GOOGLE_APPLICATION_CREDENTIALS", "").strip(),
+        credentials=_find_credentials_file(environment),
         endpoint=read_endpoint_setting(environment, "STORAGE_EMULATOR_HOST", default_scheme="http"),
         proxies=ProxySettings.from_environment(environment),
     )
@@ -61,6 +67,20 @@ def open_gcs(
     )
     clients = BucketClients(make=partial(_make_client, settings), list_all=list_all, patience=patience)
     return ObjectStore(f"gs://{bucket}", clients, prefix=prefix, token=VersionTokenKind.GENERATION)
+
+
+def _find_credentials_file(environment: Mapping[str, str]) -> str:
+    if named := environment.get("GOOGLE_APPLICATION_CREDENTIALS", "").strip():
+        return os.path.expanduser(named)  # noqa: PTH111 - obstore requires a str
+    path = f"{environment.get('HOME')}/{_GCLOUD_CREDENTIALS}"
+    return path if environment.get("HOME") and os.access(path, os.R_OK) else ""
+
+
+def _needs_gcloud(credentials_file: str) -> bool:
+    try:
+        return parse_json(Path(credentials_file).read_bytes())["type"] in _GCLOUD_ONLY_TYPES
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
 
 
 def _list_all(
@@ -99,9 +119,12 @@ def _make_client(settings: _GcsSettings, timeout: timedelta, retries: int) -> Ob
     if settings.endpoint:
         # obstore can skip credentials only for reads, so pass a dummy token. An emulator accepts any token.
         options |= {"base_url": settings.endpoint, "bearer_token": "none"}
+    elif settings.credentials and _needs_gcloud(settings.credentials):
+        from agents.stores._cli_tokens import create_gcloud_provider
+
+        options["credential_provider"] = create_gcloud_provider(settings.credentials)
     elif settings.credentials:
-        # Use os.path instead of pathlib, because obstore requires a str.
-        options["application_credentials"] = os.path.expanduser(settings.credentials)  # noqa: PTH111
+        options["application_credentials"] = settings.credentials
     try:
         # The type check is skipped, because obstore validates the option names at run time.
         return GCSStore(settings.bucket, **options)  # type: ignore[arg-type]
