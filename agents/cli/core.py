@@ -41,6 +41,7 @@ from agents.service.logging_setup import configure_logging
 log = logging.getLogger(__name__)
 
 API_VERSION = "node-agents/v1"
+_CLUSTER_OPTIONS = frozenset({"--name", "--state"})
 #: Metavars that identify an option whose value is a time or a revision.
 _TIME_OR_REVISION_METAVARS = frozenset({"TIME", "REVISION"})
 #: Matches times and revisions that the shell splits into several arguments if they are pasted without quotes: "1 000
@@ -81,11 +82,28 @@ class Parser(argparse.ArgumentParser):
         `more` holds the extra parameters that newer versions of argparse pass.
         """
         has_subcommands = any(action.nargs in {argparse.PARSER, argparse.REMAINDER} for action in self._actions)
-        line = arg_strings if has_subcommands or "--" in arg_strings else self._move_positionals_first(arg_strings)
+        if has_subcommands:
+            line = self._move_cluster_options_behind_subcommand(arg_strings)
+        else:
+            line = arg_strings if "--" in arg_strings else self._move_positionals_first(arg_strings)
         parsed, unknown = super()._parse_known_args(line, namespace, *more)
         if unknown and not has_subcommands and not self.leaves_unknown:
             self._reject_unknown_arguments([word for word in arg_strings if word in unknown] or unknown)
         return parsed, unknown
+
+    def _move_cluster_options_behind_subcommand(self, line: Sequence[str]) -> list[str]:
+        """Pass --name and --state on to the subcommand if they precede it, because kops accepts them anywhere."""
+        kept: list[str] = []
+        moved: list[str] = []
+        remaining = list(line)
+        while remaining and remaining[0].startswith("-"):
+            argument = remaining.pop(0)
+            option, has_value, _ = argument.partition("=")
+            if option not in _CLUSTER_OPTIONS or option in self._option_string_actions:
+                kept.append(argument)
+            else:
+                moved.append(argument if has_value or not remaining else f"{option}={remaining.pop(0)}")
+        return [*kept, *remaining[:1], *moved, *remaining[1:]]
 
     def _reject_unknown_arguments(self, unknown: Sequence[str]) -> NoReturn:
         """Raise a SpecError for unrecognized arguments.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
@@ -18,7 +19,7 @@ _CONFIG_FILES = (".kops.yaml", ".kops/config")
 
 def default_state_store(environment: Mapping[str, str]) -> str:
     """Return the state store from KOPS_STATE_STORE or from kops' configuration file, or "" if neither names one."""
-    return (environment.get("KOPS_STATE_STORE") or _read_configured_state_store(environment)).rstrip("/")
+    return (environment.get("KOPS_STATE_STORE", "").strip() or _read_configured_state_store(environment)).rstrip("/")
 
 
 def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str = "", context: str = "") -> str:
@@ -27,7 +28,7 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
     `kops export kubeconfig` uses the name of the kops cluster as that name.
     """
     named = [kubeconfig] if kubeconfig else environment.get("KUBECONFIG", "").split(os.pathsep)
-    paths = [Path(path) for path in named if path] or _in_home(environment, ".kube/config")
+    paths = [Path(os.path.expanduser(path)) for path in named if path] or _in_home(environment, ".kube/config")  # noqa: PTH111
     documents = [_read_settings(path) for path in paths]
     name = context or next(filter(None, (document.get("current-context") for document in documents)), "")
     for document in documents:
@@ -39,13 +40,19 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
     return ""
 
 
+@cache
+def announce_context_cluster(cluster: str) -> None:
+    """Log, once for each process, that the user did not name the cluster."""
+    log.info("using cluster from kubectl context: %s", cluster)
+
+
 def _read_configured_state_store(environment: Mapping[str, str]) -> str:
     path = next((path for path in _in_home(environment, *_CONFIG_FILES) if os.access(path, os.F_OK)), None)
     if path is None:
         return ""
     # kops ignores the case of keys, and its documentation uses lowercase.
     settings = {str(key).upper(): value for key, value in _read_settings(path).items()}
-    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store")
+    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store").strip()
 
 
 def _in_home(environment: Mapping[str, str], *names: str) -> list[Path]:

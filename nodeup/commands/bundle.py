@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.cli.core import add_common_options, get_common_options, print_result
-from agents.codec.documents import parse_json
+from agents.codec.documents import load_yaml, parse_json
 from agents.errors import AccessError, SpecError
 from agents.exit_codes import ExitCode
 from agents.values.sizes import format_size
@@ -66,6 +66,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="URL",
         help="read a worker's configuration from this cluster directory in the state store",
     )
+    # SUPPRESS keeps the values of options that were given before the subcommand.
+    for target, default in ((parser, ""), (create, argparse.SUPPRESS)):
+        target.add_argument(
+            "--state",
+            default=default,
+            metavar="URL",
+            help="find --config-base in this state store (default: as in kops)",
+        )
+        target.add_argument("--name", default=default, metavar="CLUSTER", help="fail unless --conf is for this cluster")
     create.add_argument(
         "--registry-mirror",
         action="append",
@@ -222,18 +231,33 @@ def _build_bundle_options(arguments: argparse.Namespace) -> BundleOptions:
     from nodeup.planners.context import Profile
 
     selected = arguments.architecture or detect_architecture()
+    boot_config = read_boot_config_bytes(arguments.conf, os.environ)
     return BundleOptions(
-        boot_config=read_boot_config_bytes(arguments.conf, os.environ),
+        boot_config=boot_config,
         environment=dict(os.environ),
         profile=Profile(arguments.profile),
         architectures=ARCHITECTURES if selected == "all" else (selected,),
         with_secrets=not arguments.without_secrets,
         with_images=not arguments.without_images,
-        config_base=arguments.config_base,
+        config_base=_select_config_base(arguments, boot_config),
         mirrors=tuple(_parse_mirror_option(text) for text in arguments.registry_mirror),
         executables=_select_executables(arguments.executable, detect_architecture()),
         packages={},
     )
+
+
+def _select_config_base(arguments: argparse.Namespace, boot_config: bytes) -> str:
+    """Return --config-base, or else the directory in the state store if the node is a worker that needs one."""
+    from agents.cli.kops_defaults import default_state_store
+    from nodeup.spec.boot import decode_boot_config
+
+    boot = decode_boot_config(load_yaml(boot_config, where="boot configuration"), where="boot configuration")
+    if arguments.name not in {"", boot.cluster_name}:
+        raise SpecError(f"{arguments.conf} is for cluster {boot.cluster_name}, not {arguments.name}", code="usage")
+    if arguments.config_base or boot.config_server is None:
+        return str(arguments.config_base)
+    state = arguments.state.rstrip("/") or default_state_store(os.environ)
+    return f"{state}/{boot.cluster_name}" if state and boot.cluster_name else ""
 
 
 def _parse_mirror_option(text: str) -> tuple[str, str]:

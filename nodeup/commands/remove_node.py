@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.core import get_common_options, print_result
+from agents.cli.kops_defaults import announce_context_cluster, current_context_cluster, default_state_store
 from agents.clock import SystemClock
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
@@ -20,6 +21,8 @@ from nodeup.removal.observe import observe_removal
 from nodeup.removal.plan import Removal, describe_next_steps, describe_steps, find_refusal
 from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT
 
+#: This file exists on every control-plane node that runs this project's etcd-manager.
+_MANAGER_CONFIG = "/etc/node-agents/etcd-manager-main.yaml"
 #: A DNS subdomain (RFC 1123), as Kubernetes requires for the name of a Node.
 _NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
@@ -41,7 +44,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="MEMBER",
         help="name an etcd member that runs on the node, if it is not found automatically; can be repeated",
     )
-    parser.add_argument("--state", metavar="URL", help="use this kops state store (default: KOPS_STATE_STORE)")
+    parser.add_argument("--state", metavar="URL", help="use this kops state store (default: as in kops)")
     parser.add_argument("--name", metavar="CLUSTER", help="use this kops cluster (default: KOPS_CLUSTER_NAME)")
     add_kubeconfig_option(parser)
 
@@ -51,14 +54,21 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if not _NODE_NAME.fullmatch(arguments.node):
         raise SpecError(f"invalid node name {arguments.node!r}", code="usage", hint="list the nodes: kubectl get nodes")
     drain_timeout = parse_human_duration(arguments.drain_timeout, where="--drain-timeout")
-    state = arguments.state or os.environ.get("KOPS_STATE_STORE", "")
+    state = arguments.state or _find_default_state_store()
     cluster = arguments.name or os.environ.get("KOPS_CLUSTER_NAME", "")
+    context = current_context_cluster(
+        os.environ, kubeconfig=arguments.kubeconfig or "", context=arguments.context or ""
+    )
     with open_cluster_api(arguments) as api:
 
         def observe() -> Removal:
-            return observe_removal(api, arguments.node, cluster=cluster, state=state, members=arguments.member)
+            return observe_removal(
+                api, arguments.node, cluster=cluster, state=state, members=arguments.member, context_cluster=context
+            )
 
         removal = observe()
+        if not cluster:
+            announce_context_cluster(removal.cluster)
         plan = _build_command_plan(removal)
         if (exit_code := show_plan_or_confirm(arguments, removal.cluster, plan)) is not None:
             return exit_code
@@ -67,6 +77,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     text = f"Removed node {removal.name} from {removal.cluster}.\n{_format_list('Next:', describe_next_steps(removal))}"
     print_result(get_common_options(arguments), "NodeRemoval", {**plan.document, "changed": True}, text)
     return ExitCode.OK
+
+
+def _find_default_state_store() -> str:
+    """Return the default state store. A control-plane node uses its own managers' stores instead of ~/.kops.yaml."""
+    is_control_plane = os.access(_MANAGER_CONFIG, os.F_OK)
+    return os.environ.get("KOPS_STATE_STORE", "") if is_control_plane else default_state_store(os.environ)
 
 
 def _build_command_plan(removal: Removal) -> CommandPlan:

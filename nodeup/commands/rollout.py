@@ -40,7 +40,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         subparser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
     for subparser in (status, pause, resume, abort):
         subparser.add_argument("--cluster", metavar="CLUSTER", help="fail unless the cluster has this name")
-        add_kubeconfig_option(subparser)
+        _add_cluster_options(subparser)
 
     coordinate = _add_subcommand(subparsers, "coordinate", "drive the current rollout; started by protokube")
     coordinate.add_argument(
@@ -70,19 +70,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _add_plan_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--state",
-        default="",
-        metavar="URL",
-        help="kops' state store (default: KOPS_STATE_STORE, or the store that this control-plane node uses)",
-    )
-    add_kubeconfig_option(parser)
+    _add_cluster_options(parser)
+    parser.set_defaults(state="", name="")
     parser.add_argument(
         "--instance-group",
-        action="append",
+        action="extend",
+        type=_split_group_names,
         default=[],
         metavar="NAME",
-        help="update only this instance group; may be repeated (default: all groups)",
+        help="update only these instance groups; comma-separated or repeated (default: all groups)",
     )
     parser.add_argument("--reboot", action="store_true", help="also drain and reboot every node")
     parser.add_argument(
@@ -113,6 +109,25 @@ def _add_plan_options(parser: argparse.ArgumentParser) -> None:
         help="refuse if the state store has changed since the plan that printed this digest",
     )
     parser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
+
+
+def _add_cluster_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--state",
+        metavar="URL",
+        help="kops' state store (default: KOPS_STATE_STORE, this control-plane node's store, or ~/.kops.yaml)",
+    )
+    parser.add_argument(
+        "--name", metavar="CLUSTER", help="fail unless the kubeconfig selects this cluster (default: KOPS_CLUSTER_NAME)"
+    )
+    add_kubeconfig_option(parser)
+
+
+def _split_group_names(text: str) -> list[str]:
+    """Split a value of --instance-group. An empty one is an error, because no names would select all groups."""
+    if not (names := [name.strip() for name in text.split(",") if name.strip()]):
+        raise argparse.ArgumentTypeError("expected the name of an instance group")
+    return names
 
 
 def _add_subcommand(

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 
 from agents.cli.core import get_common_options, print_result
+from agents.cli.kops_defaults import announce_context_cluster
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError, RefusedError
 from agents.exit_codes import ExitCode
@@ -27,10 +28,12 @@ from nodeup.rollout.operator.text import join_lines
 
 def control_rollout(arguments: argparse.Namespace) -> ExitCode:
     """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
-    clock = SystemClock()
+    clock, expected = SystemClock(), get_named_cluster(arguments)
     with open_cluster_api(arguments) as api:
         stored = require_rollout(api)
-        _verify_cluster_name(arguments, stored.rollout)
+        verify_cluster_name(expected, stored.rollout)
+        if not expected:
+            announce_context_cluster(stored.rollout.cluster)
         match arguments.what:
             case "status":
                 rollout = stored.rollout
@@ -51,6 +54,16 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
             case _:
                 _follow(arguments, clock, update_rollout(api, clock, transitions.abort))
     return ExitCode.OK
+
+
+def get_named_cluster(arguments: argparse.Namespace) -> str:
+    """Return the cluster that the user named, or "". Raise RefusedError if --name and --cluster differ."""
+    name, confirmed = getattr(arguments, "name", "").strip(), arguments.cluster or ""
+    if name and confirmed and name != confirmed:
+        raise RefusedError(
+            f"--name {name} and --cluster {confirmed} are different clusters; nothing was changed", code="cluster-name"
+        )
+    return name or confirmed or os.environ.get("KOPS_CLUSTER_NAME", "").strip()
 
 
 def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
@@ -82,13 +95,13 @@ def _choose_exit_code(rollout: Rollout) -> ExitCode:
     return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE and not rollout.left_out else ExitCode.FINDING
 
 
-def _verify_cluster_name(arguments: argparse.Namespace, rollout: Rollout) -> None:
-    expected = arguments.cluster or os.environ.get("KOPS_CLUSTER_NAME")
+def verify_cluster_name(expected: str, rollout: Rollout) -> None:
+    """Raise RefusedError if the user named a cluster, and the rollout belongs to another one."""
     if expected and expected != rollout.cluster:
         raise RefusedError(
             f"the kubeconfig points to cluster {rollout.cluster!r}, not to {expected!r}; nothing was changed",
             code="cluster-name",
-            hint="check --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
+            hint="check --name, --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
         )
 
 

@@ -16,6 +16,7 @@ from datetime import timedelta
 
 from agents.cli.confirm import CommandPlan, get_confirmation_mode, show_plan_or_confirm
 from agents.cli.core import get_common_options
+from agents.cli.kops_defaults import announce_context_cluster, default_state_store
 from agents.clock import Clock, SystemClock
 from agents.codec.encode import encode
 from agents.errors import AgentError, BusyError, RefusedError, SpecError, none_on_error
@@ -26,7 +27,7 @@ from agents.kube.options import open_cluster_api
 from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
-from nodeup.commands.rollout_control import follow_to_end, print_status
+from nodeup.commands.rollout_control import follow_to_end, get_named_cluster, print_status, verify_cluster_name
 from nodeup.load import load_boot_config
 from nodeup.rollout.coordinator.node_cache import list_nodes
 from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
@@ -76,6 +77,7 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
     with open_cluster_api(arguments) as api:
         previous = read_rollout(api)
         if previous is not None and not can_be_replaced(previous.rollout):
+            verify_cluster_name(get_named_cluster(arguments), previous.rollout)
             return _show_unfinished(arguments, api, clock, previous.rollout)
         last = None if previous is None else previous.rollout
         proposal = _make_proposal(arguments, api, clock, last)
@@ -101,8 +103,10 @@ def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, 
 
 
 def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, previous: Rollout | None) -> _Proposal:
-    nodes = list_nodes(api)
-    cluster = resolve_cluster_name(arguments.cluster or os.environ.get("KOPS_CLUSTER_NAME", ""), nodes)
+    named = get_named_cluster(arguments)
+    cluster = resolve_cluster_name(named, list_nodes(api))
+    if not named:
+        announce_context_cluster(cluster)
     # Reject --yes without --cluster before any node is asked.
     get_confirmation_mode(arguments, cluster)
     environment = read_unit_environment(LocalHost(), os.environ)
@@ -183,15 +187,19 @@ def _repeat_options(arguments: argparse.Namespace) -> Iterator[str]:
 
 
 def _locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
-    """Return the URL of the cluster's directory in the state store."""
+    """Return the URL of the cluster's directory in the state store. A node's own store precedes ~/.kops.yaml."""
     if state := (option or environment.get("KOPS_STATE_STORE", "")).strip():
         return f"{state.rstrip('/')}/{cluster}"
     boot = none_on_error(AgentError, lambda: load_boot_config(read_unit_options(LocalHost()).conf, environment))
-    if boot is None or boot.cluster_name != cluster or boot.config_base.rstrip("/") in {"", _ENROLLED_CONFIG_BASE}:
-        raise SpecError(
-            "cannot find the state store", code="usage", hint="use --state URL or KOPS_STATE_STORE, as with kops"
-        )
-    return boot.config_base.rstrip("/")
+    if boot and boot.cluster_name == cluster and boot.config_base.rstrip("/") not in {"", _ENROLLED_CONFIG_BASE}:
+        return boot.config_base.rstrip("/")
+    if state := default_state_store(environment):
+        return f"{state}/{cluster}"
+    raise SpecError(
+        "cannot find the state store",
+        code="usage",
+        hint="use --state URL or KOPS_STATE_STORE, or set kops_state_store in ~/.kops.yaml, as with kops",
+    )
 
 
 def _parse_timeout(text: str, option: str, default: timedelta) -> timedelta:

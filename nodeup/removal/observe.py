@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -25,24 +27,33 @@ from nodeup.removal.members import (
     parse_member_groups,
 )
 from nodeup.removal.plan import MemberChange, Removal
-from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, HOSTS_PATH, ClusterNode, parse_node
+from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, HOSTS_PATH, parse_node
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.spec.section import Section
 
+log = logging.getLogger(__name__)
+
 NODES_PATH = "/api/v1/nodes"
+#: kops requires a fully qualified DNS name. A node's own kubeconfig calls its cluster "local".
+_KOPS_CLUSTER_NAME = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)+")
 
 
-def observe_removal(api: KubeApi, name: str, *, cluster: str, state: str, members: Collection[str]) -> Removal:
+def observe_removal(
+    api: KubeApi, name: str, *, cluster: str, state: str, members: Collection[str], context_cluster: str = ""
+) -> Removal:
     """Return what the cluster has of a node. This changes nothing.
 
-    `cluster`, `state` and `members` come from the command line and may be empty.
+    `cluster`, `state` and `members` come from the command line and may be empty. `context_cluster` is the cluster's
+    name in the kubeconfig, which matters only if no node reports a name.
     """
     document = none_on_error(NotFoundError, lambda: api.get(f"{NODES_PATH}/{name}"))
     control_plane = tuple(api.iter_objects(NODES_PATH, labels=CONTROL_PLANE_LABEL))
     others = [item for item in control_plane if item["metadata"]["name"] != name]
     stored = read_rollout(api)
+    applied = (parse_node(item, {}).applied for item in control_plane)
+    reported = next((item.cluster for item in applied if item is not None), "")
     removal = Removal(
-        cluster=_resolve_cluster_name(cluster, [parse_node(item, {}) for item in control_plane]),
+        cluster=_resolve_cluster_name(cluster, reported or _check_context_cluster(context_cluster, cluster, state)),
         name=name,
         node=None if document is None else parse_node(document, {}),
         control_plane=tuple(parse_node(item, {}) for item in others),
@@ -68,9 +79,21 @@ def list_node_requests(api: KubeApi, name: str) -> tuple[str, ...]:
     return tuple(request.name for request in list_renewal_requests(api) if request.node == name)
 
 
-def _resolve_cluster_name(given: str, control_plane: Sequence[ClusterNode]) -> str:
+def _check_context_cluster(context_cluster: str, given: str, state: str) -> str:
+    """Return the cluster's name in the kubeconfig, or "" if it may be an alias of `given`."""
+    is_kops_name = _KOPS_CLUSTER_NAME.fullmatch(context_cluster) is not None
+    if not given or context_cluster in {"", given}:
+        return context_cluster if is_kops_name else ""
+    if state and is_kops_name:
+        store = open_store(state, environment=os.environ)
+        if none_on_error(NotFoundError, lambda: store.read(f"{context_cluster}/config")) is not None:
+            return context_cluster
+    log.warning("cannot verify that cluster %s in the kubeconfig is %s: no node reports a name", context_cluster, given)
+    return ""
+
+
+def _resolve_cluster_name(given: str, reported: str) -> str:
     """Return the cluster's name, and check that the kubeconfig and the state store select the same cluster."""
-    reported = next((node.applied.cluster for node in control_plane if node.applied is not None), "")
     if given and reported and given != reported:
         raise RefusedError(
             f"the kubeconfig selects cluster {reported}, but --name or KOPS_CLUSTER_NAME selects {given}",

@@ -8,8 +8,8 @@
 However they are selected, a node's own store and its secondary store are accessed with the credentials in that file,
 unless the process's environment provides credentials.
 
-As in kops, KOPS_STATE_STORE and KOPS_CLUSTER_NAME are the defaults for --state and --name. The keys for encrypted
-backups come from --key-file, ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE or the node's configuration.
+`_kops_selection` has the defaults for --state and --name. The keys for encrypted backups come from --key-file,
+ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE or the node's configuration.
 
 Subcommands that act on the node itself (`resolve_node_target`) always use the node's cluster, and reject options and
 variables that select a different cluster.
@@ -28,7 +28,12 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, none_on_error
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
-from agents.stores.url import open_store
+from etcdmanager.commands.common._kops_selection import (
+    KopsCluster,
+    default_store_url,
+    find_backup_store_in_state,
+    select_kops_cluster,
+)
 from etcdmanager.config.spec import (
     KOPS_CLUSTERS,
     ManagerConfig,
@@ -136,8 +141,12 @@ class Target:
 def add_target_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that select a cluster. Every subcommand that works on a cluster has all of them."""
     group = parser.add_argument_group("cluster selection")
-    group.add_argument("--state", metavar="URL", help="use this kops state store (default: KOPS_STATE_STORE)")
-    group.add_argument("--name", metavar="CLUSTER", help="use this kops cluster (default: KOPS_CLUSTER_NAME)")
+    group.add_argument(
+        "--state", metavar="URL", help="use this kops state store (default: KOPS_STATE_STORE, or ~/.kops.yaml)"
+    )
+    group.add_argument(
+        "--name", metavar="CLUSTER", help="use this kops cluster (default: KOPS_CLUSTER_NAME, or kubectl's context)"
+    )
     group.add_argument(
         "--backup-store", metavar="URL", help="use this backup store directly, instead of --state and --name"
     )
@@ -185,18 +194,13 @@ def resolve_target(
     cluster, cluster_source = _read_option_or_variable(arguments, "name", "KOPS_CLUSTER_NAME", variables)
     kops_name = _to_kops_name(etcd) if url else lookup_kops_etcd_cluster(etcd).kops_name
     key_file = get_option(arguments, "key_file") or variables.get(_KEY_FILE_VARIABLE, "")
-    in_state_store = not url and selects_state_store(arguments, environment=variables)
+    in_state_store = None if url else _select_in_state_store(arguments, variables)
     config_path = get_option(arguments, "config")
     local_flags, local_variables = _read_local_settings(kops_name, config_path, needed=not url and not in_state_store)
     if config_path and not url and not in_state_store:
         kops_name = _etcd_name_from_config(kops_name, local_flags.get("cluster-name", ""), config_path)
     if in_state_store:
-        url = _find_backup_store_in_state(
-            _read_option_or_variable(arguments, "state", "KOPS_STATE_STORE", variables)[0],
-            cluster,
-            kops_name,
-            variables,
-        )
+        cluster, url = in_state_store.name, in_state_store.find_backup_store(kops_name, variables)
     elif not url:
         url = local_flags.get("backup-store", "")
         local_cluster = infer_kops_cluster(url, local_flags.get("dns-suffix", ""))
@@ -228,12 +232,18 @@ def resolve_target(
         etcd=kops_name,
         store=store,
         kops_cluster=cluster or kops_cluster_from_url(url),
+        kops_config_base=in_state_store.config_base if in_state_store else _config_base_from_url(url),
         key_file=key_file or local_flags.get("backup-encryption-key-file", ""),
         wake_socket=wake_socket_path(manager_unit_name(configured or kops_name), local_flags.get("status-file", ""))
         if is_local
         else "",
         config_path=config_path,
     )
+
+
+def _config_base_from_url(url: str) -> str:
+    """Return the cluster's directory if the backup store is at kops' default location below it, and otherwise ""."""
+    return url.rpartition("/backups/etcd/")[0] if kops_cluster_from_url(url) else ""
 
 
 def _etcd_name_from_config(etcd: str, cluster_name: str, path: str) -> str:
@@ -271,9 +281,9 @@ def _read_reported_cluster_name(store: Store, typed: str) -> str:
 def _require_unambiguous_state(state: str, url: str, etcd: str, variables: Mapping[str, str]) -> None:
     """Raise SpecError if --state was given without --name, and this node's cluster is not in that state store."""
     local_cluster = kops_cluster_from_url(url)
-    if not state or not local_cluster or _is_same_url(_default_store_url(state, local_cluster, etcd), url):
+    if not state or not local_cluster or _is_same_url(default_store_url(state, local_cluster, etcd), url):
         return
-    if not _is_same_url(_find_backup_store_in_state(state, local_cluster, etcd, variables), url):
+    if not _is_same_url(find_backup_store_in_state(state, local_cluster, etcd, variables), url):
         raise SpecError(
             (
                 f"no cluster name given for --state {state}, and this node's cluster {local_cluster} uses a different "
@@ -301,16 +311,26 @@ def open_store_with_node_credentials(url: str, etcd: str, *, config_path: str = 
 
 
 def selects_state_store(arguments: argparse.Namespace, *, environment: Mapping[str, str] | None = None) -> bool:
-    """Return whether the command line and environment select a cluster in a kops state store.
+    """Return whether the options or their defaults select a cluster in a kops state store."""
+    return _select_in_state_store(arguments, os.environ if environment is None else environment) is not None
 
-    Environment variables do not override a manager that was selected with --config.
+
+def _select_in_state_store(arguments: argparse.Namespace, variables: Mapping[str, str]) -> KopsCluster | None:
+    """Return the selected cluster in a state store, or None.
+
+    Variables do not override a manager that was selected with --config. The files in the user's home directory override
+    no manager at all, so that a stray kubeconfig cannot redirect a command on a control-plane node.
     """
-    if get_option(arguments, "config") and not get_option(arguments, "state"):
-        return False
-    variables = os.environ if environment is None else environment
-    return all(
-        _read_option_or_variable(arguments, *names, variables)[0]
-        for names in (("state", "KOPS_STATE_STORE"), ("name", "KOPS_CLUSTER_NAME"))
+    state, name, config = (get_option(arguments, option) for option in ("state", "name", "config"))
+    if config and not state:
+        return None
+    return select_kops_cluster(
+        state,
+        name,
+        variables,
+        reads_user_files=not (config or get_option(arguments, "backup_store") or list_local_etcd_clusters()),
+        kubeconfig=get_option(arguments, "kubeconfig"),
+        context=get_option(arguments, "context"),
     )
 
 
@@ -412,6 +432,7 @@ def resolve_node_target(
         # here.
         store=open_backup_store(url, environment=config.environment),
         kops_cluster=local_cluster,
+        kops_config_base=_config_base_from_url(url),
         key_file=get_option(arguments, "key_file") or config.backup_encryption_key_file,
         config_path=get_option(arguments, "config"),
     )
@@ -441,11 +462,11 @@ def _require_local_cluster(
     if cluster and cluster == local_cluster and not kops_cluster_from_url(url):
         return  # On bare metal, backups are in a local directory regardless of the spec in the state store.
     cluster, kops_name = cluster or kops_cluster_from_url(url), lookup_kops_etcd_cluster(etcd).kops_name
-    if not state or not cluster or _is_same_url(_default_store_url(state, cluster, kops_name), url):
+    if not state or not cluster or _is_same_url(default_store_url(state, cluster, kops_name), url):
         return
     if local_cluster not in {"", cluster}:
         raise _other_cluster_error(f"{state_source} {cluster_source}", url, local_cluster)
-    selected_url = _find_backup_store_in_state(state, cluster, kops_name, variables)
+    selected_url = find_backup_store_in_state(state, cluster, kops_name, variables)
     if not _is_same_url(selected_url, url):
         raise _other_cluster_error(
             f"{state_source} {cluster_source}".rstrip() + f" ({selected_url})", url, local_cluster
@@ -491,29 +512,6 @@ def get_option(arguments: argparse.Namespace, name: str) -> str:
 def cluster_name_from_url(url: str) -> str:
     """Return the kops cluster name in a backup store's URL, or else the URL's last component as a substitute."""
     return kops_cluster_from_url(url) or url.rstrip("/").rsplit("/", 1)[-1] or url
-
-
-def _find_backup_store_in_state(state: str, cluster: str, etcd: str, environment: Mapping[str, str]) -> str:
-    """Return the backup store URL from the cluster's completed spec, or kops' default location."""
-    default = _default_store_url(state, cluster, etcd)
-    try:
-        content = open_store(state, environment=environment).read(f"{cluster}/cluster-completed.spec")
-    except NotFoundError:
-        return default
-    from agents.codec.documents import as_list, as_mapping, load_yaml
-
-    where = f"{state}/{cluster}/cluster-completed.spec"
-    spec = as_mapping(as_mapping(load_yaml(content, where=where), where=where).get("spec", {}), where=where)
-    for item in as_list(spec.get("etcdClusters", []), where=where):
-        row = as_mapping(item, where=where)
-        backups = row.get("backups")
-        if row.get("name") == etcd and isinstance(backups, dict) and backups.get("backupStore"):
-            return str(backups["backupStore"])
-    return default
-
-
-def _default_store_url(state: str, cluster: str, etcd: str) -> str:
-    return f"{state.rstrip('/')}/{cluster}/backups/etcd/{etcd}"
 
 
 def _read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[str, str], Mapping[str, str]]:

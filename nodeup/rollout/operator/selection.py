@@ -53,13 +53,13 @@ def resolve_cluster_name(given: str, nodes: Sequence[ClusterNode]) -> str:
         raise RefusedError(
             f"the kubeconfig points to cluster {reported[0]!r}, not to {given!r}; nothing was changed",
             code="cluster-name",
-            hint="check --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
+            hint="check --name, --cluster or KOPS_CLUSTER_NAME, and select the cluster with --kubeconfig or --context",
         )
     if not given and len(reported) != 1:
         raise SpecError(
             f"cannot determine the cluster's name: its nodes report {' and '.join(map(repr, reported)) or 'none'}",
             code="usage",
-            hint="use --cluster NAME or KOPS_CLUSTER_NAME",
+            hint="use --name CLUSTER or KOPS_CLUSTER_NAME",
         )
     name = given or reported[0]
     if not _CLUSTER_NAME.fullmatch(name):
