@@ -38,6 +38,8 @@ _VERBOSE_LEVEL = 8
 _BOOLEAN_VALUES = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 #: This nodeup's global options, which may precede a subcommand (see agents.cli.core.add_common_options).
 _GLOBAL_OPTIONS = frozenset({"--json", "-v", "--verbose", "-q", "--quiet", "--no-color", "--log-json"})
+#: As in kops, these options and their values can precede the subcommand.
+_CLUSTER_OPTIONS = frozenset({"--name", "--state"})
 
 
 def is_upstream_syntax(argv: Sequence[str], verbs: Sequence[str]) -> bool:
@@ -54,8 +56,13 @@ def is_upstream_syntax(argv: Sequence[str], verbs: Sequence[str]) -> bool:
 
 
 def _has_subcommand(argv: Sequence[str], verbs: Sequence[str]) -> bool:
-    first = next((arg for arg in argv if arg not in _GLOBAL_OPTIONS), "")
-    return first in verbs
+    words = iter(argv)
+    for word in words:
+        if word in _CLUSTER_OPTIONS:
+            next(words, "")
+        elif word not in _GLOBAL_OPTIONS and word.partition("=")[0] not in _CLUSTER_OPTIONS:
+            return word in verbs
+    return False
 
 
 def translate_upstream_args(argv: Sequence[str]) -> list[str]:
