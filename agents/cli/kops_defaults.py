@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 from collections.abc import Mapping
-from functools import cache
 from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
@@ -15,6 +15,8 @@ log = logging.getLogger(__name__)
 
 #: Relative to the home directory. kops reads only the first one that exists.
 _CONFIG_FILES = (".kops.yaml", ".kops/config")
+_announced: set[str] = set()
+_announced_lock = threading.Lock()
 
 
 def default_state_store(environment: Mapping[str, str]) -> str:
@@ -40,10 +42,12 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
     return ""
 
 
-@cache
 def announce_context_cluster(cluster: str) -> None:
     """Log, once for each process, that the user did not name the cluster."""
-    log.info("using cluster from kubectl context: %s", cluster)
+    with _announced_lock:
+        if cluster not in _announced:
+            _announced.add(cluster)
+            log.info("using cluster from kubectl context: %s", cluster)
 
 
 def _read_configured_state_store(environment: Mapping[str, str]) -> str:
