@@ -10,7 +10,13 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import select
+import socket
+import socketserver
 import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -32,14 +38,36 @@ def sso_token(name: str, expires: str = FUTURE, **fields: str) -> dict[str, str]
     return {path: json.dumps(token | fields)}
 
 
-def create_tls_context(directory: Path) -> ssl.SSLContext:
-    """Return a context for a server on loopback, and write its private CA to ca.pem in `directory`."""
-    pair = leaf("server", ("127.0.0.1",), CertificateUsage.SERVER, get_test_ca())
+def create_tls_context(directory: Path, name: str = "127.0.0.1") -> ssl.SSLContext:
+    """Return a context for a server with this name, and write its private CA to ca.pem in `directory`."""
+    pair = leaf("server", (name,), CertificateUsage.SERVER, get_test_ca())
     (directory / "ca.pem").write_bytes(get_test_ca().certificate_pem)
     (directory / "server.pem").write_bytes(pair.certificate_pem + pair.key.reveal())
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(directory / "server.pem")
     return context
+
+
+@contextmanager
+def redirecting_proxy(url: str) -> Iterator[str]:
+    """Yield the URL of a proxy that connects every tunnel to the loopback server at `url`, whatever host is named."""
+
+    class Tunnel(socketserver.StreamRequestHandler):
+        def handle(self) -> None:
+            while self.rfile.readline().strip():
+                pass
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as server, suppress(OSError):
+                peers = {server: self.connection, self.connection: server}
+                while data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16):
+                    peers[source].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.02,), daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{proxy.server_address[1]}"
+        finally:
+            proxy.shutdown()
 
 
 @dataclass

@@ -19,7 +19,7 @@ from agents.errors import AccessError, AgentError
 from agents.stores.s3 import open_bucket
 from agents.stores.s3_settings import S3Settings
 from agents.stores.url import open_store
-from tests.fakes.aws_login import FUTURE, PAST, START_URL, AwsLogin, create_tls_context, sso_token
+from tests.fakes.aws_login import FUTURE, PAST, START_URL, AwsLogin, create_tls_context, redirecting_proxy, sso_token
 from tests.support.http import HttpServer, http_server
 
 CONFIG, CREDENTIALS, ROLE = ".aws/config", ".aws/credentials", "arn:aws:iam::111122223333:role"
@@ -78,7 +78,7 @@ IDENTITIES: dict[str, tuple[dict[str, str], dict[str, str], str]] = {
     "both default sections": ({CONFIG: f"[profile default]\n{keys('LONG')}[default]\n{keys('SHORT')}"}, {}, "LONG"),
     "repeated section": ({CREDENTIALS: f"[default]\n{keys('FIRST')}[default]\n{keys('LAST')}"}, {}, "LAST"),
     "untidy file": (
-        {CONFIG: f"junk\r\n[ profile  prod ] # c\r\nregion = us-east-1\r\n  {keys(repr('TIDY') + ' ; old')}"},
+        {CONFIG: "junk\r\n[ profile  prod ] # c\r\naws_access_key_id='TIDY' ; old\r\n  AWS_SECRET_ACCESS_KEY: s\r\n"},
         PROD,
         "TIDY",
     ),
@@ -237,12 +237,23 @@ def test_unusable_login_gives_one_line_and_no_other_identity(
 @pytest.mark.slow
 @pytest.mark.skipif(not os.environ.get("KOPS"), reason="set KOPS to the path of a kops binary")
 @pytest.mark.parametrize("case", [*IDENTITIES, *FAILURES])
-def test_real_kops_uses_the_expected_identity(set_up: SetUp, aws: AwsLogin, case: str) -> None:
+def test_real_kops_uses_the_expected_identity(set_up: SetUp, aws: AwsLogin, tmp_path: Path, case: str) -> None:
     files, variables, expected = (IDENTITIES | FAILURES)[case]
-    environment = set_up(files, variables) | {"AWS_REGION": "us-east-1", "AWS_MAX_ATTEMPTS": "1"}
+    # kops rejects a custom endpoint for AWS S3, so a proxy redirects its requests.
+    endpoints = {f"AWS_ENDPOINT_URL_{service}": "URL" for service in ("STS", "SSO", "SSO_OIDC")}
+    settings = {"AWS_ENDPOINT_URL": "", "AWS_REGION": "us-east-1", "AWS_MAX_ATTEMPTS": "1", "SSL_CERT_FILE": "~/ca.pem"}
+    environment = set_up(files, variables | endpoints | settings)
+    tls = create_tls_context(tmp_path, "state.s3.dualstack.us-east-1.amazonaws.com")
 
-    command = [os.environ["KOPS"], "get", "clusters", "--state", "s3://state"]
-    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    with http_server(aws.answer, tls=tls) as s3, redirecting_proxy(s3.url) as proxy:
+        result = subprocess.run(
+            [os.environ["KOPS"], "get", "clusters", "--state", "s3://state"],
+            env=environment | {"HTTPS_PROXY": proxy, "NO_PROXY": "127.0.0.1"},
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
 
     assert set(aws.used) == ({expected} if case in IDENTITIES else set()), result.stderr
 

@@ -11,9 +11,8 @@ import pytest
 
 from agents.clouds.login import RenewedCredential
 from agents.errors import AccessError
-from agents.stores.obstore_errors import convert_obstore_error
 from agents.stores.url import open_store
-from tests.fakes.aws_login import create_tls_context
+from tests.fakes.aws_login import create_tls_context, redirecting_proxy
 from tests.support.http import FakeResponse, http_server
 
 OBJECT = FakeResponse(body=b"a", headers={"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"})
@@ -89,10 +88,19 @@ def test_google_credentials_that_obstore_lacks_are_passed_to_gcloud(
     assert server.requests[0].headers["authorization"] == "Bearer token"
 
 
-def test_expired_google_login_names_the_gcloud_command() -> None:
-    response = '{"error": "invalid_grant", "error_description": "reauth related error (invalid_rapt)"}'
-    error = convert_obstore_error(
-        OSError(f"Server returned non-2xx status code: 400 Bad Request: {response}"), "gs://b"
-    )
+def test_expired_google_login_names_the_gcloud_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / ".config/gcloud/application_default_credentials.json"
+    path.parent.mkdir(parents=True)
+    path.write_text('{"type": "authorized_user", "client_id": "i", "client_secret": "s", "refresh_token": "r"}')
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    body = b'{"error": "invalid_grant", "error_description": "reauth related error (invalid_rapt)"}'
+    tls = create_tls_context(tmp_path, "accounts.google.com")
 
-    assert str(error).endswith("run: gcloud auth application-default login")
+    with (
+        http_server(lambda _: FakeResponse(status=400, body=body), tls=tls) as server,
+        redirecting_proxy(server.url) as proxy,
+        pytest.raises(AccessError, match=r"^the Google Cloud login has expired; run: gcloud auth application-default"),
+    ):
+        open_store("gs://state", environment={"HOME": str(tmp_path), "HTTPS_PROXY": proxy}).read("a")
+
+    assert len(server.requests) == 1
