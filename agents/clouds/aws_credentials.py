@@ -5,7 +5,6 @@ Configured keys and the instance's role, which nodes use, do not load botocore.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shlex
 from collections.abc import Mapping
@@ -16,7 +15,6 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from agents.clouds.aws import ENDPOINT, ENDPOINT_VARIABLE, AwsMetadata
 from agents.clouds.aws_config import AwsConfig
 from agents.clouds.aws_identity import AwsIdentity, AwsKeys, ConsoleLogin, CredentialProcess, InstanceRole, Role
 from agents.clouds.login import RenewedCredential, make_login_error, run_credential_program
@@ -50,10 +48,12 @@ def require_metadata_service(config: AwsConfig) -> None:
 
     System services are not checked, because they wait for the metadata service.
     """
-    import socket
-
     if not config.home:
         return
+    import socket
+
+    from agents.clouds.aws import ENDPOINT, ENDPOINT_VARIABLE
+
     if config.get_variable("AWS_EC2_METADATA_DISABLED").lower() != "true":
         endpoint = config.get_variable(ENDPOINT_VARIABLE) or ENDPOINT
         with suppress(OSError, ValueError):
@@ -80,6 +80,8 @@ def _fetch(identity: Role | CredentialProcess | ConsoleLogin, config: AwsConfig)
 
 
 def _fetch_instance_keys(config: AwsConfig) -> AwsKeys:
+    from agents.clouds.aws import AwsMetadata
+
     require_metadata_service(config)
     metadata = AwsMetadata(config.environment)
     role = metadata.get("iam/security-credentials/")
@@ -114,6 +116,8 @@ def _parse_process_output(output: str, program: str) -> AwsKeys:
 
 def _read_login_cache(login: ConsoleLogin, config: AwsConfig) -> AwsKeys | None:
     """Return the keys that `aws login` has saved, or None if they are missing or due for renewal."""
+    import hashlib  # Lazy import: it loads OpenSSL, which a node's store does not need.
+
     directory = config.get_variable("AWS_LOGIN_CACHE_DIRECTORY") or f"{config.home}/.aws/login/cache"
     path = Path(directory, f"{hashlib.sha256(login.session.encode()).hexdigest()}.json")
     try:
