@@ -43,7 +43,10 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
 
 
 def announce_context_cluster(cluster: str) -> None:
-    """Log, once for each process, that the user did not name the cluster."""
+    """Log, once for each process, that the user did not name the cluster.
+
+    Commands skip this with --json, so that an error on stderr remains one JSON document.
+    """
     with _announced_lock:
         if cluster not in _announced:
             _announced.add(cluster)

@@ -67,7 +67,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             )
 
         removal = observe()
-        if not cluster:
+        if not cluster and not get_common_options(arguments).json:
             announce_context_cluster(removal.cluster)
         plan = _build_command_plan(removal)
         if (exit_code := show_plan_or_confirm(arguments, removal.cluster, plan)) is not None:

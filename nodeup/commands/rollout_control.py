@@ -32,7 +32,7 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
     with open_cluster_api(arguments) as api:
         stored = require_rollout(api)
         verify_cluster_name(expected, stored.rollout)
-        if not expected:
+        if not expected and not get_common_options(arguments).json:
             announce_context_cluster(stored.rollout.cluster)
         match arguments.what:
             case "status":

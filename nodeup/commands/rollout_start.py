@@ -105,7 +105,7 @@ def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, 
 def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, previous: Rollout | None) -> _Proposal:
     named = get_named_cluster(arguments)
     cluster = resolve_cluster_name(named, list_nodes(api))
-    if not named:
+    if not named and not get_common_options(arguments).json:
         announce_context_cluster(cluster)
     # Reject --yes without --cluster before any node is asked.
     get_confirmation_mode(arguments, cluster)

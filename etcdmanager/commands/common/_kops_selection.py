@@ -30,7 +30,7 @@ class KopsCluster:
         """The cluster's directory in the state store."""
         return f"{self.state.rstrip('/')}/{self.name}"
 
-    def find_backup_store(self, etcd: str, environment: Mapping[str, str]) -> str:
+    def find_backup_store(self, etcd: str, environment: Mapping[str, str], *, is_silent: bool) -> str:
         """Return the URL of an etcd cluster's backup store. Raise SpecError if the context is not a kops cluster's."""
         if self.is_from_context:
             from agents.cli.kops_defaults import announce_context_cluster
@@ -41,7 +41,8 @@ class KopsCluster:
                     code="usage",
                     hint="pass --name CLUSTER, or set KOPS_CLUSTER_NAME",
                 )
-            announce_context_cluster(self.name)
+            if not is_silent:
+                announce_context_cluster(self.name)
         return find_backup_store_in_state(self.state, self.name, etcd, environment)
 
 

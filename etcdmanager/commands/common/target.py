@@ -200,7 +200,10 @@ def resolve_target(
     if config_path and not url and not in_state_store:
         kops_name = _etcd_name_from_config(kops_name, local_flags.get("cluster-name", ""), config_path)
     if in_state_store:
-        cluster, url = in_state_store.name, in_state_store.find_backup_store(kops_name, variables)
+        cluster, url = (
+            in_state_store.name,
+            in_state_store.find_backup_store(kops_name, variables, is_silent=bool(get_option(arguments, "json"))),
+        )
     elif not url:
         url = local_flags.get("backup-store", "")
         local_cluster = infer_kops_cluster(url, local_flags.get("dns-suffix", ""))
