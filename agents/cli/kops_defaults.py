@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -14,11 +15,13 @@ log = logging.getLogger(__name__)
 
 #: Relative to the home directory. kops reads only the first one that exists.
 _CONFIG_FILES = (".kops.yaml", ".kops/config")
+_announced: set[str] = set()
+_announced_lock = threading.Lock()
 
 
 def default_state_store(environment: Mapping[str, str]) -> str:
     """Return the state store from KOPS_STATE_STORE or from kops' configuration file, or "" if neither names one."""
-    return (environment.get("KOPS_STATE_STORE") or _read_configured_state_store(environment)).rstrip("/")
+    return (environment.get("KOPS_STATE_STORE", "").strip() or _read_configured_state_store(environment)).rstrip("/")
 
 
 def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str = "", context: str = "") -> str:
@@ -27,7 +30,7 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
     `kops export kubeconfig` uses the name of the kops cluster as that name.
     """
     named = [kubeconfig] if kubeconfig else environment.get("KUBECONFIG", "").split(os.pathsep)
-    paths = [Path(path) for path in named if path] or _in_home(environment, ".kube/config")
+    paths = [Path(os.path.expanduser(path)) for path in named if path] or _in_home(environment, ".kube/config")  # noqa: PTH111
     documents = [_read_settings(path) for path in paths]
     name = context or next(filter(None, (document.get("current-context") for document in documents)), "")
     for document in documents:
@@ -39,13 +42,24 @@ def current_context_cluster(environment: Mapping[str, str], *, kubeconfig: str =
     return ""
 
 
+def announce_context_cluster(cluster: str) -> None:
+    """Log, once for each process, that the user did not name the cluster.
+
+    Commands skip this with --json, so that an error on stderr remains one JSON document.
+    """
+    with _announced_lock:
+        if cluster not in _announced:
+            _announced.add(cluster)
+            log.info("using cluster from kubectl context: %s", cluster)
+
+
 def _read_configured_state_store(environment: Mapping[str, str]) -> str:
     path = next((path for path in _in_home(environment, *_CONFIG_FILES) if os.access(path, os.F_OK)), None)
     if path is None:
         return ""
     # kops ignores the case of keys, and its documentation uses lowercase.
     settings = {str(key).upper(): value for key, value in _read_settings(path).items()}
-    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store")
+    return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store").strip()
 
 
 def _in_home(environment: Mapping[str, str], *names: str) -> list[Path]:
