@@ -68,6 +68,8 @@ class Target:
     store: Store
     #: The kops cluster name, or "" if neither the command line nor the store's URL contains it.
     kops_cluster: str = ""
+    #: The cluster's directory in the kops state store, or "" if it is unknown.
+    kops_config_base: str = ""
     #: The file with the keys for encrypted backups, or "" if none was specified.
     key_file: str = ""
     #: The socket on which this node's manager is notified of new requests, or "" if this machine has no manager for the
