@@ -13,6 +13,7 @@ import tempfile
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
+from typing import IO
 
 from agents.errors import AgentError, TransientError
 from agents.host.command import run_command
@@ -59,8 +60,14 @@ def _run_ctr(*arguments: str) -> None:
 
 
 def _copy_to_memory(source: Path) -> Path:
-    with source.open("rb") as original:
-        descriptor = os.memfd_create(source.name)
-        with os.fdopen(descriptor, "wb", closefd=False) as copy:
-            shutil.copyfileobj(original, copy)
+    with source.open("rb") as original, _open_unnamed_file(source.name) as copy:
+        shutil.copyfileobj(original, copy)
+        os.fchmod(copy.fileno(), 0o700)
+        # Linux does not execute a file that is open for writing.
+        descriptor = os.open(f"/proc/self/fd/{copy.fileno()}", os.O_RDONLY)
     return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+
+
+def _open_unnamed_file(name: str) -> IO[bytes]:
+    # conda's Python has no memfd_create.
+    return os.fdopen(os.memfd_create(name), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile()

@@ -298,7 +298,7 @@ def _flush_database(database: Path) -> None:
     write error only once, so the tool may never see it.
     """
     with translate_os_errors("write", str(database)), database.open("rb") as file:
-        os.fdatasync(file.fileno())
+        getattr(os, "fdatasync", os.fsync)(file.fileno())  # macOS has no fdatasync.
 
 
 async def _check_and_hash_database(tool: RestoreTool, database: Path, report: ProgressCallback) -> int:

@@ -84,7 +84,8 @@ def free_blocks(file: IO[bytes], length: int) -> bool:
     """Free the disk blocks of the first `length` bytes of a file. Return False if the file system cannot do so."""
     import ctypes
 
-    fallocate = ctypes.CDLL(None).fallocate
+    if (fallocate := getattr(ctypes.CDLL(None), "fallocate", None)) is None:  # Only Linux has this call.
+        return False
     return bool(fallocate(file.fileno(), _PUNCH_HOLE, ctypes.c_int64(0), ctypes.c_int64(length)) == 0)
 
 

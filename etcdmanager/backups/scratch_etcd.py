@@ -4,14 +4,15 @@
                         ├──▶ scratch directory ──▶ etcd ──▶ a client, for verification, a drill, a replay or a backup
     a data dir ──copied─┘
 
-If this process is killed, the kernel terminates the etcd. Its files are deleted when the next scratch directory is
-created in the same parent.
+If this process is killed, Linux terminates the etcd. Its files are deleted when the next scratch directory is created
+in the same parent.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
@@ -223,11 +224,18 @@ def raise_oom_score(pid: int) -> None:
 
 @contextmanager
 def _short_path(directory: Path) -> Iterator[str]:
-    """Yield a short path to `directory` that is valid only in this process.
+    """Yield a short path to `directory` for use in this process.
 
-    A unix socket path is limited to 107 bytes, and the data directory's path may be longer. Unlike a symlink or a
-    second directory, this leaves nothing behind if the process is killed.
+    A unix socket path is limited to 107 bytes on Linux and 103 on macOS, and the data directory's path may be longer.
+    A path in /proc is preferred to a symlink, because it leaves nothing behind if the process is killed.
     """
+    if not (hasattr(os, "O_PATH") and Path("/proc/self/fd").is_dir()):
+        # TMPDIR may itself be too long.
+        with tempfile.TemporaryDirectory(prefix="etcd-manager-", dir="/tmp") as parent:
+            link = Path(parent, "etcd")
+            link.symlink_to(directory.absolute())
+            yield str(link)
+        return
     descriptor = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{descriptor}"

@@ -70,9 +70,22 @@ async def watch_process_activity(pid: int, on_activity: Callable[[], None]) -> A
 
 def _read_usage(pid: int) -> tuple[float, int]:
     """Return a process's CPU seconds, and a counter that grows when it reads from disk. Source: proc(5)."""
+    if not Path("/proc/self").exists():
+        return _read_cpu_seconds(pid), 0
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     reads, ticks = int(fields[9]), int(fields[11]) + int(fields[12])
     # Readahead causes no major faults, but not every kernel has I/O accounting.
     with suppress(OSError):
         reads += int(Path(f"/proc/{pid}/io").read_text().partition("read_bytes:")[2].split()[0])
     return ticks / os.sysconf("SC_CLK_TCK"), reads
+
+
+def _read_cpu_seconds(pid: int) -> float:
+    """Return a process's CPU seconds on a system without /proc, such as macOS. Raise OSError if they are unknown."""
+    import psutil
+
+    try:
+        times = psutil.Process(pid).cpu_times()
+    except psutil.Error as error:
+        raise ProcessLookupError(pid) from error
+    return times.user + times.system

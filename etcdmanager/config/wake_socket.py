@@ -9,7 +9,7 @@ next reconcile pass.
 from __future__ import annotations
 
 from contextlib import suppress
-from socket import AF_UNIX, SOCK_DGRAM, SOCK_NONBLOCK, socket
+from socket import AF_UNIX, SOCK_DGRAM, socket
 
 
 def wake_socket_path(agent: str, status_file: str) -> str:
@@ -19,5 +19,6 @@ def wake_socket_path(agent: str, status_file: str) -> str:
 
 def send_wakeup(path: str) -> None:
     """Send a wake-up datagram to a manager's socket. Errors, such as no listener or no permission, are ignored."""
-    with suppress(OSError), socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK) as sender:
+    with suppress(OSError), socket(AF_UNIX, SOCK_DGRAM) as sender:
+        sender.setblocking(False)
         sender.sendto(b"look", path)

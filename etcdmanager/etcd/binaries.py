@@ -22,7 +22,9 @@ from etcdmanager.etcd.features import satisfies_version
 
 #: Maps machine architectures to the GOARCH names used in etcd's release archives.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-_RELEASE_SUFFIX = f"-linux-{_ARCHITECTURES.get(os.uname().machine, os.uname().machine)}"
+#: This machine's operating system and architecture as Go names them, such as "linux-amd64" or "darwin-arm64".
+PLATFORM = f"{os.uname().sysname.lower()}-{_ARCHITECTURES.get(os.uname().machine, os.uname().machine)}"
+_RELEASE_SUFFIX = f"-{PLATFORM}"
 _UPSTREAM_BASE_DIRS = ("/opt", "/tmp")  # noqa: S108 - upstream etcd-manager searches these directories
 #: Directory templates that upstream etcd-manager searches for a given version. The `usr/local/bin` variant is the
 #: location of etcd in the image that kops mounts. The variant with an architecture suffix is the directory that a

@@ -13,8 +13,8 @@ import pwd
 
 from agents.host.protocol import FileKind, FileStat, Host
 
-#: World-writable directories, in which any user can create files.
-_WORLD_WRITABLE_DIRECTORIES = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - these are the directories to distrust
+#: World-writable directories, in which any user can create files. On macOS, the first two are links to the last two.
+_WORLD_WRITABLE_DIRECTORIES = ("/tmp", "/var/tmp", "/dev/shm", "/private/tmp", "/private/var/tmp")  # noqa: S108
 _ROOT = "root"
 _WRITABLE_BY_OTHERS, _STICKY = 0o022, 0o1000
 #: Maximum number of symlinks to follow in one path, the same limit as in Linux.

@@ -103,7 +103,13 @@ ALLOWED_IMPORTERS = {
     "urllib.request": ("agents/net/_urllib_opener.py",),
     "obstore": ("agents/stores/*.py",),
     "prometheus_client": ("agents/service/metrics.py",),
-    "psutil": ("agents/**", "nodeup/facts/observe.py", "protokube/**", "etcdmanager/member/**"),
+    "psutil": (
+        "agents/**",
+        "nodeup/facts/observe.py",
+        "protokube/**",
+        "etcdmanager/member/**",
+        "etcdmanager/backups/stalls.py",
+    ),
     "requests": (
         "agents/net/exchange.py",
         "agents/stores/http.py",

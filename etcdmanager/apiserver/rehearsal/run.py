@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import AgentError, DeadlineError, NotFoundError, RefusedError, SpecError, TransientError
+from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.values.sizes import format_size
@@ -91,8 +91,13 @@ def rehearse(
 
     Raises:
         RefusedError: If the machine has too little free memory or disk space.
-        AccessError: If this process is not root.
+        AccessError: If this process is not root on Linux.
     """
+    if not Path("/proc/self/ns").is_dir():
+        raise AccessError(
+            "cannot isolate the rehearsal from the cluster: this system has no Linux namespaces",
+            hint="run this command as root on a control-plane node",
+        )
     served = select_keys(state)
     keys = [key for key in served if not key.startswith(_ADMISSION_WEBHOOKS)]
     _require_free_memory(sum(map(state.stored_bytes, keys)), len(setup.others))
