@@ -31,6 +31,9 @@ __all__ = [
     "parse_bound",
 ]
 
+#: The values of a time option that mean the end of the history.
+LATEST_WORDS = frozenset({"latest", "now"})
+
 
 class Timeline:
     """The recorded history in one backup store. All methods block, and store errors are propagated."""
@@ -105,7 +108,7 @@ def parse_bound(text: str, *, now: datetime, option: str = "--at") -> Bound:
     Raises:
         SpecError: If the text is invalid or the time is in the future.
     """
-    if text.strip().casefold() in {"latest", "now"}:
+    if text.strip().casefold() in LATEST_WORDS:
         return None
     bound = parse_restore_point(text, now=now, option=option, assume_utc=True)
     if isinstance(bound, datetime) and bound > now:

@@ -1,12 +1,15 @@
-"""Parsers for option values that operators paste from the output of other commands. No I/O."""
+"""Parsers for option values that operators paste from the output of other commands."""
 
 from __future__ import annotations
 
 import re
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from agents.errors import SpecError
-from agents.values.durations import parse_human_duration
+
+if TYPE_CHECKING:
+    from etcdmanager.backups.store import BackupStore
 
 #: Matches a revision. Separators between groups of three digits are accepted, because earlier releases printed
 #: revisions that way.
@@ -23,24 +26,31 @@ def parse_revision(text: str) -> int:
     return int(re.sub(r"\D", "", text))
 
 
-def parse_since(text: str, *, now: datetime) -> datetime:
-    """Parse the value of --since, which is a duration (7d), an age (2m3s ago) or a timestamp.
+def parse_since(text: str, *, now: datetime, backups: BackupStore | None = None) -> datetime:
+    """Return the time that a value of --since refers to. It can have any format of `get --at`.
+
+    The time of a revision is looked up in `backups`.
 
     Raises:
-        SpecError: If the value is in none of these formats.
+        SpecError: If the value is invalid, or if it is a revision and `backups` is None.
+        NotFoundError: If the store has no data for the revision.
     """
     from etcdmanager.deltas.point_in_time import parse_restore_point
+    from etcdmanager.timeline.timeline import LATEST_WORDS, Timeline
 
-    if not re.search(r"ago\s*$|^\s*\d+[-:]", text, re.IGNORECASE):
-        return now - parse_human_duration(text, where="--since")
+    # No revision is 0, but that is a valid duration.
+    if text.strip().casefold() in {*LATEST_WORDS, "0"}:
+        return now
     try:
-        point = parse_restore_point(text, now=now)
-    except SpecError:
-        point = None
-    if not isinstance(point, datetime):
-        expected = "a duration (7d), an age (2m3s ago) or a timestamp with date and time zone (2026-08-22T02:47:30Z)"
-        raise SpecError(f"invalid --since: expected {expected}, got {text[:60]!r}", code="usage")
-    return point
+        point = parse_restore_point(text, now=now, assume_utc=True)
+    except SpecError as error:
+        expected = "an age (7d), a UTC time of day (02:50), a timestamp (2026-08-22T02:47:30Z) or a revision"
+        raise SpecError(f"invalid --since: expected {expected}, got {text[:60]!r}", code="usage") from error
+    if isinstance(point, datetime):
+        return point
+    if backups is None:
+        raise SpecError(f"invalid --since: expected a time or an age, got the revision {point}", code="usage")
+    return Timeline(backups).at_revision(point).time
 
 
 def parse_key(text: str) -> bytes:
