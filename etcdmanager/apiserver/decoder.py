@@ -19,6 +19,7 @@ from urllib.parse import quote
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, SpecError, TransientError, VerificationError
 from agents.kube.api import Document, KubeApi
+from etcdmanager.apiserver.encryption import KMS_HINT
 from etcdmanager.apiserver.locate import ENCRYPTION_HINT, ApiServerSetup
 from etcdmanager.backups.keyspace import StoredValue, format_key
 from etcdmanager.backups.kubernetes_value import describe_value, is_encrypted, is_protobuf
@@ -35,6 +36,7 @@ _PREFERRED_VERSIONS = {"autoscaling": "v2"}
 #: Limits the size of one transaction, and of the list responses that are held in memory.
 _MAX_ROUND_BYTES = 8 << 20
 _REQUEST_TIMEOUT = timedelta(seconds=60)
+_KMS_PREFIX = b"k8s:enc:kms:"
 
 
 class DecryptionError(SpecError):
@@ -63,6 +65,9 @@ class ObjectDecoder:
         self._find_setup, self._scratch, self._runner, self._servers = find_setup, scratch, runner, servers
         self._setup: ApiServerSetup | None = None
         self._server: ScratchApiServer | None = None
+        self._has_requested_keys = False
+        #: The error of that request, or None if it has not failed.
+        self._key_error: SpecError | None = None
 
     def decode(self, values: Sequence[StoredValue]) -> list[Document]:
         """Return the object for each value, in order. `values` may contain several versions of a key.
@@ -87,13 +92,11 @@ class ObjectDecoder:
         names = {stored.key: _parse_key(stored) for stored in values.values()}
         self._setup = self._setup or self._find_setup()
         encrypted = next((stored for stored in values.values() if is_encrypted(stored.value)), None)
-        if encrypted is not None and self._setup.encryption_config is None:
-            raise SpecError(
-                f"{names[encrypted.key]} is encrypted at rest with {describe_value(encrypted.value).what}, so the "
-                "cluster's encryption configuration is needed to read it",
-                code="encryption-config-needed",
-                hint=ENCRYPTION_HINT,
-            )
+        if encrypted is not None and not self._setup.can_decrypt:
+            self._setup = self._add_keys(self._setup, names[encrypted.key], encrypted)
+            # A server that is already running has no keys.
+            await self._servers.aclose()
+            self._server = None
         if self._server is None:
             work_dir = await self._servers.enter_async_context(scratch_directory(self._scratch))
             self._server = await self._servers.enter_async_context(run_api_server(self._setup, work_dir))
@@ -108,6 +111,23 @@ class ObjectDecoder:
                 wanted = {at: (names[stored.key], stored) for at, stored in batch.items()}
                 documents |= await asyncio.to_thread(_read_objects, api, wanted, revision)
         return documents
+
+    def _add_keys(self, setup: ApiServerSetup, name: ObjectKey, encrypted: StoredValue) -> ApiServerSetup:
+        """Return a setup that can decrypt. The keys are requested only once, even if that fails."""
+        if not self._has_requested_keys:
+            try:
+                setup = setup.with_encryption_config()
+            except SpecError as error:
+                self._key_error = error
+            self._has_requested_keys = True
+        if setup.can_decrypt:
+            return setup
+        raise self._key_error or SpecError(
+            f"{name} is encrypted at rest with {describe_value(encrypted.value).what}, so the cluster's encryption "
+            "configuration is needed to read it",
+            code="encryption-config-needed",
+            hint=KMS_HINT if encrypted.value.startswith(_KMS_PREFIX) else ENCRYPTION_HINT,
+        )
 
 
 def _parse_plain_json(stored: StoredValue) -> Document | None:
@@ -226,6 +246,8 @@ def _find_group(api: KubeApi, group: str) -> Document | None:
 
 def _make_list_error(name: ObjectKey, stored: StoredValue, error: TransientError) -> SpecError | VerificationError:
     reason = str(error).partition("failed with HTTP 500: ")[2] or str(error)
+    if stored.value.startswith(_KMS_PREFIX):
+        return DecryptionError(f"cannot decrypt {name.resource} with the KMS provider: {reason}", hint=KMS_HINT)
     if is_encrypted(stored.value):
         return DecryptionError(
             f"cannot decrypt {name.resource} with {describe_value(stored.value).what}: {reason}",

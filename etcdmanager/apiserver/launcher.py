@@ -1,6 +1,6 @@
 """Run a scratch etcd and a kube-apiserver that only this process's user can reach.
 
-If this process is killed, the kernel kills both servers. etcd's data files are unlinked while etcd has them open, so
+If this process is killed, Linux kills both servers. etcd's data files are unlinked while etcd has them open, so
 the kernel frees the cluster's data as well.
 """
 
@@ -12,16 +12,19 @@ import socket
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.host.child import start_child
+from agents.host.os_errors import translate_os_errors
 from agents.host.private_file import create_private_file
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
+from agents.secret import Secret
 from etcdmanager.apiserver.configuration import LOOPBACK, build_command, build_files
+from etcdmanager.apiserver.encryption import describe_config_error, omit_unreachable_kms
 from etcdmanager.apiserver.locate import ApiServerSetup
 from etcdmanager.backups.scratch_etcd import NEW_CLUSTER_ARGUMENTS, raise_oom_score, run_scratch_etcd
 from etcdmanager.etcd.client import EtcdClient
@@ -29,6 +32,7 @@ from etcdmanager.etcd.client import EtcdClient
 #: The database that etcd starts from if it exists, relative to the work directory.
 DATABASE = Path("data/member/snap/db")
 _LOG = "kube-apiserver.log"
+_ENCRYPTION_CONFIG = Path("keys.yaml")
 _START_TIMEOUT = timedelta(minutes=3)
 _POLL_INTERVAL = timedelta(milliseconds=50)
 _ETCD_ARGUMENTS = (
@@ -93,7 +97,7 @@ class ScratchApiServer:
         raise SpecError(
             f"the scratch kube-apiserver exited with status {status}: {read_failure_reason(self.log_path)}",
             code="scratch-apiserver-failed",
-            hint="check that --kube-apiserver has the cluster's version, and that --encryption-config is valid",
+            hint="check that --kube-apiserver has the cluster's version and that the encryption configuration is valid",
         )
 
 
@@ -106,6 +110,9 @@ async def run_api_server(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator
     """
     work_dir, port = work_dir.absolute(), _find_free_port()  # noqa: ASYNC240 - reads only the working directory
     files, access = build_files(port=port, now=datetime.now(UTC))
+    if (config := _read_encryption_config(setup)) is not None:
+        files[_ENCRYPTION_CONFIG] = omit_unreachable_kms(config).reveal()
+        setup = replace(setup, encryption_config=_ENCRYPTION_CONFIG)
     for name, content in files.items():
         with create_private_file(work_dir / name) as file:
             file.write(content)
@@ -115,6 +122,8 @@ async def run_api_server(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator
     ):
         server = ScratchApiServer(access=access, etcd=etcd, process=process, log_path=work_dir / _LOG)
         await server.wait_for("/livez/ping")
+        # The server has read the keys, and they must not stay on disk if this process is killed.
+        (work_dir / _ENCRYPTION_CONFIG).unlink(missing_ok=True)
         yield server
 
 
@@ -144,12 +153,23 @@ async def run_server(
 
 
 def read_failure_reason(log_path: Path) -> str:
-    """Return the line in which a Kubernetes server that has exited gave the reason."""
+    """Return the line in which a Kubernetes server that has exited gave the reason, without any encryption keys."""
     output = log_path.read_text(errors="replace").strip()
+    # A message that quotes a file can continue on the following lines.
+    start = failure.start() if (failure := _FAILURE_LINE.search(output)) else 0
+    if summary := describe_config_error(output[start:]):
+        return summary
     reason = (_FAILURE_LINE.findall(output) or output.splitlines() or ["(no output)"])[-1]
     if quoted := re.fullmatch(r'err=["<](.*)[">]', reason, re.DOTALL):
         reason = quoted[1].replace('\\"', '"')
     return " ".join(reason.split())[:500]
+
+
+def _read_encryption_config(setup: ApiServerSetup) -> Secret | None:
+    if setup.encryption_config is None:
+        return setup.fetched_encryption_config
+    with translate_os_errors("read", str(setup.encryption_config)):
+        return Secret(setup.encryption_config.read_bytes())
 
 
 def _find_free_port() -> int:

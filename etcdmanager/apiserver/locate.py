@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import timedelta
 from pathlib import Path
+from typing import Protocol, Self
 
-from agents.errors import NotFoundError, SpecError
+from agents.errors import NotFoundError, SpecError, none_on_error
+from agents.host.command import run_command
 from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
+from agents.secret import Secret
+from agents.values.versions import Version
 from etcdmanager.apiserver.image_binary import copy_binary_from_image
 from etcdmanager.apiserver.static_pod import (
     PROGRAM,
@@ -22,13 +28,19 @@ from etcdmanager.apiserver.static_pod import (
     parse_static_pod,
 )
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
+from etcdmanager.programs.cache import ProgramCache, add_download_option
+from etcdmanager.programs.releases import ETCD, Release, parse_release_version
+
+log = logging.getLogger(__name__)
 
 #: The static pod manifest that nodeup writes.
 MANIFEST = Path("/etc/kubernetes/manifests/kube-apiserver.manifest")
 ENCRYPTION_HINT = (
-    "run this command as root on a control-plane node, or pass --encryption-config FILE with a copy of the node's "
-    "/srv/kubernetes/kube-apiserver/encryptionconfig.yaml"
+    "select the cluster with --state and --name, so that kops' secret encryptionconfig is used, or pass "
+    "--encryption-config FILE with a control-plane node's /srv/kubernetes/kube-apiserver/encryptionconfig.yaml"
 )
+#: Downloaded if the backup's version is unknown. The scratch etcd gets a new database, so any version works.
+_DEFAULT_ETCD_VERSION = "3.5.21"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,8 +51,48 @@ class ApiServerSetup:
     etcd: Path
     #: Flags for kube-apiserver, each in the form `--name=value`. Flags that would break its isolation are ignored.
     flags: tuple[str, ...] = ()
-    #: None if no encryption provider configuration is available.
+    #: The file with the encryption provider configuration, or None if this machine has none.
     encryption_config: Path | None = None
+    #: Reads the configuration from elsewhere, or returns None. It is called only if an object is encrypted.
+    fetch_encryption_config: Callable[[], Secret | None] = lambda: None
+    #: The result of `fetch_encryption_config`, or None if that has not provided a configuration.
+    fetched_encryption_config: Secret | None = None
+
+    @property
+    def can_decrypt(self) -> bool:
+        """Whether the server gets an encryption provider configuration."""
+        return self.encryption_config is not None or self.fetched_encryption_config is not None
+
+    def with_encryption_config(self) -> Self:
+        """Return a setup that can decrypt if a configuration is available. Raise SpecError if it is unreadable."""
+        return self if self.can_decrypt else replace(self, fetched_encryption_config=self.fetch_encryption_config())
+
+
+class ClusterDetails(Protocol):
+    """The facts that a machine outside the control plane needs about a cluster. An unknown version is ""."""
+
+    def read_kubernetes_version(self, *, may_read_backup: bool) -> str:
+        """Return the Kubernetes version. Reading it from a backup can take minutes."""
+        ...
+
+    def read_etcd_version(self) -> str:
+        """Return the etcd version."""
+        ...
+
+    def read_encryption_config(self) -> Secret | None:
+        """Return the encryption provider configuration, or None if none is found."""
+        ...
+
+
+class _UnknownCluster:
+    def read_kubernetes_version(self, *, may_read_backup: bool) -> str:  # noqa: ARG002 - the protocol's signature
+        return ""
+
+    def read_etcd_version(self) -> str:
+        return ""
+
+    def read_encryption_config(self) -> Secret | None:
+        return None
 
 
 def add_api_server_options(parser: argparse.ArgumentParser) -> None:
@@ -49,38 +101,56 @@ def add_api_server_options(parser: argparse.ArgumentParser) -> None:
         "--kube-apiserver",
         default="",
         metavar="PATH",
-        help="decode objects with this binary (default: this control-plane node's own, or else search $PATH)",
+        help="decode objects with this binary (default: this control-plane node's own, a downloaded one, or $PATH)",
     )
     parser.add_argument(
         "--encryption-config",
         default="",
         metavar="FILE",
-        help="decrypt objects with this EncryptionConfiguration (default: the file that this node uses)",
+        help="decrypt objects with this EncryptionConfiguration (default: this node's, or else the state store's)",
     )
     parser.add_argument(
         "--binaries", action="append", default=[], metavar="DIR", help="search DIR for etcd; repeatable"
     )
+    add_download_option(parser)
 
 
 def find_api_server(
-    arguments: argparse.Namespace, directories: Sequence[str] = (), *, manifest: Path = MANIFEST
+    arguments: argparse.Namespace,
+    directories: Sequence[str] = (),
+    *,
+    manifest: Path = MANIFEST,
+    cluster: ClusterDetails | None = None,
 ) -> ApiServerSetup:
     """Return the setup that the command line selects, with defaults from this node's kube-apiserver.
 
     `directories` lists the directories to search for etcd in addition to those of --binaries.
 
     Raises:
-        NotFoundError: If a binary or the encryption configuration does not exist.
+        NotFoundError: If the encryption configuration or binaries do not exist. All missing binaries are named.
         AccessError: If the encryption configuration that the command line names cannot be read.
         SpecError: If --kube-apiserver is not executable, or the manifest is invalid.
     """
     pod = parse_static_pod(manifest.read_bytes(), where=str(manifest)) if os.access(manifest, os.R_OK) else None
-    given = arguments.kube_apiserver
+    cluster, cache = cluster or _UnknownCluster(), ProgramCache(os.environ)
+    given, may_download = arguments.kube_apiserver, getattr(arguments, "download", False)
+    encryption_config = _find_encryption_config(arguments.encryption_config, pod)
+    server = (
+        _check_given_binary(given, PROGRAM)
+        if given
+        else _find_own_binary(pod) or _find_installed_binary(cluster, cache, may_download=may_download)
+    )
+    etcd = none_on_error(NotFoundError, lambda: find_etcd([*arguments.binaries, *directories, *cache.etcd_directories]))
+    versions = {} if server else {PROGRAM: cluster.read_kubernetes_version(may_read_backup=True)}
+    versions |= {} if etcd else {ETCD: parse_release_version(cluster.read_etcd_version()) or _DEFAULT_ETCD_VERSION}
+    missing = [Release(program=name, version=version, platform=cache.platform) for name, version in versions.items()]
+    downloaded = cache.provide(missing, may_download=may_download, purpose="decode Kubernetes objects")
     return ApiServerSetup(
-        kube_apiserver=_check_given_binary(given, PROGRAM) if given else _find_kube_apiserver(pod),
-        etcd=find_etcd([*arguments.binaries, *directories]),
+        kube_apiserver=server or downloaded[PROGRAM],
+        etcd=etcd or downloaded[ETCD],
         flags=pod.decoding_flags if pod else (),
-        encryption_config=_find_encryption_config(arguments.encryption_config, pod),
+        encryption_config=encryption_config,
+        fetch_encryption_config=cluster.read_encryption_config,
     )
 
 
@@ -119,19 +189,42 @@ def _check_given_binary(given: str, program: str) -> Path:
     return path.absolute()
 
 
-def _find_kube_apiserver(pod: ApiServerPod | None) -> Path:
-    if pod is not None and (own := _find_running_binary(pod) or copy_binary_from_image(pod.image, pod.binary)):
-        return own
-    if on_path := shutil.which(PROGRAM):
-        return Path(on_path).absolute()
-    raise NotFoundError(
-        "cannot find kube-apiserver, which is needed to decode Kubernetes objects",
-        code="kube-apiserver-missing",
-        hint=(
-            "run this command as root on a control-plane node, or pass --kube-apiserver PATH with the cluster's "
-            "version from https://dl.k8s.io/release/VERSION/bin/linux/ARCH/kube-apiserver"
-        ),
+def _find_own_binary(pod: ApiServerPod | None) -> Path | None:
+    return (_find_running_binary(pod) or copy_binary_from_image(pod.image, pod.binary)) if pod else None
+
+
+def _find_installed_binary(cluster: ClusterDetails, cache: ProgramCache, *, may_download: bool) -> Path | None:
+    """Return a kube-apiserver of the cluster's minor version from the cache or PATH, or None if one is missing.
+
+    Another version in PATH is used with a warning, unless the right one can be downloaded.
+    """
+    cached = cache.list_binaries(PROGRAM)
+    on_path = Path(found).absolute() if (found := shutil.which(PROGRAM)) else None
+    if not cached and not on_path:
+        return None
+    wanted = cluster.read_kubernetes_version(may_read_backup=may_download or not on_path)
+    if not wanted:
+        return on_path or cached[max(cached, key=Version.parse)]
+    if suitable := [version for version in cached if _is_same_minor(version, wanted)]:
+        return cached.get(wanted) or cached[max(suitable, key=Version.parse)]
+    if on_path is None or not (version := _read_version(on_path)) or _is_same_minor(version, wanted):
+        return on_path
+    if may_download and Release(program=PROGRAM, version=wanted, platform=cache.platform).is_published:
+        return None
+    log.warning(
+        "%s has version %s, but the cluster runs %s, so objects may get other defaults", on_path, version, wanted
     )
+    return on_path
+
+
+def _is_same_minor(first: str, second: str) -> bool:
+    return first.split(".")[:2] == second.split(".")[:2]
+
+
+def _read_version(kube_apiserver: Path) -> str:
+    """Return the version in output such as "Kubernetes v1.34.3", or "" if there is none."""
+    output = run_command([str(kube_apiserver), "--version"], timeout=timedelta(minutes=1)).stdout
+    return parse_release_version(output.strip().rpartition(" ")[2])
 
 
 def _find_running_binary(pod: ApiServerPod | ComponentContainer) -> Path | None:
@@ -141,14 +234,13 @@ def _find_running_binary(pod: ApiServerPod | ComponentContainer) -> Path | None:
     network namespace, as the static pod does.
     """
     expected = [os.fsencode(argument) for argument in pod.arguments]
-    network = Path("/proc/self/ns/net").readlink()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             program, *arguments = (process / "cmdline").read_bytes().removesuffix(b"\0").split(b"\0")
             if (
                 program.endswith(os.fsencode(Path(pod.binary).name))
                 and arguments == expected
-                and (process / "ns/net").readlink() == network
+                and (process / "ns/net").readlink() == Path("/proc/self/ns/net").readlink()
                 and f"\nUid:\t{os.geteuid()}\t" in (process / "status").read_text(errors="replace")
             ):
                 return process / "exe"
@@ -157,7 +249,7 @@ def _find_running_binary(pod: ApiServerPod | ComponentContainer) -> Path | None:
 
 def find_etcd(directories: Sequence[str]) -> Path:
     """Return the newest installed etcd. Any version works, because the scratch etcd gets a new database."""
-    absolute = [str(Path(directory).expanduser().absolute()) for directory in directories]
+    absolute = list(dict.fromkeys(str(Path(directory).expanduser().absolute()) for directory in directories))
     if installed := EtcdBinaryFinder(LocalHost(), absolute).find_all():
         return Path(installed[0].etcd)
     if on_path := shutil.which("etcd"):

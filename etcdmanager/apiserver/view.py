@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
-from agents.errors import RefusedError
+from agents.errors import RefusedError, SpecError
 from agents.host.command import run_command
 from agents.values.sizes import format_size
 from etcdmanager.apiserver.launcher import DATABASE, ScratchApiServer, run_api_server
@@ -41,18 +41,13 @@ _IDENTITY_GATE = "APIServerIdentity"
 def prepare_view(state: KeyState, setup: ApiServerSetup, work_dir: Path) -> Iterator[ApiServerSetup]:
     """Write the database for `serve_view`, and yield the setup to serve it with. `state` is not read afterwards.
 
-    The database file has no name, so the kernel frees it whenever this process and its etcd exit.
+    The database file has no name once etcd runs, so the kernel frees it whenever this process and its etcd exit.
 
     Raises:
         RefusedError: If `work_dir` has too little free space.
     """
     with write_scratch_database(state, select_keys(state), work_dir) as encrypted:
-        if encrypted and setup.encryption_config is None:
-            log.warning(
-                "%s are encrypted at rest, and reading them needs the cluster's encryption configuration: %s",
-                ", ".join(sorted(encrypted)),
-                ENCRYPTION_HINT,
-            )
+        setup = _add_keys(setup, encrypted) if encrypted else setup
         if converted := list_webhook_converted_resources(state):
             log.warning("a view calls no conversion webhooks, so request these versions: %s", ", ".join(converted))
         yield replace(setup, flags=_build_view_flags(setup, find_service_cidrs(state)))
@@ -76,11 +71,24 @@ def write_scratch_database(state: KeyState, keys: Sequence[bytes], work_dir: Pat
             encrypted.add(name.qualified_resource)
         return stored
 
-    with tempfile.TemporaryFile(dir=work_dir) as file:
+    with _create_database_file(work_dir / DATABASE) as file:
         write_database(file, map(read, keys), revision=state.revision)
-        (work_dir / DATABASE).parent.mkdir(parents=True)
-        (work_dir / DATABASE).symlink_to(f"/proc/{os.getpid()}/fd/{file.fileno()}")
+        file.flush()
         yield encrypted
+
+
+@contextmanager
+def _create_database_file(path: Path) -> Iterator[IO[bytes]]:
+    """Yield a new file that etcd can open at `path`. If the system has /proc, `path` only links to an unnamed file."""
+    path.parent.mkdir(parents=True)
+    descriptors = Path(f"/proc/{os.getpid()}/fd")
+    if not descriptors.is_dir():
+        with path.open("x+b") as named:
+            yield named
+        return
+    with tempfile.TemporaryFile(dir=path.parent) as file:
+        path.symlink_to(descriptors / str(file.fileno()))
+        yield file
 
 
 @asynccontextmanager
@@ -92,6 +100,22 @@ async def serve_view(setup: ApiServerSetup, work_dir: Path) -> AsyncIterator[Scr
     async with run_api_server(setup, work_dir) as server:
         await server.wait_for(READY_PATH)
         yield server
+
+
+def _add_keys(setup: ApiServerSetup, encrypted: set[str]) -> ApiServerSetup:
+    """Return a setup that can decrypt, or else warn. The view can still serve all other resources."""
+    advice = ENCRYPTION_HINT
+    try:
+        setup = setup.with_encryption_config()
+    except SpecError as error:
+        advice = f"{error}; {error.hint}"
+    if not setup.can_decrypt:
+        log.warning(
+            "%s are encrypted at rest, and reading them needs the cluster's encryption configuration: %s",
+            ", ".join(sorted(encrypted)),
+            advice,
+        )
+    return setup
 
 
 def _build_view_flags(setup: ApiServerSetup, service_cidrs: list[str]) -> tuple[str, ...]:

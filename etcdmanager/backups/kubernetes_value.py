@@ -82,6 +82,15 @@ def describe_value(value: bytes) -> ValueDescription:
     )
 
 
+def read_kubelet_version(node: bytes) -> str:
+    """Return status.nodeInfo.kubeletVersion of a Node that is stored as protobuf, or "" for any other value."""
+    field = node[len(_ENVELOPE) :] if is_protobuf(node) else b""
+    # The object in the envelope, then the field numbers of k8s.io/api/core/v1/generated.proto.
+    for number in (2, 3, 7, 7):
+        field = _read_protobuf_field(field, number)
+    return _decode_truncated(field)
+
+
 def _try_parse_json(text: str) -> object:
     try:
         return parse_json(text) if text.lstrip().startswith("{") else None

@@ -47,11 +47,14 @@ class RecordedHistory:
     #: The URL of the store, for messages.
     url: str
     open_decoder: Callable[[], AbstractContextManager[ObjectDecoder]]
+    #: Reports missing programs before a search reads a backup. Retaining volumes needs none, and must not wait.
+    check_decoder: Callable[[], None] = lambda: None
     scratch: Path
     now: Callable[[], datetime]
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
+        self.check_decoder()
         if client is not None:
             # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
             self.await_revision(client, read_revision(client))

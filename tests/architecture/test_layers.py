@@ -16,7 +16,7 @@ from tests.architecture.test_imports import PACKAGES, ROOT
 
 ORDER = {
     "etcdmanager": """
-        config etcd peering control backups deltas objects timeline apiserver undelete
+        config etcd peering control backups deltas objects timeline programs apiserver undelete
         replication leadership member leader status doctor run commands upstream_cli manual ctl cli
         """,
     "nodeup": """

@@ -51,9 +51,15 @@ def require_node_config(etcd: str, *, path: str = "") -> ManagerConfig:
 
 
 def etcd_binary_directories(arguments: argparse.Namespace, etcd: str) -> tuple[str, ...]:
-    """Return extra directories to search for etcd binaries, first from --binaries and then from the local manager."""
+    """Return extra directories to search for etcd binaries, from --binaries, the local manager and the cache."""
+    from etcdmanager.programs.cache import ProgramCache
+
     config = value_or_none(try_observe(lambda: load_node_config(etcd, path=get_option(arguments, "config"))))
-    return (*arguments.binaries, *(config.binaries if config is not None else ()))
+    return (
+        *arguments.binaries,
+        *(config.binaries if config is not None else ()),
+        *ProgramCache(os.environ).etcd_directories,
+    )
 
 
 def load_config_for_target(target: Target, *, path: str = "") -> ManagerConfig | None:

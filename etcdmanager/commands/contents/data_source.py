@@ -10,16 +10,18 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agents.cli.core import get_common_options
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.values.timestamps import format_second
-from etcdmanager.apiserver.locate import add_api_server_options, find_api_server
+from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.backups.selection import LATEST_ALIASES
 from etcdmanager.backups.sources import source_may_exist
 from etcdmanager.commands.common.target import get_option, resolve_target
+from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, is_file_source, open_backup_keyspace
 from etcdmanager.objects.resource_types import BUILT_IN_TYPES
 from etcdmanager.timeline.timeline import Timeline
@@ -157,15 +159,21 @@ def open_source(arguments: argparse.Namespace, source: DataSource, *, is_baselin
         print_note(arguments, note)
 
 
-def open_object_decoder(arguments: argparse.Namespace) -> AbstractContextManager[ObjectDecoder]:
-    """Return a decoder that looks for kube-apiserver and etcd only if a value needs them."""
-    from etcdmanager.apiserver.decoder import open_decoder
-    from etcdmanager.commands.common.node_config import etcd_binary_directories
+def create_api_server_finder(arguments: argparse.Namespace, source: DataSource) -> ApiServerFinder:
+    """Return the finder for the programs that decode the objects of a source."""
+    return ApiServerFinder(arguments, reads_file=isinstance(source, FullBackup) and is_file_source(source.name))
 
-    return open_decoder(
-        lambda: find_api_server(arguments, etcd_binary_directories(arguments, arguments.etcd)),
-        scratch=Path(arguments.scratch),
-    )
+
+def open_object_decoder(
+    arguments: argparse.Namespace, finder: ApiServerFinder | None = None, state: KeyState | None = None
+) -> AbstractContextManager[ObjectDecoder]:
+    """Return a decoder that looks for kube-apiserver and etcd only if a value needs them.
+
+    `state` is the data that the command has open, from which the Kubernetes version can be read.
+    """
+    from etcdmanager.apiserver.decoder import open_decoder
+
+    return open_decoder(partial((finder or ApiServerFinder(arguments)).find, state), scratch=Path(arguments.scratch))
 
 
 def format_cluster_options(arguments: argparse.Namespace, *others: str) -> list[str]:

@@ -14,11 +14,13 @@ from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option, open_cluster_api
 from etcdmanager.backups.key_summary import KeyChanges, compare_keys
 from etcdmanager.backups.keyspace import StoredValue, format_key
+from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.data_source import (
     DataSource,
     FullBackup,
     RecordedPoint,
     add_source_options,
+    create_api_server_finder,
     open_object_decoder,
     open_source,
     print_note,
@@ -84,6 +86,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if positionals.backup_error and not (positionals.backups or arguments.at or arguments.live):
         raise positionals.backup_error
     earlier, later = _choose_sides(arguments, positionals.backups)
+    finder = create_api_server_finder(arguments, earlier)
+    if arguments.output:
+        finder.check_before_download(positionals.words)
     with ExitStack() as stack:
         before = stack.enter_context(open_source(arguments, earlier, is_baseline=True))
         after = stack.enter_context(open_source(arguments, later)) if later else None
@@ -98,7 +103,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if selection.selectors and not old and comparison.changes.is_empty:
             # A mistyped name must not be reported as "no differences".
             require_objects(arguments, before, selection)
-        diffs = _build_yaml_diffs(arguments, before, comparison) if arguments.output else None
+        diffs = _build_yaml_diffs(arguments, finder, before, comparison) if arguments.output else None
         _print_comparison(arguments, before.revision, comparison, diffs, by_name=bool(selection.selectors))
     return ExitCode.OK if comparison.changes.is_empty else ExitCode.FINDING
 
@@ -164,11 +169,13 @@ def _is_listed_by_api(key: bytes) -> bool:
     return name is not None and bool(name.group or built_in_type(name.resource, name.group))
 
 
-def _build_yaml_diffs(arguments: argparse.Namespace, before: KeyState, comparison: _Comparison) -> dict[bytes, str]:
+def _build_yaml_diffs(
+    arguments: argparse.Namespace, finder: ApiServerFinder, before: KeyState, comparison: _Comparison
+) -> dict[bytes, str]:
     """Return the diff of each differing key that stores an object."""
     keys = sorted(key for key in (*comparison.changes.removed, *comparison.later_versions) if parse_object_key(key))
     diffs = {}
-    with open_object_decoder(arguments) as decoder:
+    with open_object_decoder(arguments, finder, before) as decoder:
         for start in range(0, len(keys), _BATCH_SIZE):
             batch = keys[start : start + _BATCH_SIZE]
             pairs = [(before.get(key) if key in before else None, comparison.later_versions.get(key)) for key in batch]

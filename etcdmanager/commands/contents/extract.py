@@ -17,11 +17,13 @@ from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from etcdmanager.backups.key_files import key_to_path
 from etcdmanager.backups.keyspace import StoredValue, format_key
+from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents._stale_references import defuse_references
 from etcdmanager.commands.contents.data_source import (
     add_optional_backup_argument,
     add_source_options,
     choose_source,
+    create_api_server_finder,
     open_object_decoder,
     open_source,
     split_positionals,
@@ -92,14 +94,19 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             hint="choose a directory that does not exist yet",
         )
     items: list[dict[str, object]] = []
-    with open_source(arguments, choose_source(arguments, positionals)) as keys:
+    source = choose_source(arguments, positionals)
+    finder = create_api_server_finder(arguments, source)
+    if arguments.output != "raw":
+        finder.check_before_download(positionals.words)
+    with open_source(arguments, source) as keys:
         selection = resolve_selection(arguments, positionals, [keys])
         if selection.selectors:
             names = require_objects(arguments, keys, selection)
         else:
             names = require_keys_with_prefix(keys, selection.prefix)
         as_yaml = arguments.output == "yaml" if arguments.output else bool(selection.selectors)
-        for stored, path, content in _build_manifests(arguments, keys, names) if as_yaml else _read_values(keys, names):
+        files = _build_manifests(arguments, finder, keys, names) if as_yaml else _read_values(keys, names)
+        for stored, path, content in files:
             out.mkdir(mode=0o700, parents=True, exist_ok=True)
             _write_private_file(out / path, content)
             items.append(
@@ -130,14 +137,14 @@ def _read_values(keys: KeyState, names: Sequence[bytes]) -> Iterator[tuple[Store
 
 
 def _build_manifests(
-    arguments: argparse.Namespace, keys: KeyState, names: Sequence[bytes]
+    arguments: argparse.Namespace, finder: ApiServerFinder, keys: KeyState, names: Sequence[bytes]
 ) -> Iterator[tuple[StoredValue, str, bytes]]:
     """Yield each object with the path and the content of its manifest. Keys that store no object are skipped."""
     objects = [(key, name) for key in names if (name := parse_object_key(key))]
     if not objects:
         raise SpecError("the selected keys do not store Kubernetes objects", code="usage", hint="use --output raw")
     changed: defaultdict[str, list[ObjectKey]] = defaultdict(list)
-    with open_object_decoder(arguments) as decoder:
+    with open_object_decoder(arguments, finder, keys) as decoder:
         for start in range(0, len(objects), _BATCH_SIZE):
             batch = objects[start : start + _BATCH_SIZE]
             values = [keys.get(key) for key, _ in batch]

@@ -19,6 +19,7 @@ from etcdmanager.commands.contents.data_source import (
     add_optional_backup_argument,
     add_source_options,
     choose_source,
+    create_api_server_finder,
     open_object_decoder,
     open_source,
     split_positionals,
@@ -37,6 +38,7 @@ from etcdmanager.objects.names import parse_object_key
 from etcdmanager.objects.resource_types import built_in_type
 
 if TYPE_CHECKING:
+    from etcdmanager.apiserver.decoder import ObjectDecoder
     from etcdmanager.timeline.timeline import KeyState
 
 _COLUMNS = ("NAMESPACE", "NAME", "CREATED", "REVISION", "SIZE")
@@ -74,7 +76,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     if arguments.output and (arguments.keys_only or arguments.print_value_only or get_common_options(arguments).json):
         raise SpecError("cannot combine --output with --json, --keys-only or --print-value-only", code="usage")
-    with open_source(arguments, choose_source(arguments, positionals)) as keys:
+    source = choose_source(arguments, positionals)
+    finder = create_api_server_finder(arguments, source)
+    if arguments.output in {"yaml", "json"}:
+        finder.check_before_download(positionals.words)
+    with open_source(arguments, source) as keys:
         selection = resolve_selection(arguments, positionals, [keys], default_namespace="default")
         if selectors := selection.selectors:
             names = require_objects(arguments, keys, selection)
@@ -88,18 +94,20 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         elif arguments.output == "name":
             sys.stdout.writelines(f"{_format_name(stored)}\n" for stored in values)
         elif arguments.output:
-            _print_objects(arguments, list(values), is_list=is_list)
+            with open_object_decoder(arguments, finder, keys) as decoder:
+                _print_objects(arguments, decoder, list(values), is_list=is_list)
         else:
             _print_values(arguments, values, as_table=bool(selectors) and not arguments.keys_only)
     return ExitCode.OK
 
 
-def _print_objects(arguments: argparse.Namespace, values: Sequence[StoredValue], *, is_list: bool) -> None:
+def _print_objects(
+    arguments: argparse.Namespace, decoder: ObjectDecoder, values: Sequence[StoredValue], *, is_list: bool
+) -> None:
     if is_list:
         # A prefix can cover the API server's own bookkeeping, such as /registry/masterleases.
         values = [stored for stored in values if parse_object_key(stored.key)] or values
-    with open_object_decoder(arguments) as decoder:
-        items = decoder.decode(values)
+    items = decoder.decode(values)
     listed = {"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": items}
     format_document = format_yaml if arguments.output == "yaml" else format_json
     text = format_document(listed if is_list else items[0], show_managed_fields=arguments.show_managed_fields)

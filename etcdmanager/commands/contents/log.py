@@ -17,6 +17,7 @@ from agents.exit_codes import ExitCode
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.backups.keyspace import format_key
+from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.change_range import (
     ChangeRange,
     EarlierValues,
@@ -128,7 +129,9 @@ class _KeyFilter:
 def _open_differ(arguments: argparse.Namespace, changes: ChangeRange) -> Iterator[VersionDiffer]:
     from etcdmanager.commands.contents.log_diff import VersionDiffer
 
-    with EarlierValues(changes) as earlier, open_object_decoder(arguments) as decoder:
+    finder = ApiServerFinder(arguments)
+    finder.check_before_download(arguments.objects)
+    with EarlierValues(changes) as earlier, open_object_decoder(arguments, finder) as decoder:
         yield VersionDiffer(earlier, decoder, show_secrets=arguments.show_secrets)
 
 

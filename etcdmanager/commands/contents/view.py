@@ -23,10 +23,10 @@ from agents.exit_codes import ExitCode
 from agents.host.child import build_parent_death_prefix
 from agents.host.private_file import create_private_file
 from agents.values.timestamps import format_second
-from etcdmanager.apiserver.locate import ApiServerSetup, add_api_server_options, find_api_server
+from etcdmanager.apiserver.locate import ApiServerSetup, add_api_server_options
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
-from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import resolve_target
+from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 
 if TYPE_CHECKING:
@@ -75,7 +75,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     timeline = Timeline(resolve_target(arguments, arguments.etcd).backups)
     point = timeline.resolve(arguments.at, now=datetime.now(UTC))
-    setup = find_api_server(arguments, etcd_binary_directories(arguments, arguments.etcd))
+    finder = ApiServerFinder(arguments)
+    if arguments.kube_apiserver:
+        finder.find()
+    else:
+        # Without a spec, the version to look for comes from the backup.
+        finder.check_before_download()
     if point.gap is not None:
         log.warning("%s", point.gap)
     with ExitStack() as cleanup:
@@ -87,7 +92,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         with timeline.open_state(point, scratch=work_dir) as state:
             point = replace(point, revision=state.revision)
             log.info("starting a view of revision %d, from %s", point.revision, format_second(point.time))
-            setup = cleanup.enter_context(prepare_view(state, setup, work_dir))
+            setup = cleanup.enter_context(prepare_view(state, finder.find(state), work_dir))
         status = asyncio.run(_serve(setup, work_dir, point, command, get_common_options(arguments)))
     if status:
         # The command's status is not one of this program's exit codes.

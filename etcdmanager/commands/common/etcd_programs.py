@@ -1,0 +1,49 @@
+"""Make sure that this machine can restore and run a backup, before the backup is downloaded."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from agents.errors import NotFoundError, RefusedError
+from agents.host.local import LocalHost
+from agents.values.versions import Version
+from etcdmanager.backups.restore_tool import build_binaries_report, choose_restore_tool
+from etcdmanager.backups.store import BackupStore
+from etcdmanager.etcd.binaries import EtcdBinaryFinder
+from etcdmanager.programs.cache import ProgramCache
+from etcdmanager.programs.releases import ETCD, Release
+
+
+def require_etcd_for_backup(
+    backups: BackupStore, name: str, directories: Sequence[str], *, may_download: bool
+) -> tuple[str, ...]:
+    """Return the directories that have the etcd and the restore tool for a backup: `directories`, PATH or the cache.
+
+    Raises:
+        NotFoundError: If one of the two is missing and `may_download` is false.
+    """
+    manifest = backups.read_manifest(name)
+    version = Version.parse((manifest.server_version if manifest else "") or backups.read_meta(name).etcd_version)
+    # The programs run in another working directory.
+    places = [str(Path(directory).expanduser().absolute()) for directory in directories]
+    places += [str(Path(on_path).absolute().parent)] if (on_path := shutil.which(ETCD)) else []
+    cache = ProgramCache(os.environ)
+    try:
+        _require_etcd_and_tool(version, (*places, *cache.etcd_directories))
+    except (NotFoundError, RefusedError) as error:
+        release = Release(program=ETCD, version=str(version), platform=cache.platform)
+        # The cause matters only if another version, an untrusted binary or an incomplete installation was found.
+        cause = "" if str(error).endswith("found none") else f" ({error})"
+        cache.provide([release], may_download=may_download, purpose=f"restore backup {name}{cause}")
+        _require_etcd_and_tool(version, (*places, *cache.etcd_directories))
+    return (*places, *cache.etcd_directories)
+
+
+def _require_etcd_and_tool(version: Version, directories: Sequence[str]) -> None:
+    finder = EtcdBinaryFinder(LocalHost(), directories)
+    selected = finder.find(str(version))
+    reports = [build_binaries_report(found) for found in (selected, *finder.find_all())]
+    choose_restore_tool(reports, run_as=selected.version, written_by=version)

@@ -1,0 +1,94 @@
+"""The user's cache of downloaded programs: `~/.cache/node-agents/<platform>/<program>-v<version>/<binary>`.
+
+A binary gets its name only when it is verified, complete and on disk. Commands that download the same release at the
+same time replace each other's files with identical ones, so they need no lock.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from agents.host.local import LocalHost
+from agents.host.os_errors import translate_os_errors
+from etcdmanager.backups.scratch_directory import blocking_scratch_directory
+from etcdmanager.etcd.binaries import PLATFORM
+from etcdmanager.etcd.binary_trust import find_trust_problem, get_current_user
+from etcdmanager.programs.releases import Release, make_missing_error, parse_release_version
+
+log = logging.getLogger(__name__)
+
+
+def add_download_option(parser: argparse.ArgumentParser) -> None:
+    """Add --download."""
+    parser.add_argument(
+        "--download",
+        action="store_true",
+        help="download and verify missing programs, and keep them in ~/.cache/node-agents for later commands",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramCache:
+    """The downloaded programs of one platform."""
+
+    #: Selects the cache directory, the proxy and the mirror.
+    environment: Mapping[str, str]
+    platform: str = PLATFORM
+
+    @property
+    def directory(self) -> Path:
+        """The directory that has one subdirectory for each release. It exists only after a download."""
+        # The XDG specification says to ignore a relative path.
+        base = Path(self.environment.get("XDG_CACHE_HOME", ""))
+        if not base.is_absolute():
+            # Unlike Path.home, os.path.expanduser does not raise an error if the home directory is unknown.
+            base = Path(self.environment.get("HOME") or os.path.expanduser("~"), ".cache").absolute()  # noqa: PTH111
+        return base / "node-agents" / self.platform
+
+    @property
+    def etcd_directories(self) -> tuple[str, ...]:
+        """The directories in which `EtcdBinaryFinder` finds the downloaded versions of etcd."""
+        return (str(self.directory),) if os.access(self.directory, os.R_OK | os.X_OK) else ()
+
+    def list_binaries(self, program: str) -> dict[str, Path]:
+        """Return the binary of each version of a program. Binaries that another user could have written are skipped."""
+        found = {}
+        for path in self.directory.glob(f"{program}-v*/{program}") if self.etcd_directories else ():
+            if problem := find_trust_problem(LocalHost(), str(path), user=get_current_user()):
+                log.warning("ignoring %s, because %s", path, problem)
+            elif version := parse_release_version(path.parent.name.removeprefix(f"{program}-")):
+                found[version] = path
+        return found
+
+    def provide(self, missing: Sequence[Release], *, may_download: bool, purpose: str) -> dict[str, Path]:
+        """Download the missing releases, and return the binary of each program.
+
+        Raises:
+            NotFoundError: If `may_download` is false or a release is not published. Nothing is downloaded then.
+        """
+        if not all(may_download and release.is_published for release in missing):
+            raise make_missing_error(missing, purpose=purpose)
+        return {release.program: self._install(release) for release in missing}
+
+    def _install(self, release: Release) -> Path:
+        from etcdmanager.programs._download import download_release
+
+        target = self.directory / f"{release.program}-v{release.version}"
+        with translate_os_errors(f"download {release} into", str(self.directory)):
+            # The mode of `mkdir` applies only to the last directory, and a umask such as 002 would make one untrusted.
+            for directory in (self.directory.parent.parent, self.directory.parent):
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with blocking_scratch_directory(self.directory) as work_dir:
+                # The program itself comes last, so its tools are in place whenever it is found.
+                for binary in download_release(release, work_dir, self.environment):
+                    binary.chmod(0o755)
+                    with binary.open("rb") as file:
+                        os.fsync(file.fileno())
+                    target.mkdir(mode=0o700, exist_ok=True)
+                    binary.replace(target / binary.name)
+        return target / release.program
