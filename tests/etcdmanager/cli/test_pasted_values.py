@@ -21,6 +21,7 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.deltas.point_in_time import parse_restore_point
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import read_report
+from etcdmanager.timeline.timeline import parse_bound
 from tests.support.command_lines import get_subcommand_parser
 from tests.support.leader_status import THREE_MEMBERS, make_member_status, make_store_with_status
 
@@ -50,6 +51,23 @@ def test_printed_durations_ages_and_timestamps_can_be_parsed(duration: timedelta
     assert format_age(parse_human_duration(age)) == age
     for text, expected in ((f"{age} ago", parse_human_duration(age)), (format_timestamp(NOW - duration), duration)):
         assert parse_since(text, now=NOW) == parse_restore_point(text, now=NOW) == NOW - expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "15m",
+        "2 hours ago",
+        "02:50",
+        "2:50:07 UTC",
+        "2026-01-02",
+        "2026-01-02 02:50",
+        "2026-01-02T02:50:00+02:00",
+        "now",
+    ],
+)
+def test_since_accepts_the_times_that_at_accepts(text: str) -> None:
+    assert parse_since(text, now=NOW) == (parse_bound(text, now=NOW) or NOW)
 
 
 @pytest.mark.parametrize("verb", ["history", "list-backups"])
