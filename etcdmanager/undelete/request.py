@@ -47,14 +47,11 @@ class RecordedHistory:
     #: The URL of the store, for messages.
     url: str
     open_decoder: Callable[[], AbstractContextManager[ObjectDecoder]]
-    #: Reports missing programs before a search reads a backup. Retaining volumes needs none, and must not wait.
-    check_decoder: Callable[[], None] = lambda: None
     scratch: Path
     now: Callable[[], datetime]
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
-        self.check_decoder()
         if client is not None:
             # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
             self.await_revision(client, read_revision(client))
@@ -80,8 +77,9 @@ class RecordedHistory:
     def require_same_cluster(self, client: ParallelClient, found: SearchResult | None = None) -> None:
         """Refuse to copy objects, and especially Secrets, into whichever cluster the current context selects."""
         if found is None:
-            with self._open_search(()) as search:
-                found = SearchResult(cluster_uid=search.read_cluster_uid(now=self.now()))
+            # Retaining volumes must not fail or wait because of the decoder's programs, and the UID needs no decoder.
+            search = HistorySearch(self.timeline, lambda _: [], scratch=self.scratch)
+            found = SearchResult(cluster_uid=search.read_cluster_uid(now=self.now()))
         live_uid = get_uid(client.call(lambda api: api.get(object_path(CLUSTER_IDENTITY))))
         if found.cluster_uid not in {"", live_uid}:
             raise RefusedError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import logging
 from collections.abc import Iterable
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -22,9 +22,9 @@ from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option, open_cluster_api
 from agents.values.durations import parse_human_duration
+from etcdmanager.apiserver.decoder import ObjectDecoder
 from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.commands.common.target import Target, resolve_target
-from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.data_source import open_object_decoder
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.objects.names import join_object_arguments, resolve_selector
@@ -103,7 +103,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     with ParallelClient(open_cluster_api(arguments)) as client:
         undelete = Undelete(
             _build_request(arguments, target, client),
-            _open_history(arguments, target, client),
+            _open_history(arguments, target),
             client,
             record_event=lambda text: target.record_event("undelete", text, arguments.reason),
             report_progress=StepReporter().show,
@@ -184,16 +184,11 @@ def _build_request(arguments: argparse.Namespace, target: Target, client: Parall
     )
 
 
-def _open_history(arguments: argparse.Namespace, target: Target, client: ParallelClient | None) -> RecordedHistory:
-    def read_live_version() -> str:
-        return str(client.call(lambda api: api.get("/version")).get("gitVersion", "")) if client else ""
-
-    finder = ApiServerFinder(arguments, read_live_version=read_live_version)
+def _open_history(arguments: argparse.Namespace, target: Target) -> RecordedHistory:
     return RecordedHistory(
         timeline=Timeline(target.backups),
         url=target.store.url,
-        open_decoder=lambda: open_object_decoder(arguments, finder),
-        check_decoder=lambda: finder.check_before_download(arguments.objects),
+        open_decoder=lambda: _open_decoder(arguments),
         scratch=Path(arguments.scratch).absolute(),
         now=target.now,
     )
@@ -233,6 +228,18 @@ def _print_result(arguments: argparse.Namespace, target: Target, result: Result)
     )
 
 
+def _open_decoder(arguments: argparse.Namespace) -> AbstractContextManager[ObjectDecoder]:
+    from etcdmanager.commands.contents._api_server import ApiServerFinder
+
+    def read_live_version() -> str:
+        with open_cluster_api(arguments) as api:
+            return str(api.get("/version").get("gitVersion", ""))
+
+    finder = ApiServerFinder(arguments, read_live_version=read_live_version)
+    finder.check_before_download(arguments.objects)
+    return open_object_decoder(arguments, finder)
+
+
 def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
     with ExitStack() as cleanup:
         client: ParallelClient | None
@@ -242,8 +249,7 @@ def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
         except AgentError as error:
             log.warning("cannot read the live cluster, so the manifests include objects that still exist: %s", error)
             client = None
-        request = _build_request(arguments, target, client)
-        found, plan = plan_export(request, _open_history(arguments, target, client), client)
+        found, plan = plan_export(_build_request(arguments, target, client), _open_history(arguments, target), client)
     files = write_manifests(plan, Path(arguments.output))
     text = (
         f"{report.format_plan(found, plan)}\n\nWrote {len(files)} file{'s' * (len(files) != 1)} to {arguments.output}, "
