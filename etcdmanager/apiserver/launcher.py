@@ -1,6 +1,6 @@
 """Run a scratch etcd and a kube-apiserver that only this process's user can reach.
 
-If this process is killed, Linux kills both servers. etcd's data files are unlinked while etcd has them open, so
+If this process is killed, both servers are killed too. etcd's data files are unlinked while etcd has them open, so
 the kernel frees the cluster's data as well.
 """
 
@@ -27,6 +27,7 @@ from etcdmanager.apiserver.configuration import LOOPBACK, build_command, build_f
 from etcdmanager.apiserver.encryption import describe_config_error, omit_unreachable_kms
 from etcdmanager.apiserver.locate import ApiServerSetup
 from etcdmanager.backups.scratch_etcd import NEW_CLUSTER_ARGUMENTS, raise_oom_score, run_scratch_etcd
+from etcdmanager.backups.watchdog import kill_if_orphaned
 from etcdmanager.etcd.client import EtcdClient
 
 #: The database that etcd starts from if it exists, relative to the work directory.
@@ -144,7 +145,8 @@ async def run_server(
         process = await start_child(command, output=output, environment=environment, directory=log_path.parent)
     try:
         raise_oom_score(process.pid)
-        yield process
+        async with kill_if_orphaned(process.pid):
+            yield process
     finally:
         # A graceful shutdown would wait for open watches, and there is nothing to save.
         with suppress(ProcessLookupError):

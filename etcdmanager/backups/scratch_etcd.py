@@ -4,7 +4,7 @@
                         ├──▶ scratch directory ──▶ etcd ──▶ a client, for verification, a drill, a replay or a backup
     a data dir ──copied─┘
 
-If this process is killed, Linux terminates the etcd. Its files are deleted when the next scratch directory is created
+If this process is killed, the etcd is killed too. Its files are deleted when the next scratch directory is created
 in the same parent.
 """
 
@@ -30,6 +30,7 @@ from etcdmanager.backups.restore_tool import build_binaries_report
 from etcdmanager.backups.scratch_directory import scratch_directory
 from etcdmanager.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.backups.watchdog import kill_if_orphaned
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.peering.messages import OperationProgress
@@ -169,7 +170,7 @@ async def run_scratch_etcd(
     raise_oom_score(process.pid)
     try:
         with _short_path(work_dir) as short:
-            async with EtcdClient([f"unix://{short}/{_CLIENT_SOCKET}"]) as client:
+            async with kill_if_orphaned(process.pid), EtcdClient([f"unix://{short}/{_CLIENT_SOCKET}"]) as client:
                 try:
                     async with timeout_on_stall(deadline) as record, _watch_startup(process.pid, record, report):
                         await _wait_until_ready(client, process, log_path)

@@ -14,9 +14,11 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
 import pytest
 
 from agents.exit_codes import ExitCode
@@ -25,7 +27,7 @@ from tests.etcdmanager.apiserver.test_encryption import as_kops_secret
 from tests.support.etcd_binaries import ROOT, VERSION, etcd_binaries
 from tests.support.http import http_server
 from tests.support.kube_api_server import PROGRAM, require_program, write_encryption_config
-from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_cluster
+from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_cluster, wait_until
 from tests.support.release_mirror import build_etcd_files, build_kubernetes_files, serve_files
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
@@ -48,23 +50,31 @@ class Workstation:
     def secret(self) -> Path:
         return self.directory / "state" / CLUSTER_NAME / "secrets/encryptionconfig"
 
-    def run(self, line: str, *, home: str = "home", prefix: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
-        # The path is too long for a unix socket.
-        scratch = self.directory / ("long name " * 12)
-        scratch.mkdir(exist_ok=True)
+    @property
+    def scratch(self) -> Path:
+        """A directory whose path is too long for a unix socket."""
+        return self.directory / ("long name " * 12)
+
+    def start(self, line: str, *, home: str = "home", prefix: Sequence[str] = ()) -> subprocess.Popen[str]:
+        self.scratch.mkdir(exist_ok=True)
         environment = {
             "HOME": str(self.directory / home),
             "PATH": str(self.directory / "bin"),
-            "TMPDIR": str(scratch),
+            "TMPDIR": str(self.scratch),
             "KUBECONFIG": str(self.cluster.kubeconfig),
             "NODE_AGENTS_DOWNLOAD_MIRROR": self.mirror,
         }
         if "--backup-store" not in line:
             environment |= {"KOPS_STATE_STORE": f"file://{self.directory}/state", "KOPS_CLUSTER_NAME": CLUSTER_NAME}
         argv = [*prefix, sys.executable, "-m", "tests.support.without_linux_calls", *line.split()]
-        result = subprocess.run(argv, env=environment, cwd=ROOT, capture_output=True, text=True, check=False)
-        assert [*scratch.iterdir()] == []
-        return result
+        pipe = subprocess.PIPE
+        return subprocess.Popen(argv, env=environment, cwd=ROOT, stdout=pipe, stderr=pipe, text=True)
+
+    def run(self, line: str, *, home: str = "home", prefix: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
+        with self.start(line, home=home, prefix=prefix) as process:
+            stdout, stderr = process.communicate()
+        assert [*self.scratch.iterdir()] == []
+        return subprocess.CompletedProcess(line, process.returncode, stdout, stderr)
 
     def output(self, line: str, *, prefix: Sequence[str] = (), code: int = ExitCode.OK) -> str:
         result = self.run(line, prefix=prefix)
@@ -114,10 +124,10 @@ def workstation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workstatio
     "line",
     [
         "get secret/db -o yaml",
-        "diff secrets --at 1h -o yaml",
+        "diff secrets --at latest -o yaml",
         "extract secrets --out /nonexistent",
         "log secrets --diff",
-        "undelete secret/db -n default --at 1h --plan",
+        "undelete secret/db -n default --at latest --plan",
         "view",
     ],
 )
@@ -153,6 +163,29 @@ def test_commands_work_with_downloaded_programs_and_the_state_stores_keys(
         assert api.get(f"{SECRETS}/db")["data"] == {"password": PASSWORD}
         api.delete(f"{SECRETS}/db")
     workstation.cluster.sync()
+
+
+@pytest.mark.root
+def test_killed_view_leaves_no_server_keys_or_data_without_linux_features(
+    workstation: Workstation, tmp_path: Path
+) -> None:
+    with workstation.start(f"view --at {workstation.revision} --scratch {tmp_path}", prefix=HIDE_PROC) as view:
+        assert view.stdout.readline(), view.stderr.read()
+        children = psutil.Process(view.pid).children()
+        assert {"etcd", "kube-apiserver"} <= {child.name() for child in children}
+        view.kill()
+
+    def has_exited(child: psutil.Process) -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return child.status() == psutil.STATUS_ZOMBIE
+        return True
+
+    wait_until(lambda: all(map(has_exited, children)))
+    assert {"db", "keys.yaml"}.isdisjoint(path.name for path in tmp_path.rglob("*"))
+    # Only the link to etcd's directory remains.
+    for link in Path("/tmp").glob("etcd-manager-*/etcd"):
+        if link.resolve().is_relative_to(tmp_path):
+            shutil.rmtree(link.parent)
 
 
 def test_option_is_preferred_to_the_state_store(workstation: Workstation, tmp_path: Path) -> None:
