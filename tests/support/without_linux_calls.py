@@ -9,9 +9,12 @@ import ctypes
 import os
 import re
 import select
+import selectors
+import shutil
 import signal
 import socket
 import sys
+import tempfile
 import time
 
 #: Source: the "Availability" notes in Python's library reference.
@@ -32,16 +35,14 @@ class _PortableLibrary(ctypes.CDLL):
 
 def remove_linux_calls() -> None:
     """Remove the names from this process. Call it before importing the project."""
-    import shutil
-
     for module in (os, select, signal, socket, time):
         for name in filter(_LINUX_ONLY.fullmatch, dir(module)):
             delattr(module, name)
     ctypes.CDLL = _PortableLibrary
-    # These two modules may have been imported, and have then already looked for the names.
+    # These modules look for the names when they are imported.
+    selectors.DefaultSelector = selectors.PollSelector
     shutil._copyxattr = lambda *_, **__: None
-    if "tempfile" in sys.modules:
-        sys.modules["tempfile"]._O_TMPFILE_WORKS = False
+    tempfile._O_TMPFILE_WORKS = False
 
 
 if __name__ == "__main__":

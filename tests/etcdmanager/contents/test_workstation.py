@@ -73,7 +73,7 @@ class Workstation:
     def run(self, line: str, *, home: str = "home", prefix: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
         with self.start(line, home=home, prefix=prefix) as process:
             stdout, stderr = process.communicate()
-        assert [*self.scratch.iterdir()] == []
+        assert [*self.scratch.iterdir()] == [], stderr
         return subprocess.CompletedProcess(line, process.returncode, stdout, stderr)
 
     def output(self, line: str, *, prefix: Sequence[str] = (), code: int = ExitCode.OK) -> str:
