@@ -197,6 +197,19 @@ def test_decoder_returns_the_preferred_version_if_discovery_is_incomplete(histor
     assert versions == {"autoscaling/v2"}
 
 
+def test_decoder_fetches_the_keys_only_when_it_meets_an_encrypted_value(history: History, tmp_path: Path) -> None:
+    unfetched = [Secret(history.setup.encryption_config.read_bytes())]
+    setup = replace(history.setup, encryption_config=None, fetch_encryption_config=unfetched.pop)
+
+    with open_decoder(lambda: setup, scratch=tmp_path) as decoder:
+        assert decoder.decode(read_objects(history, "latest", tmp_path, b"/registry/namespaces/"))
+        assert unfetched
+        (secret,) = decoder.decode(read_objects(history, "latest", tmp_path, SECRET))
+
+    assert base64.b64decode(secret["data"]["password"]) == b"second"
+    assert [*tmp_path.iterdir()] == []
+
+
 def test_decoder_names_the_key_if_the_encryption_configuration_is_wrong(history: History, tmp_path: Path) -> None:
     setup = replace(history.setup, encryption_config=write_encryption_config(tmp_path / "other.yaml", b"b"))
 
