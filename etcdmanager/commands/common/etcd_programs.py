@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from agents.errors import NotFoundError, RefusedError
+from agents.errors import AgentError, NotFoundError, RefusedError, none_on_error
 from agents.host.local import LocalHost
 from agents.values.versions import Version
 from etcdmanager.backups.restore_tool import build_binaries_report, choose_restore_tool
@@ -16,17 +17,18 @@ from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.programs.cache import ProgramCache
 from etcdmanager.programs.releases import ETCD, Release
 
+log = logging.getLogger(__name__)
+
 
 def require_etcd_for_backup(
-    backups: BackupStore, name: str, directories: Sequence[str], *, may_download: bool
+    backups: BackupStore, name: str, directories: Sequence[str], *, may_download: bool = False
 ) -> tuple[str, ...]:
     """Return the directories that have the etcd and the restore tool for a backup: `directories`, PATH or the cache.
 
     Raises:
         NotFoundError: If one of the two is missing and `may_download` is false.
     """
-    manifest = backups.read_manifest(name)
-    version = Version.parse((manifest.server_version if manifest else "") or backups.read_meta(name).etcd_version)
+    version = _read_writer_version(backups, name)
     # The programs run in another working directory.
     places = [str(Path(directory).expanduser().absolute()) for directory in directories]
     places += [str(Path(on_path).absolute().parent)] if (on_path := shutil.which(ETCD)) else []
@@ -40,6 +42,26 @@ def require_etcd_for_backup(
         cache.provide([release], may_download=may_download, purpose=f"restore backup {name}{cause}")
         _require_etcd_and_tool(version, (*places, *cache.etcd_directories))
     return (*places, *cache.etcd_directories)
+
+
+def prepare_etcd_for_backup(backups: BackupStore, name: str, directories: Sequence[str], *, may_download: bool) -> None:
+    """Download a missing etcd, or else warn about it, before a check that can also find corruption without etcd.
+
+    Unreadable metadata is left for that check to report. A failed download is raised, and is not the backup's fault.
+    """
+    if none_on_error(AgentError, lambda: _read_writer_version(backups, name)) is None:
+        return
+    try:
+        require_etcd_for_backup(backups, name, directories, may_download=may_download)
+    except NotFoundError as error:
+        if may_download:
+            raise
+        log.warning("%s; without --download or --binaries, the backup is only checked for corruption", error)
+
+
+def _read_writer_version(backups: BackupStore, name: str) -> Version:
+    manifest = backups.read_manifest(name)
+    return Version.parse((manifest.server_version if manifest else "") or backups.read_meta(name).etcd_version)
 
 
 def _require_etcd_and_tool(version: Version, directories: Sequence[str]) -> None:
