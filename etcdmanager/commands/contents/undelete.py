@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import logging
 from collections.abc import Iterable
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option, open_cluster_api
 from agents.values.durations import parse_human_duration
+from etcdmanager.apiserver.decoder import ObjectDecoder
 from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.commands.common.target import Target, resolve_target
 from etcdmanager.commands.contents.data_source import open_object_decoder
@@ -187,7 +188,7 @@ def _open_history(arguments: argparse.Namespace, target: Target) -> RecordedHist
     return RecordedHistory(
         timeline=Timeline(target.backups),
         url=target.store.url,
-        open_decoder=lambda: open_object_decoder(arguments),
+        open_decoder=lambda: _open_decoder(arguments),
         scratch=Path(arguments.scratch).absolute(),
         now=target.now,
     )
@@ -225,6 +226,18 @@ def _print_result(arguments: argparse.Namespace, target: Target, result: Result)
         report.format_rescue_result(executed.volumes, executed.survivors)
         + report.format_result(executed.found, executed.plan, result.outcomes, result.undo_revision),
     )
+
+
+def _open_decoder(arguments: argparse.Namespace) -> AbstractContextManager[ObjectDecoder]:
+    from etcdmanager.commands.contents._api_server import ApiServerFinder
+
+    def read_live_version() -> str:
+        with open_cluster_api(arguments) as api:
+            return str(api.get("/version").get("gitVersion", ""))
+
+    finder = ApiServerFinder(arguments, read_live_version=read_live_version)
+    finder.check_before_download(arguments.objects)
+    return open_object_decoder(arguments, finder)
 
 
 def _export(arguments: argparse.Namespace, target: Target) -> ExitCode:
