@@ -64,6 +64,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="skip the drill if one succeeded on any node within DURATION",
     )
     parser.add_argument(
+        "--no-record", action="store_true", help="do not record the result, so that nothing is written to the store"
+    )
+    parser.add_argument(
         "--tidy",
         action="store_true",
         help="only delete files that a killed drill left on this node, without restoring anything",
@@ -96,6 +99,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
         return ExitCode.OK
     _require_no_restore(target)
+    should_record = not arguments.no_record
     backups, started = target.backups, time.monotonic()
     listed = backups.resolve(backup_name)
     name, size, kind = listed.text, estimate_db_size(listed, backups.read_manifest(listed.text)), "light"
@@ -107,10 +111,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             kind = "drill"
             restored, live = asyncio.run(_restore_and_compare(backups, verified, arguments, etcd, work_dir))
     except VerificationError as error:
-        _record_result(target, _build_drill_record(name, started, problem=str(error)), kind=kind)
+        if should_record:
+            _record_result(target, _build_drill_record(name, started, problem=str(error)), kind=kind)
         raise
     drill = _build_drill_record(name, started, revision=restored.booted.revision, keys=restored.booted.keys)
-    _record_result(target, drill)
+    if should_record:
+        _record_result(target, drill)
     print_result(
         get_common_options(arguments),
         "EtcdDrill",

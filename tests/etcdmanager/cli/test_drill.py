@@ -64,6 +64,16 @@ def test_failed_drill_is_recorded_and_marks_backup_unverified(run: Run, sample: 
     assert "EM052" in rules
 
 
+def test_drill_with_no_record_leaves_store_unchanged(run: Run, sample: SampleBackups, tmp_path: Path) -> None:
+    store = LocalStore(tmp_path / "store")
+    sample.corrupt(sample.newest)
+    before = store.list()
+
+    assert run("drill", sample.newest, "--no-record")[0] == ExitCode.VERIFICATION
+
+    assert store.list() == before
+
+
 def test_successful_verification_clears_earlier_checksum_failure(
     run: Run, sample: SampleBackups, tmp_path: Path
 ) -> None:
