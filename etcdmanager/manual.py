@@ -165,6 +165,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "drill": """
         # Restore the newest backup into an isolated etcd and compare the result
         etcd-manager drill latest
+
+        # Do the same without writing anything to the store
+        etcd-manager drill latest --no-record
         """,
         "backup-now": """
         # Back up before a risky change and keep the backup for 30 days
@@ -304,7 +307,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
 
 FINDINGS: Mapping[str, str] = MappingProxyType(
     {
-        "status": "a cluster is unhealthy",
+        "status": "a cluster is unhealthy, or its health is unknown",
         "members": "a member is unhealthy, or stopping the given member would temporarily disrupt the cluster",
         "recover-from-member": "no member has data to recover from",
         "doctor": "problems were found",

@@ -16,6 +16,7 @@ from enum import IntEnum
 from agents.values.durations import format_age
 from etcdmanager.backups.listing import MAX_CLOCK_SKEW
 from etcdmanager.backups.store import BackupStore, ListedBackup
+from etcdmanager.backups.upstream import UpstreamBackups
 from etcdmanager.control.backup_name import WRONG_CLOCK_REPORT_PERIOD
 
 
@@ -133,6 +134,20 @@ def _check_unverified_backups(
         else "there are no backups"
     )
     return FreshnessResult(level=CheckLevel.CRITICAL, message=message, age=None)
+
+
+def check_upstream_freshness(backups: UpstreamBackups, *, now: datetime, max_age: timedelta) -> FreshnessResult:
+    """Evaluate freshness while upstream etcd-manager is the leader. It verifies nothing, so the result is never OK."""
+    age = backups.age(now)
+    summary = f"{backups.newest.text} is {format_age(age)} old"
+    if age > max_age:
+        message = f"{summary}, expected at most {format_age(max_age)}; upstream etcd-manager runs this cluster"
+        return FreshnessResult(level=CheckLevel.CRITICAL, message=message, age=age)
+    message = (
+        f"{summary} and not verified, because upstream etcd-manager runs this cluster; "
+        "`etcd-manager verify-backup latest` checks it, but does not clear this warning"
+    )
+    return FreshnessResult(level=CheckLevel.WARNING, message=message, age=age)
 
 
 def read_freshness_info(backups: BackupStore, listed: Sequence[ListedBackup]) -> tuple[BackupFreshnessInfo, ...]:

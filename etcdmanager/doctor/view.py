@@ -17,7 +17,7 @@ from etcdmanager.control.store import ControlStoreView
 from etcdmanager.leadership.lock_record import LockRecord
 from etcdmanager.member.tls.inventory import MemberCertificate
 from etcdmanager.status.model import ClusterStatus
-from etcdmanager.status.read import ClusterReport
+from etcdmanager.status.read import ClusterReport, UpstreamCluster
 
 
 class CreatedMarkerState(Enum):
@@ -195,6 +195,12 @@ class DoctorView:
         """The leader's status report, or None if it is missing or too old to trust."""
         report = value_or_none(self.store.report)
         return None if report is None or report.is_stale(self.leader_time) else report
+
+    @property
+    def upstream(self) -> UpstreamCluster | None:
+        """The cluster if upstream etcd-manager is its leader, and otherwise None."""
+        report = value_or_none(self.store.report)
+        return None if report is None else report.upstream
 
     @property
     def cluster(self) -> ClusterStatus:

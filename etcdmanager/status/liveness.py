@@ -17,6 +17,7 @@ from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.leadership.lock_record import RENEW_INTERVAL, LockRecord
 from etcdmanager.status._lost_majority import has_lost_majority
 from etcdmanager.status.read import ClusterReport, read_lock, read_report
+from etcdmanager.status.upstream import build_upstream_report, recognize_upstream
 
 #: Time to wait for the leader lock to change. It is one renewal interval, plus time for a slow request. A released lock
 #: is taken over sooner than that.
@@ -37,9 +38,12 @@ def read_live_report(store: Store, etcd: str) -> ClusterReport:
 def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterReport:
     """Return the report, marked as stale if its author is no longer the leader.
 
-    The check takes up to five seconds if the lock appears invalid.
+    If upstream etcd-manager is the leader, the result describes that cluster instead. The check takes up to five
+    seconds if the lock appears invalid.
     """
     lock, now = report.lock, datetime.now(UTC)
+    if (upstream := recognize_upstream(store, report)) is not None:
+        return build_upstream_report(report.etcd, upstream, now)
     if lock is None or report.told_at is None:
         return report
     if not lock.holder and not report.cluster.serving_members:

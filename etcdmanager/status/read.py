@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
 
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
@@ -17,6 +18,11 @@ from etcdmanager.control.url_hints import has_cluster, hint_for_empty_store
 from etcdmanager.leadership.lock import decode_lock_record as decode_lock
 from etcdmanager.leadership.lock_record import LockRecord
 from etcdmanager.status.model import AlarmStatus, ClusterStatus, DeltasStatus, ManagerStatus, MemberStatus
+
+if TYPE_CHECKING:
+    from etcdmanager.backups.upstream import UpstreamBackups
+    from etcdmanager.config.spec import ClusterSpec
+    from etcdmanager.control.restore_command import RestoreCommand
 
 #: Age at which the leader's report counts as stale. The leader writes at least every 70 s, so after two missed
 #: writes it is stuck, disconnected or gone.
@@ -36,6 +42,25 @@ class ReportedProblem:
 
     reason: str = ""
     hint: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpstreamCluster:
+    """All that the store shows of a cluster whose leader is upstream etcd-manager (`etcdmanager.status.upstream`)."""
+
+    backups: UpstreamBackups
+    #: The desired size and version, or None if the spec is missing or unreadable.
+    spec: ClusterSpec | None
+    #: The restores that upstream's next leader executes. This includes finished ones, because it ignores receipts.
+    queued: tuple[RestoreCommand, ...] = ()
+    #: The last time at which one of this project's managers was the leader, or None if none ever was.
+    rolled_back_at: datetime | None = None
+
+    @property
+    def document(self) -> dict[str, object]:
+        """The value of the --json field `upstream`."""
+        newest = self.backups.newest
+        return {"spec": self.spec, "lastBackup": {"name": newest.text, "takenAt": newest.taken_at}}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +97,8 @@ class ClusterReport:
     leader_lost: bool = False
     #: The offset of the leader's clock from this computer's (positive if it is ahead), if that was measured.
     clock_offset: timedelta = timedelta()
+    #: Set if the `liveness` check found that upstream etcd-manager is the leader. The report then has no members.
+    upstream: UpstreamCluster | None = None
 
     def age(self, now: datetime) -> timedelta | None:
         """Return the age of the report at the local time `now`, or None if there is no report."""
@@ -83,9 +110,14 @@ class ClusterReport:
         return f"stale, {format_age(age)} old" if age is not None and self.is_stale(now) else ""
 
     def freshness_fields(self, now: datetime) -> dict[str, object]:
-        """Return the --json fields that indicate whether the report is current."""
+        """Return the --json fields that indicate whether the report is current, and what is known in its place."""
         age = self.age(now)
-        return {"stale": self.is_stale(now), "ageSeconds": None if age is None else int(age.total_seconds())}
+        upstream = {} if self.upstream is None else {"upstream": self.upstream.document}
+        return {
+            "stale": self.is_stale(now),
+            "ageSeconds": None if age is None else int(age.total_seconds()),
+            **upstream,
+        }
 
     def for_display(self, now: datetime) -> ClusterReport:
         """Return the report for display. A stale report keeps the member names but drops all health information."""
@@ -164,9 +196,8 @@ def read_report(store: Store, etcd: str) -> ClusterReport:
         content = control.read(STATUS_KEY)
     except NotFoundError:
         require_cluster(store)
-        return build_empty_report(
-            etcd, "no manager has reported a status yet", created=created, leader=leader, pause=pause
-        )
+        message = "no manager has reported a status yet"
+        return replace(build_empty_report(etcd, message, created=created, leader=leader, pause=pause), lock=lock)
     try:
         report = parse_report(content, where=where, etcd=etcd, created=created, leader=leader)
         return replace(report, pause=pause, led_until=led_until, lock=lock)

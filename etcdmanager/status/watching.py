@@ -103,10 +103,12 @@ def format_sample(title: str, look: ClusterSample) -> str:
         f"ALARMS {', '.join(look.alarms)}"
         if look.alarms
         else "alarms unknown"
-        if report.staleness_label(look.at)
+        if report.staleness_label(look.at) or report.told_at is None
         else "no alarms"
     )
     rows = [_format_member_row(look, member) for member in report.members]
+    if report.upstream is not None:
+        return "\n".join([f"{title}   {at}", *(f"! {note}" for note in look.notes)])
     lines = [
         f"{head}   ({source})",
         format_table(_HEADERS, rows, right=_RIGHT_ALIGNED),

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from agents.errors import AccessError
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.backups.upstream import select_upstream_backups
 from etcdmanager.deltas.base_backups import iter_base_backups
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.segment import DeltaSegment, KeyFilter
@@ -186,6 +187,9 @@ def _find_unrecorded_end(backups: BackupStore, reader: ChainReader, end: ChainPo
             start=end.time,
             first_revision=end.revision + 1,
         )
+    elif select_upstream_backups(backups.list(), led_until=end.time + _MAX_DELTA_DELAY) is not None:
+        reason = "upstream etcd-manager has taken backups since then, and it records no changes"
+        yield HistoryGap(kind=GapKind.MISSING, reason=reason, start=end.time, first_revision=end.revision + 1)
 
 
 def _describe_new_chain(chain: DeltaChainId, start: datetime | None) -> HistoryGap:

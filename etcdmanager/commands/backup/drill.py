@@ -2,7 +2,7 @@
 
 The restored data is compared with the backup's manifest. On a control-plane node it is also compared with the live
 cluster by resource type, at the backup's revision if that has not been compacted yet. The result is recorded with the
-backup, in `control/_drill.json` (for status, doctor and metrics) and in the history.
+backup, in `control/_drill.json` (for status, doctor and metrics) and in the history, unless the store is upstream's.
 
 With --if-older-than, the command does nothing if a drill succeeded recently. This lets timers on all control-plane
 nodes share one drill per week.
@@ -39,8 +39,10 @@ from etcdmanager.commands.common.node_config import etcd_binary_directories, loa
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
 from etcdmanager.control.drills import DrillFile, DrillResult
 from etcdmanager.control.store import CONTROL
+from etcdmanager.control.url_hints import has_cluster
 from etcdmanager.peering.work import WorkKind, find_exclusion
 from etcdmanager.status.formatting import format_count
+from etcdmanager.status.upstream import find_upstream_cluster
 
 log = logging.getLogger(__name__)
 
@@ -98,10 +100,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             _format_skipped(target, last),
         )
         return ExitCode.OK
-    _require_no_restore(target)
-    should_record = not arguments.no_record
+    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
+    if not is_upstream:  # Upstream's restores can stay queued for months.
+        _require_no_restore(target)
     backups, started = target.backups, time.monotonic()
     listed = backups.resolve(backup_name)
+    should_record = not arguments.no_record and not is_upstream and (listed.has_manifest or has_cluster(target.store))
     name, size, kind = listed.text, estimate_db_size(listed, backups.read_manifest(listed.text)), "light"
     try:
         with drill_work_directory(
@@ -217,7 +221,8 @@ def _record_result(target: Target, drill: DrillResult, *, kind: str = "drill") -
         DrillFile(target.store.child(CONTROL)).write(drill)
     except AgentError as error:
         log.warning("failed to record the drill's result: %s", error)
-    target.record_event("drill", text)
+    else:
+        target.record_event("drill", text)
 
 
 def _format_result(

@@ -2,7 +2,7 @@
 
 The default (light) check reads the backup and verifies its gzip stream, the SHA-256 appended to the database, every
 page, the counts and the manifest. --deep also restores the backup into a scratch directory and starts etcd from it. The
-cluster is not touched.
+cluster is not touched, and nothing is recorded in a store that upstream etcd-manager runs.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from etcdmanager.commands.common.backup_argument import add_backup_argument, par
 from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import add_target_options, current_user, format_error_with_hint, resolve_target
 from etcdmanager.status.formatting import format_count, format_size
+from etcdmanager.status.upstream import find_upstream_cluster
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -76,9 +77,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     backups = target.backups
     newest = backups.resolve(backup_name)  # This raises for an empty store, so that --all cannot report success.
     directories = etcd_binary_directories(arguments, target.etcd) if arguments.deep else ()
-    steps = StepReporter()
+    steps, should_record = StepReporter(), find_upstream_cluster(target.store, target.etcd) is None
     outcomes = [
-        _verify_backup(backups, listed, arguments, directories, steps)
+        _verify_backup(backups, listed, arguments, directories, steps, should_record=should_record)
         for listed in (backups.list() if arguments.all else (newest,))
     ]
     rows = [_format_row(outcome) for outcome in outcomes]
@@ -110,6 +111,8 @@ def _verify_backup(
     arguments: argparse.Namespace,
     directories: Sequence[str],
     steps: StepReporter,
+    *,
+    should_record: bool,
 ) -> _VerificationOutcome:
     started, name = time.monotonic(), listed.text
     scratch = Path(arguments.scratch)
@@ -119,9 +122,9 @@ def _verify_backup(
         if arguments.deep:
             steps.show(f"restore and start etcd ({name})")
             booted = asyncio.run(verify_deep(backups, verified, scratch=scratch, directories=directories))
-        record_verification(
-            backups, verified, kind="deep" if booted else "light", now=datetime.now(UTC), by=current_user()
-        )
+        if should_record:
+            kind = "deep" if booted else "light"
+            record_verification(backups, verified, kind=kind, now=datetime.now(UTC), by=current_user())
     except AgentError as error:
         return _VerificationOutcome(name=name, seconds=time.monotonic() - started, error=error)
     return _VerificationOutcome(name=name, seconds=time.monotonic() - started, verified=verified, booted=booted)

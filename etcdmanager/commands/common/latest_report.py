@@ -56,6 +56,8 @@ def read_latest_report(target: Target, *, config_path: str = "") -> ClusterRepor
     if local_report is not None and local_report.leader and not local_report.is_stale(datetime.now(UTC)):
         return _query_members_directly(target, config_path, leader=local_report.leader, stored=stored)
     stored = check_report_against_lock(target.store, stored)
+    if stored.upstream is not None and (local is None or local.refuted):
+        return stored
     if local is None or local.told_at is None or (stored.told_at is not None and stored.told_at >= local.told_at):
         return replace(stored, refuted=_find_contradiction(stored, local_report) or stored.refuted)
     # If the local manager reported after the leader lock expired, the manager is still alive and merely cannot write to

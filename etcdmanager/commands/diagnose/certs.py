@@ -85,7 +85,7 @@ def _load_selected_configs(arguments: argparse.Namespace) -> Iterable[tuple[str,
     if not configs:
         raise NotFoundError(
             "no etcd-manager is configured on this machine: /etc/node-agents/etcd-manager-<etcd>.yaml does not exist",
-            hint="specify the configuration file with --config FILE",
+            hint="run the command on a migrated control-plane node, or pass --config FILE",
         )
     selected, refusals = [], []
     for name, config in configs:

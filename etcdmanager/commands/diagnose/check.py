@@ -13,7 +13,7 @@ from agents.cli.core import get_common_options, print_result
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
-from etcdmanager.backups.freshness import CheckLevel, check_freshness, read_freshness_info
+from etcdmanager.backups.freshness import CheckLevel, check_freshness, check_upstream_freshness, read_freshness_info
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.commands.common.target import (
     STATUS_REQUEST_TIMEOUT,
@@ -56,10 +56,14 @@ def _check_backup_age(arguments: argparse.Namespace) -> int:
     target = resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT)
     backups = BackupStore(target.store)
     listed = backups.list()
-    observed, report = read_freshness_info(backups, listed), read_live_report(target.store, target.etcd)
+    report = read_live_report(target.store, target.etcd)
     now = datetime.now(UTC) + report.clock_offset
-    stale_after = timedelta.min if report.leader_lost else STALE_AFTER
-    result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
+    if report.upstream is not None:
+        result = check_upstream_freshness(report.upstream.backups, now=now, max_age=max_age)
+    else:
+        observed = read_freshness_info(backups, listed)
+        stale_after = timedelta.min if report.leader_lost else STALE_AFTER
+        result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
     message = insert_cluster_name(result.message, target.etcd)
     text = f"ETCD BACKUP {result.level.name} - {target.cluster} {target.etcd}: {message}"
     if arguments.nagios and result.age is not None:

@@ -12,6 +12,7 @@ from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import STATUS_REQUEST_TIMEOUT, add_cluster_arguments, resolve_target
 from etcdmanager.control.history import HISTORY_RETENTION, ClusterHistory
 from etcdmanager.status.read import require_cluster
+from etcdmanager.status.upstream import find_upstream_cluster
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -37,5 +38,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for event in events
     ]
     text = format_table(("TIME", "BY", "WHAT", "", "REASON"), rows) if rows else "no events found in that period"
+    if find_upstream_cluster(target.store, target.etcd) is not None:
+        text += "\nupstream etcd-manager runs this cluster, and does not record its own actions here"
     print_result(get_common_options(arguments), "EtcdHistory", {**target.identity_fields, "items": events}, text)
     return ExitCode.OK

@@ -89,6 +89,8 @@ def _build_member_list(target: Target, config_path: str) -> tuple[dict[str, obje
         f"Cluster {target.cluster} / {target.etcd}   {source}{' (STALE)' if stale else ''}\n"
         f"{format_table(_HEADERS, rows, right=_RIGHT_ALIGNED)}"
     )
+    if report.upstream is not None:
+        text = f"Cluster {target.cluster} / {target.etcd}   {source}\n{_describe_upstream_members(report)}"
     items = [encode_member_status(member) for member in report.members]
     is_healthy = (
         not any(member.problem for member in report.members)
@@ -96,6 +98,16 @@ def _build_member_list(target: Target, config_path: str) -> tuple[dict[str, obje
         and len(report.cluster.serving_members) >= max(1, report.desired_member_count)
     )
     return {**target.identity_fields, **report.freshness_fields(now), "items": items}, text, is_healthy
+
+
+def _describe_upstream_members(report: ClusterReport) -> str:
+    cluster = report.cluster
+    spec = (
+        f"its cluster spec asks for {cluster.desired_member_count} member(s) of etcd {cluster.desired_version}"
+        if cluster.wanted is not None
+        else "its cluster spec is missing or unreadable"
+    )
+    return f"{spec}; to list the members, run `etcdctl member list` on a control-plane node"
 
 
 def _format_row(member: MemberStatus, *, raft_leader: str, stale: bool) -> tuple[object, ...]:

@@ -1,7 +1,7 @@
 """`etcd-manager status`: show the health of a Kubernetes cluster's etcd clusters, their problems and next steps.
 
 The command reads the reports that the leading managers publish and changes nothing. It exits with code 2 if any cluster
-is unhealthy.
+is unhealthy, or if its health is unknown.
 """
 
 from __future__ import annotations
@@ -41,6 +41,10 @@ _HEADERS = (
     *("LAST BACKUP", "VERIFIED", "CERTS", "MANAGER"),
 )
 _RIGHT_ALIGNED = {"MEMBERS", "DB / QUOTA", "REVISION", "CERTS"}
+_UPSTREAM_NOTE = (
+    "upstream etcd-manager publishes no status, so the table shows only its cluster spec and its backups\n"
+    "  to check etcd: kubectl get --raw /readyz/etcd; to check the backups: etcd-manager doctor"
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -123,7 +127,7 @@ def _format_header(cluster: str, reports: tuple[ClusterReport, ...], now: dateti
 def summarize_health(report: ClusterReport, now: datetime) -> str:
     """Summarize a cluster's health in one or two words. The result is "ok" only if nothing needs attention."""
     if report.is_stale(now):
-        return "unknown"
+        return "backup stale" if report.upstream is not None and report.cluster.backup_stale else "unknown"
     cluster = report.cluster
     if not report.created and cluster.phase == "NoCluster":
         return "not formed"
@@ -275,17 +279,19 @@ def _format_row(report: ClusterReport, now: datetime) -> tuple[object, ...]:
         report.etcd,
         summarize_health(report, now),
         (
-            f"{'?' if report.staleness_label(now) else len(serving)}/"
-            f"{cluster.desired_member_count or len(cluster.members)}"
+            f"{'?' if report.staleness_label(now) or report.upstream else len(serving)}/"
+            f"{cluster.desired_member_count or ('?' if report.upstream else len(cluster.members))}"
         ),
         cluster.raft_leader or None,
-        "/".join(sorted({member.version for member in serving})) or None,
+        "/".join(sorted({member.version for member in serving}))
+        or (report.upstream and cluster.desired_version)
+        or None,
         _format_fullest_database(serving),
         str(max(member.revision for member in serving)) if serving else None,
         _format_time_ago(cluster.last_backup.taken_at if cluster.last_backup is not None else None, leader_time),
         _format_time_ago(cluster.verified_backup_at, leader_time),
         f"{(until - now).days}d" if until else None,
-        report.leader or None,
+        "upstream" if report.upstream else report.leader or None,
     )
 
 
@@ -309,7 +315,7 @@ def _format_problems(reports: tuple[ClusterReport, ...]) -> list[str]:
     for report in reports:
         if report.told_at is None and report.unreadable:
             lines.append(f"! {report.etcd}: {report.message}")
-        elif report.told_at is None:
+        elif report.told_at is None and report.upstream is None:
             lines.append(f"! {report.etcd}: {report.message}; check that a manager is running")
             lines.append(
                 f"  on each control-plane node: systemctl status etcd-manager@{report.etcd} (with kops: "
@@ -324,6 +330,8 @@ def _format_problems(reports: tuple[ClusterReport, ...]) -> list[str]:
             for member in report.members
             if member.problem and member.answers
         ]
+    if any(report.upstream for report in reports):
+        lines.append(_UPSTREAM_NOTE)
     return lines
 
 

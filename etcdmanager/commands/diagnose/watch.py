@@ -67,7 +67,7 @@ class _MemberSampler:
         report, now = read_latest_report(self._target, config_path=self._config_path), datetime.now(UTC)
         sample = ClusterSample(at=now, report=report.for_display(now))
         if report.told_at is None:
-            notes.append(report.message)
+            notes += [report.message, *(problem.reason for problem in report.problems)]
         if report.pause is not None and report.pause.is_active(now):
             notes.append(f"paused by {report.pause.by} until {report.pause.until:%H:%M:%S}Z")
         if self._config is not None:

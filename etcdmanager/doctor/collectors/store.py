@@ -1,6 +1,7 @@
 """Collect the state of the backup store for the `doctor` command.
 
 Nothing is written, except that the permission test creates an object under control/_doctor/ and deletes it again.
+That test is skipped while upstream etcd-manager is the leader.
 """
 
 from __future__ import annotations
@@ -43,6 +44,9 @@ def collect_store_view(store: Store, etcd: str, *, now: Callable[[], datetime], 
         return StoreView(url=store.url, control=Unknown(str(error)), hint=error.hint)
     # Discard the report's clock offset, because the doctor measures the leader's clock itself below.
     report = try_observe(lambda: replace(read_live_report(store, etcd), clock_offset=timedelta()))
+    if not isinstance(report, Unknown) and report.upstream is not None:
+        # Upstream uses no lock and records no drill, so any such documents are left from before a rollback.
+        return StoreView(url=store.url, control=control_view, spec=try_observe(control.read_spec), report=report)
     told_at = None if isinstance(report, Unknown) else report.told_at
     probe_steps, clock_ahead = _probe_store(store.child(CONTROL), now) if probe else (NOT_CHECKED, NOT_CHECKED)
     store_now = to_store_time(now(), clock_ahead)

@@ -7,7 +7,7 @@ lists the rules, and a test checks that the two lists match. A rule ID is never 
 from __future__ import annotations
 
 from agents.diagnostics.diagnosis import DoctorRule
-from etcdmanager.doctor.rules import cluster, node, store
+from etcdmanager.doctor.rules import _upstream, cluster, node, store
 from etcdmanager.doctor.view import DoctorView
 
 RULES: tuple[DoctorRule[DoctorView], ...] = (
@@ -24,6 +24,11 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(id="EM014", title="the backup store is full", check=store.check_store_full),
     DoctorRule(id="EM015", title="a backup store operation failed", check=store.check_store_operations),
     DoctorRule(id="EM016", title="the backup store cannot hold the leader lock", check=store.check_store_supports_lock),
+    DoctorRule(id="EM017", title="upstream etcd-manager is the leader", check=_upstream.check_leader_is_upstream),
+    DoctorRule(id="EM018", title="upstream etcd-manager has stopped taking backups", check=_upstream.check_backups),
+    DoctorRule(
+        id="EM019", title="a restore is queued for upstream etcd-manager", check=_upstream.check_queued_restores
+    ),
     DoctorRule(id="EM012", title="a machine's clock differs from the store's clock", check=store.check_clock_skew),
     DoctorRule(id="EM013", title="this machine's clock is not synchronized", check=node.check_time_sync),
     DoctorRule(

@@ -57,7 +57,14 @@ def check_store_reachable(view: DoctorView) -> Iterator[DiagnosedProblem]:
 def check_store_permissions(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report store operations that failed because permission was denied."""
     names, evidence = _describe_failed_steps(view, ProbeFailureKind.DENIED)
-    if names:
+    if names == "write" and not view.is_control_plane_node:
+        yield DiagnosedProblem(
+            severity=Severity.INFO,
+            says=f"your credentials cannot write to {view.store.url}, so the store was not tested",
+            evidence=evidence,
+            fix="no action is needed; to test the managers' own access, run doctor on a control-plane node",
+        )
+    elif names:
         actor = "this node" if view.is_control_plane_node else "the user running this command"
         yield (critical_problem if view.is_control_plane_node else warning_problem)(
             f"permission denied: {actor} cannot {names} in {view.store.url}",
@@ -274,7 +281,7 @@ def check_spec_readable(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_queued_restores(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report each restore that has been queued for too long."""
-    for queued in view.control_store_view.open_commands:
+    for queued in view.control_store_view.open_commands if view.upstream is None else ():
         age = view.now - queued.command.queued_at
         if age > _MAX_PENDING_TIME:
             claimed = queued.claim is not None
@@ -308,7 +315,9 @@ def check_pending_requests(view: DoctorView) -> Iterator[DiagnosedProblem]:
             yield warning_problem(
                 f"a request has been pending for {format_age(view.now - at)}: {description}",
                 evidence=f"requested at {format_timestamp(at)}",
-                fix="etcd-manager status shows what the leader is waiting for",
+                fix="etcd-manager status shows what the leader is waiting for"
+                if view.upstream is None
+                else "upstream etcd-manager ignores the request; delete it from control/ before you migrate",
             )
 
 
@@ -323,7 +332,7 @@ def check_unreadable_objects(view: DoctorView) -> Iterator[DiagnosedProblem]:
 def check_paused(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that an operator has paused the leader."""
     pause = view.control_store_view.pause
-    if pause is not None and pause.is_active(view.now):
+    if pause is not None and pause.is_active(view.now) and view.upstream is None:
         yield warning_problem(
             f"the leader is paused until {format_timestamp(pause.until)} and starts no automatic operations",
             evidence=f"by {pause.by} at {format_timestamp(pause.since)}{f': {pause.reason}' if pause.reason else ''}",

@@ -14,6 +14,8 @@ from agents.codec.decode import decode
 from agents.diagnostics.diagnosis import Severity, Unknown, diagnose
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.freshness import CheckLevel, FreshnessResult
+from etcdmanager.backups.listing import ListedBackup
+from etcdmanager.backups.upstream import UpstreamBackups
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.drills import DrillResult
 from etcdmanager.control.pause import LeaderPause
@@ -47,7 +49,8 @@ from etcdmanager.status.model import (
     DesiredClusterSpec,
     MemberStatus,
 )
-from etcdmanager.status.read import ClusterReport, ReportedProblem
+from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster
+from etcdmanager.status.upstream import build_upstream_report
 
 NOW = datetime(2026, 11, 20, 12, tzinfo=UTC)
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
@@ -191,6 +194,12 @@ def view_with_queued_restore(age: timedelta) -> DoctorView:
     )
 
 
+def view_of_upstream(backup_age: timedelta, *queued: RestoreCommand) -> DoctorView:
+    backup = ListedBackup(text="b", name=None, size_bytes=1, has_manifest=False, kept=False, modified=NOW - backup_age)
+    upstream = UpstreamCluster(backups=UpstreamBackups(listed=(backup,)), spec=SPEC, queued=queued)
+    return replace(HEALTHY_VIEW, store=StoreView(report=build_upstream_report("main", upstream, NOW)))
+
+
 CASES = {
     "EM001": view_with_node(volume=VolumeProblem(code="volume-not-mounted", text="x", hint="")),
     "EM002": view_with_node(filesystem=replace(DISK, read_only=True)),
@@ -211,6 +220,9 @@ CASES = {
     "EM016": view_with_store(
         probe=(StoreProbeStep(name="hold a lock", error="no conditional writes", trouble=ProbeFailureKind.NO_LOCK),)
     ),
+    "EM017": view_of_upstream(timedelta(minutes=14)),
+    "EM018": view_of_upstream(timedelta(minutes=41)),
+    "EM019": view_of_upstream(timedelta(), RestoreCommand(name="c", backup="b", spec=SPEC, queued_at=NOW)),
     "EM015": view_with_store(
         probe=(StoreProbeStep(name="write"), StoreProbeStep(name="list", error="503", trouble=ProbeFailureKind.OTHER))
     ),

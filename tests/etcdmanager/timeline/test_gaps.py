@@ -24,6 +24,7 @@ from etcdmanager.timeline.change_kind import ChangeClassifier
 from etcdmanager.timeline.timeline import Bound, GapKind, HistoryGap, Timeline, parse_bound
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
+from tests.support.upstream_store import write_upstream_store
 
 START = datetime(2026, 11, 20, tzinfo=UTC)
 
@@ -231,3 +232,14 @@ def test_bound_is_parsed_as_people_type_it(text: str, expected: Bound) -> None:
 def test_invalid_bound_names_the_option(text: str) -> None:
     with pytest.raises(SpecError, match="--since"):
         parse_bound(text, now=minute(180), option="--since")
+
+
+def test_changes_end_with_a_gap_if_upstream_took_backups_after_a_rollback() -> None:
+    history = History(MemoryStore(), (1, 3))
+    write_upstream_store(history.store, [minute(0)])
+    assert history.read() == [1, 2, 3]
+
+    write_upstream_store(history.store, [minute(30)])
+
+    assert history.read() == [1, 2, 3, GapKind.MISSING]
+    assert history.read(since=minute(20)) == [GapKind.MISSING]

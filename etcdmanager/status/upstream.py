@@ -1,0 +1,114 @@
+"""Find out from the backup store whether upstream's Go etcd-manager leads a cluster. Nothing is written.
+
+    created  lock and status  newest backups
+    no       any              any                        a new cluster, or only copies of backups
+    yes      current          any                        led by this project's manager
+    yes      stale            older, or with manifests   this project's managers are down
+    yes      none             without manifests          upstream
+    yes      stale            later, without manifests   upstream, after a rollback
+
+If upstream's managers are down, the result is still "upstream", and its backups are overdue.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+from agents.errors import AccessError, NotFoundError, SpecError, TransientError, none_on_error
+from agents.stores.protocol import Store
+from agents.values.durations import format_age
+from agents.values.timestamps import format_timestamp
+from etcdmanager.control.backup_request import REASON_REQUEST
+from etcdmanager.control.store import ControlStore
+from etcdmanager.status.advice import insert_cluster_name
+from etcdmanager.status.model import ClusterStatus, DesiredClusterSpec, LastBackup
+from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster, build_empty_report, read_report
+
+#: Upstream reads the control store only when a leader is elected: its `ControlRefreshInterval` is ten years.
+RESTART_STEP = "restart the etcd-manager container on every control-plane node"
+_LOG_HINT = "check that the control plane is up, and read upstream's log there (with kops: /var/log/etcd*.log)"
+
+
+def find_upstream_cluster(store: Store, etcd: str) -> UpstreamCluster | None:
+    """Return the cluster if upstream etcd-manager is its leader, or else None."""
+    try:
+        report = read_report(store, etcd)
+    except (NotFoundError, AccessError):  # A command that needs the control store reports these errors itself.
+        return None
+    except TransientError:
+        # The backups alone can rule out upstream, but only the status can rule out a migration.
+        if recognize_upstream(store, build_empty_report(etcd, "", created=True)) is None:
+            return None
+        raise
+    return recognize_upstream(store, report)
+
+
+def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster | None:
+    """Like `find_upstream_cluster`, for a report that was already read. A current report costs no request."""
+    now = datetime.now(UTC)
+    if not report.created or not (report.is_stale(now) or report.is_leaderless(now)):
+        return None
+    from etcdmanager.backups.reader import BackupReader  # Imported late, because a healthy cluster does not need it.
+    from etcdmanager.backups.upstream import select_upstream_backups
+
+    reader = BackupReader(store)
+    renewed_at = report.lock.renewed_at if report.lock else None
+    led_until = max(filter(None, (report.told_at, renewed_at)), default=None)
+    backups = select_upstream_backups(none_on_error(AccessError, reader.list) or (), led_until=led_until)
+    if backups is None:
+        return None
+    # During a migration, a migrated member writes a manifest with this reason when an upstream leader asks it.
+    manifest = reader.read_manifest(backups.newest.text) if backups.newest.has_manifest else None
+    if manifest is not None and manifest.reason != REASON_REQUEST:
+        return None
+    control = ControlStore(store)
+    return UpstreamCluster(
+        backups=backups,
+        spec=none_on_error(AccessError, lambda: none_on_error(SpecError, control.read_spec)),
+        queued=tuple(entry.command for entry in control.observe().commands),
+        rolled_back_at=led_until,
+    )
+
+
+def build_upstream_report(etcd: str, upstream: UpstreamCluster, now: datetime) -> ClusterReport:
+    """Build the report for such a cluster, without any status or pause that is left from before a rollback."""
+    spec, newest = upstream.spec, upstream.backups.newest
+    cluster = ClusterStatus(
+        wanted=DesiredClusterSpec(members=spec.member_count, version=spec.etcd_version) if spec else None,
+        last_backup=LastBackup(name=newest.text, taken_at=newest.taken_at),
+        backup_stale=upstream.backups.is_overdue(now),
+        backups=len(upstream.backups.listed),
+    )
+    problems = (*find_overdue_backups(upstream, now), *find_queued_restores(upstream))
+    message = "upstream etcd-manager runs this cluster, and does not publish the members' health"
+    return replace(
+        build_empty_report(etcd, message, created=True),
+        cluster=cluster,
+        problems=tuple(replace(problem, hint=insert_cluster_name(problem.hint, etcd)) for problem in problems),
+        upstream=upstream,
+    )
+
+
+def find_overdue_backups(upstream: UpstreamCluster, now: datetime) -> list[ReportedProblem]:
+    """Return a problem if upstream has stopped taking backups."""
+    backups = upstream.backups
+    reason = (
+        f"upstream-backup-overdue: the last backup is {format_age(backups.age(now))} old, "
+        f"but one is expected every {format_age(backups.interval)}"
+    )
+    return [ReportedProblem(reason=reason, hint=_LOG_HINT)] if backups.is_overdue(now) else []
+
+
+def find_queued_restores(upstream: UpstreamCluster) -> list[ReportedProblem]:
+    """Return a problem for each restore command, because any restart of upstream's leader executes it."""
+    return [
+        ReportedProblem(
+            reason=(
+                f"upstream-restore-queued: upstream's next election replaces all data with backup {command.backup} "
+                f"(queued at {format_timestamp(command.queued_at.replace(microsecond=0))})"
+            ),
+            hint=f"to cancel the restore: etcd-manager cancel-restore; to start it, {RESTART_STEP}",
+        )
+        for command in upstream.queued
+    ]
