@@ -25,6 +25,7 @@ from etcdmanager.commands.recovery.trash import spec_for_imported_backup
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import require_cluster
+from etcdmanager.status.upstream import find_upstream_cluster
 
 if TYPE_CHECKING:
     from etcdmanager.backups.sources import SnapshotSource
@@ -75,6 +76,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for warning in source.warnings:
             log.warning("%s", warning)
         name, stats = (_import_data_directory if source.directory else _import_snapshot_file)(source, target, arguments)
+    if find_upstream_cluster(target.store, target.etcd) is not None:
+        log.warning("upstream etcd-manager ignores pins, so its retention may delete %s within an hour", name)
     target.control.ring_doorbell()
     target.record_event("add-backup", f"imported {source.name} as backup {name}")
     text = (

@@ -22,6 +22,7 @@ from etcdmanager.commands.cluster.membership_safety import find_member_status, i
 from etcdmanager.commands.common.latest_report import read_latest_report
 from etcdmanager.commands.common.leader_requests import new_request_id, request_backup_and_wait
 from etcdmanager.commands.common.target import Target, add_cluster_arguments, current_user, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.commands.recovery.restore_point import (
     add_point_in_time_options,
     create_point_in_time_backup,
@@ -79,6 +80,11 @@ def run(arguments: argparse.Namespace) -> None:
     if get_requested_point(arguments):
         _create_point_in_time_backup(arguments, target)
         return
+    require_native_leader(
+        target,
+        ignored="backup requests",
+        instead="wait for its next backup, or run `etcdctl snapshot save` on a member",
+    )
     now = datetime.now(UTC)
     member = _select_member(read_latest_report(target), arguments.member, now)
     request = BackupRequest(

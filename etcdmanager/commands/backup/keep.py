@@ -12,6 +12,7 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
 from etcdmanager.commands.common.target import add_target_options, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -61,6 +62,8 @@ def _set_pinned(arguments: argparse.Namespace, *, kept: bool, until: datetime | 
     backups = BackupStore(target.store)
     name = backups.resolve(backup_name).text
     if kept:
+        copy_command = f"etcd-manager copy-backups --only {name} --to URL"
+        require_native_leader(target, ignored="pins", instead=f"to keep the backup, copy it: {copy_command}")
         backups.pin(name, until=until)
     else:
         backups.unpin(name)

@@ -26,6 +26,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.read import ClusterReport, read_report
+from etcdmanager.status.upstream import RESTART_STEP, find_upstream_cluster
 
 #: According to the etcd documentation, more than seven members slow down every write without adding useful fault
 #: tolerance.
@@ -77,10 +78,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             or check_version_has_no_known_defect(after.etcd_version)
             or check_version_is_installed(current_report, after.etcd_version)
         )
-    planned_steps = tuple(
-        insert_cluster_name(step, target.etcd)
-        for step in describe_spec_change_steps(before, after, current_report, with_kops=bool(target.kops_cluster))
+    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
+    steps = describe_spec_change_steps(
+        before, after, current_report, with_kops=bool(target.kops_cluster), is_upstream=is_upstream
     )
+    planned_steps = tuple(insert_cluster_name(step, target.etcd) for step in steps)
     text = _describe_change(before, after)
     code = refused.code if refused is not None else ""
     document = {
@@ -106,6 +108,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     outcome = (
         f"the spec was written despite the failed check {code}"
         if code
+        else f"to apply the change, {RESTART_STEP}"
+        if is_upstream
         else "the leader will apply the change (to follow its progress: etcd-manager status)"
     )
     print_result(
@@ -118,14 +122,21 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def describe_spec_change_steps(
-    before: ClusterSpec | None, after: ClusterSpec, report: ClusterReport | None, *, with_kops: bool = True
+    before: ClusterSpec | None,
+    after: ClusterSpec,
+    report: ClusterReport | None,
+    *,
+    with_kops: bool = True,
+    is_upstream: bool = False,
 ) -> tuple[str, ...]:
     """Return the steps that the leader will take to apply the new spec, one sentence each. No I/O."""
     if before == after:
         return ()
     voters = (report.cluster.voters if report is not None else 0) or (before.member_count if before is not None else 0)
     descriptions = []
-    if not voters:
+    if is_upstream:
+        descriptions.append(f"{RESTART_STEP}, because upstream's leader reads the spec only when it is elected")
+    elif not voters:
         descriptions.append(
             f"form the cluster once {after.member_count} managers respond, "
             "provided that no disk or backup contains data"
@@ -147,10 +158,12 @@ def describe_spec_change_steps(
             ),
         ]
     if before is not None and before.etcd_version != after.etcd_version:
-        descriptions.append(
-            f"move every member from etcd {before.etcd_version} to {after.etcd_version}; "
-            "`etcd-manager upgrade --plan` shows the steps"
+        detail = (
+            "upstream's image must contain that version"
+            if is_upstream
+            else "`etcd-manager upgrade --plan` shows the steps"
         )
+        descriptions.append(f"move every member from etcd {before.etcd_version} to {after.etcd_version}; {detail}")
     if with_kops:
         descriptions.append(
             "make the same change in the kops cluster spec, because every `kops update cluster --yes` overwrites this "

@@ -17,6 +17,7 @@ from agents.exit_codes import ExitCode
 from etcdmanager.commands.cluster.membership import send_member_request
 from etcdmanager.commands.cluster.membership_safety import check_report_is_usable, find_member_status, no_members_error
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.control.member_requests import MemberOperation
 from etcdmanager.status.formatting import format_size
 from etcdmanager.status.model import MemberStatus
@@ -45,6 +46,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the plan and, once it is confirmed, request defragmentation of each member in turn."""
     target = resolve_target(arguments, arguments.etcd)
+    require_native_leader(
+        target, ignored="requests to defragment", instead="run `etcdctl defrag` on one member at a time"
+    )
     report = read_report(target.store, target.etcd)
     names = (
         [find_member_status(report, arguments.member).name] if arguments.member else _members_in_defrag_order(report)

@@ -27,6 +27,7 @@ from etcdmanager.commands.cluster.membership_safety import (
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.leader_requests import new_request_id, poll_for_response
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.control.member_requests import MemberOperation, MemberRequest, MemberRequestStore, MemberResponse
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import ClusterReport
@@ -134,6 +135,7 @@ def _resolve_arguments(
     """Return the target cluster, its status report, and the member name from the command line."""
     etcd, name = parse_etcd_and_name(arguments, default=default)
     target = resolve_target(arguments, etcd)
+    require_native_leader(target, ignored="requests about members", instead="use etcdctl on a control-plane node")
     return target, read_live_report(target.store, target.etcd), name
 
 

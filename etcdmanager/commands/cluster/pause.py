@@ -14,6 +14,7 @@ from agents.exit_codes import ExitCode
 from agents.values.durations import format_age, parse_human_duration
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.target import Target, add_cluster_arguments, current_user, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.control.pause import MAX_PAUSE, LeaderPause, PauseFile
 from etcdmanager.control.store import CONTROL
 from etcdmanager.status.read import require_cluster
@@ -44,6 +45,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             code="usage",
         )
     target = _resolve_existing_target(arguments)
+    require_native_leader(target, ignored="pauses", instead="upstream's leader cannot be paused")
     now = target.now().replace(microsecond=0)
     pause = LeaderPause(until=now + duration, by=current_user(), since=now, reason=arguments.reason)
     PauseFile(target.store.child(CONTROL)).write(pause)

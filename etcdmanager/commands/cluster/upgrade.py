@@ -36,6 +36,7 @@ from etcdmanager.commands.cluster.spec_checks import (
 )
 from etcdmanager.commands.common.leader_requests import poll_for_response
 from etcdmanager.commands.common.target import Target, add_cluster_arguments, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.etcd.features import get_major_minor
 from etcdmanager.leader.rules.versions_path import MemberVersions, try_parse_version
@@ -115,6 +116,11 @@ class _UpgradePlan:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the plan and, once it is confirmed, write the spec and wait for the upgrade."""
     target = resolve_target(arguments, arguments.etcd)
+    require_native_leader(
+        target,
+        ignored="the checks and steps of this upgrade",
+        instead="set the version with etcd-manager configure-cluster (with kops: in the kops cluster spec)",
+    )
     plan = _build_plan(target, arguments.to)
     refused = _find_refusal(plan, anyway=arguments.anyway)
     exit_code = show_plan_or_confirm(

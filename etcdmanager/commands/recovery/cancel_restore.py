@@ -18,6 +18,10 @@ from etcdmanager.control.receipt import RestoreFailure
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
 from etcdmanager.status.read import require_cluster
+from etcdmanager.status.upstream import find_upstream_cluster
+
+#: Upstream's leader keeps the commands in memory, and does not claim the one that it executes.
+UPSTREAM_CANCEL_CAVEAT = "an upstream manager that was elected since the restore was queued may still run it"
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -35,21 +39,26 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """
     target = resolve_target(arguments, arguments.etcd)
     control = target.control
-    queued = control.observe().open_commands
+    view, is_upstream = control.observe(), find_upstream_cluster(target.store, target.etcd) is not None
+    queued = view.commands if is_upstream else view.open_commands
     if not queued:
         require_cluster(target.store)
         raise NotFoundError(
             f"no queued restore found for {target.etcd}", hint=f"etcd-manager status {target.etcd} {target.options}"
         )
     for entry in queued:
-        if not cancel_queued_restore(target, control, entry.command, reason=arguments.reason):
+        if is_upstream and (entry.is_finished or entry.claim is not None):
+            # The command is left from before a rollback. Upstream ignores its claim and its result, and would run it.
+            control.delete_command(entry.command.name)
+        elif not cancel_queued_restore(target, control, entry.command, reason=arguments.reason):
             raise restore_in_progress_error(target, control, entry.command)
+    outcome = UPSTREAM_CANCEL_CAVEAT if is_upstream else "nothing was changed"
     names = [entry.command.backup for entry in queued]
     print_result(
         get_common_options(arguments),
         "RestoresWithdrawn",
         {"etcd": target.etcd, "backups": names},
-        f"canceled the restore of {', '.join(names)}; nothing was changed",
+        f"canceled the restore of {', '.join(names)}; {outcome}",
     )
     return ExitCode.OK
 

@@ -34,6 +34,7 @@ from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.latest_report import read_latest_report
 from etcdmanager.commands.common.leader_requests import new_request_id, request_backup_and_wait
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
+from etcdmanager.commands.common.upstream import require_native_leader
 from etcdmanager.commands.recovery.latest_point import find_latest_point
 from etcdmanager.commands.recovery.restore_checks import cancel_if_another_restore_is_ahead
 from etcdmanager.commands.recovery.restore_watch import RestoreProgressStyle, RestoreWatcher
@@ -90,6 +91,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare the possible recovery sources, or recover from the named member."""
     etcd, name = parse_etcd_and_name(arguments, wanted="[ETCD] [NAME]", default="")
     target = resolve_target(arguments, etcd)
+    require_native_leader(
+        target, ignored="requests to back up one member", instead="restore a backup: etcd-manager restore-backup latest"
+    )
     report, now = read_latest_report(target), datetime.now(UTC)
     sources = list_recovery_sources(report, target.backups, now)
     gone = tuple(sorted(row.name for row in report.members if not row.answers))

@@ -31,7 +31,7 @@ from agents.cli.core import CommonOptions, get_common_options, print_result
 from agents.cli.progress import StepReporter
 from agents.codec.encode import encode_attributes
 from agents.diagnostics.diagnosis import try_observe, value_or_none
-from agents.errors import NotFoundError, SpecError, VerificationError
+from agents.errors import NotFoundError, RefusedError, SpecError, VerificationError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.backups.preflight import RestoreCandidate, build_restore_candidate
@@ -51,6 +51,12 @@ from etcdmanager.commands.common.backup_argument import (
 )
 from etcdmanager.commands.common.node_config import is_config_for_target, load_node_config
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
+from etcdmanager.commands.recovery._upstream_restore import (
+    Executor,
+    describe_unattended_restore,
+    read_spec_write_time,
+    wait_for_executor,
+)
 from etcdmanager.commands.recovery.latest_point import is_latest_alias
 from etcdmanager.commands.recovery.restore_checks import (
     RestoreCheckResult,
@@ -88,6 +94,7 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import read_report
+from etcdmanager.status.upstream import find_upstream_cluster
 
 if TYPE_CHECKING:
     from etcdmanager.deltas.point_in_time import RestorableWindow
@@ -267,19 +274,27 @@ def _build_plan(
         NotFoundError: If the backup does not exist.
         VerificationError: If the backup is corrupt.
         BusyError: If another restore is queued or in progress.
+        RefusedError: If upstream etcd-manager is the leader and cannot read the backup.
     """
-    backups = target.backups
+    backups, is_upstream = target.backups, find_upstream_cluster(target.store, target.etcd) is not None
     stored = backups.list()
     listed = _resolve_backup(backups, backup_name, stored)
     started = time.monotonic()
-    from_manifest = None if verify else load_verified_from_manifest(backups, listed)
+    # Upstream discards the live data before it opens the backup, so this is the only verification.
+    from_manifest = None if verify or is_upstream else load_verified_from_manifest(backups, listed)
     if from_manifest is not None and from_manifest.manifest is not None and not from_manifest.manifest.etcd_cluster:
         # No manager took this backup, so its manifest does not show which cluster it came from or whether clients can
         # use it. Download and verify the backup instead.
         from_manifest = None
     verified = from_manifest or _verify_backup(target, listed, stored, scratch=Path(arguments.scratch))
     verify_seconds = None if from_manifest else time.monotonic() - started
-    if from_manifest is None:
+    if is_upstream and verified.manifest is not None and verified.manifest.encryption_key:
+        raise RefusedError(
+            f"refused, nothing was changed: {listed.text} is encrypted, and upstream etcd-manager cannot decrypt it",
+            code="upstream-leads",
+            hint="choose a backup that is not encrypted, or migrate the control plane first",
+        )
+    if from_manifest is None and not is_upstream:
         record_verification(backups, verified, kind="light", now=datetime.now(UTC), by=current_user())
     chosen = (
         point.judgement.chosen if point is not None else _with_listed_time(listed, build_restore_candidate(verified))
@@ -295,7 +310,8 @@ def _build_plan(
         without_data=tuple(backup for backup in stored if not backup.size_bytes and backup.taken_at > listed.taken_at),
         own_store=_differing_local_store(target, arguments.config),
         beyond=_find_later_deltas(backups, listed, stored, chosen) if verify and point is None else None,
-        told=value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
+        told=None if is_upstream else value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
+        is_upstream=is_upstream,
     )
 
 
@@ -374,17 +390,29 @@ def _queue_and_watch(
         supersedes=plan.judgement.supersedes,
     )
     spec = plan.judgement.found.spec
+    spec_written_at = read_spec_write_time(control) if plan.is_upstream else None
     command = control.queue_restore(backup=plan.listed.text, spec=spec, queued_at=request.requested_at, request=request)
     plan.target.wake_leader()
     plan.target.record_event("restore-backup", f"queued {command.name} to restore {command.backup}", request.reason)
     cancel_if_another_restore_is_ahead(plan.target, control, command, supersedes=plan.judgement.supersedes)
+    document = {"command": command.name, "backup": command.backup}
     if not arguments.wait:
         text = (
             f"queued {command.name}; the restore starts once a manager is the leader, "
             f"and expires if it has not started within {arguments.timeout}"
         )
         text += f"\nto follow its progress: etcd-manager status {plan.target.etcd}"
-        print_result(options, "RestoreCommand", {"command": command.name, "backup": command.backup}, text)
+        if plan.is_upstream:
+            text = describe_unattended_restore(plan.target, command)
+        print_result(options, "RestoreCommand", document, text)
+        return ExitCode.OK
+    if plan.is_upstream and (
+        wait_for_executor(plan.target, command, spec_written_at=spec_written_at, within=timeout) is Executor.UPSTREAM
+    ):
+        text = (
+            f"Upstream etcd-manager restored {command.backup}, and is about to let clients in. Restart the API servers."
+        )
+        print_result(options, "RestoreResult", {**document, "upstream": True}, text)
         return ExitCode.OK
     style = (
         RestoreProgressStyle.JSON

@@ -16,6 +16,7 @@ from etcdmanager.backups.store import ListedBackup
 from etcdmanager.backups.survey import build_restore_warnings
 from etcdmanager.backups.verify import VerifiedBackup
 from etcdmanager.commands.common.target import Target
+from etcdmanager.commands.recovery._upstream_restore import UPSTREAM_STEPS
 from etcdmanager.commands.recovery.restore_checks import (
     RestoreCheckResult,
     build_refusal_documents,
@@ -56,6 +57,8 @@ class RestorePlan:
     beyond: RestorableWindow | None = None
     #: The leader's status report, or None if it was not requested or cannot be read.
     told: ClusterReport | None = None
+    #: True if upstream etcd-manager is the leader, and therefore executes the restore.
+    is_upstream: bool = False
 
     @property
     def is_leaderless(self) -> bool:
@@ -115,6 +118,8 @@ def format_restore_plan(plan: RestorePlan, arguments: argparse.Namespace, *, dec
         ),
         ("save", "back up the replaced data up to its last write, so that the restore can be undone"),
     ]
+    if plan.is_upstream:
+        steps[1:] = UPSTREAM_STEPS
     lines = [f"Plan for {target.cluster} / {target.etcd}   {target.store.url}"]
     lines += [f" {number} {name:<9} {description}" for number, (name, description) in enumerate(steps, start=1)]
     lines.append(_describe_data_loss(plan))
@@ -268,6 +273,7 @@ def build_restore_plan_document(plan: RestorePlan, gone: Collection[str] = ()) -
         "beyond": None if plan.beyond is None else encode_attributes(plan.beyond, "last_revision", "until"),
         "away": plan.find_awaited_members(gone),
         "unled": plan.is_leaderless,
+        "upstream": plan.is_upstream,
         "changed": False,
     }
 

@@ -1,0 +1,47 @@
+"""Errors for commands that need this project's manager, on a cluster that upstream etcd-manager leads."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from agents.errors import NotFoundError, RefusedError
+from agents.values.durations import format_age
+from agents.values.timestamps import format_timestamp
+from etcdmanager.commands.common.target import Target
+from etcdmanager.status.read import UpstreamCluster
+from etcdmanager.status.upstream import find_upstream_cluster
+
+_SUGGESTED_BACKUPS = 4
+
+
+def require_native_leader(target: Target, *, ignored: str, instead: str) -> None:
+    """Raise RefusedError if upstream etcd-manager leads the cluster.
+
+    Call this before writing a request. Upstream would ignore it, and a later migration would bring it to life.
+    `ignored` names the kind of request, and `instead` is what the operator can do without migrating.
+    """
+    upstream = find_upstream_cluster(target.store, target.etcd)
+    if upstream is not None:
+        age = format_age(upstream.backups.age(datetime.now(UTC)))
+        raise RefusedError(
+            f"refused, nothing was changed: upstream etcd-manager runs etcd {target.etcd} (its last backup is {age} "
+            f"old), and ignores {ignored}",
+            code="upstream-leads",
+            hint=f"{instead}; or migrate the control plane first (docs/getting-started/migration.md)",
+        )
+
+
+def build_unknown_deletion_error(upstream: UpstreamCluster) -> NotFoundError:
+    """Return the error for `undelete` without --at, which needs deltas to find a deletion."""
+    times = ", ".join(
+        format_timestamp(backup.taken_at) for backup in upstream.backups.listed[::-1][:_SUGGESTED_BACKUPS]
+    )
+    return NotFoundError(
+        "cannot find out what was deleted or when: upstream etcd-manager records no changes, and only takes a full "
+        f"backup every {format_age(upstream.backups.interval)}; changes made after a backup cannot be recovered",
+        code="deletion-not-found",
+        hint=(
+            "name the objects, and use --at TIME instead of --since, with the time of the last backup before the "
+            f"deletion (the newest are {times}); to see what changed since then: etcd-manager diff --at TIME --live"
+        ),
+    )

@@ -1,0 +1,279 @@
+"""Tests of the commands on a store that upstream etcd-manager runs, and with credentials that can only read."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from agents.exit_codes import ExitCode
+from agents.stores.local import LocalStore
+from agents.stores.protocol import Store
+from agents.stores.url import open_store
+from etcdmanager.backups.store import BackupStore
+from etcdmanager.cli import run_command_line
+from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.control.pause import LeaderPause, PauseFile
+from etcdmanager.control.store import ControlStore
+from etcdmanager.leadership.lock import encode_lock_record
+from etcdmanager.leadership.lock_record import LONG_TTL, LockRecord
+from etcdmanager.status.upstream import find_upstream_cluster
+from tests.fakes.leader import make_upstream_meta
+from tests.fakes.read_only_bucket import read_only_bucket
+from tests.support.leader_status import CLUSTER, THREE_MEMBERS, make_leader_status
+from tests.support.snapshot import manifest, snapshot
+from tests.support.upstream_store import write_upstream_store
+
+Run = Callable[[str], tuple[int, str]]
+CONFIRM = f"--yes --cluster {CLUSTER}"
+SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
+DAY = 24 * 60
+
+
+def ago(minutes: float) -> datetime:
+    return datetime.now(UTC) - timedelta(minutes=minutes)
+
+
+def add_upstream_backups(store: LocalStore, *minutes_ago: float) -> list[str]:
+    return write_upstream_store(store, map(ago, minutes_ago))
+
+
+def add_native_backup(store: LocalStore, minutes_ago: float, *, suffix: str = "", **changes: str) -> str:
+    name, content, backups = f"{ago(minutes_ago):%Y-%m-%dT%H:%M:%S}Z-123456{suffix}", snapshot(7), BackupStore(store)
+    backups.write_snapshot(name, [content])
+    backups.commit(name, make_upstream_meta(), replace(manifest(content), **changes))
+    return name
+
+
+def add_native_leader(store: Store, minutes_ago: float, *, has_reported: bool = True) -> None:
+    at = ago(minutes_ago)
+    lock = LockRecord(holder="etcd-a", epoch=1, renewed_at=at, acquired_at=at, expires_at=at + LONG_TTL)
+    store.write("control/_lock.json", encode_lock_record(lock))
+    if has_reported:
+        store.write("control/_status.json", make_leader_status(*THREE_MEMBERS, told_at=at))
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> LocalStore:
+    return LocalStore(tmp_path / f"{CLUSTER}/backups/etcd/main")
+
+
+@pytest.fixture(params=["never migrated", "rolled back"])
+def upstream(request: pytest.FixtureRequest, store: LocalStore) -> LocalStore:
+    if request.param == "rolled back":
+        add_native_backup(store, 3 * DAY + 5)
+        add_native_leader(store, 3 * DAY)
+        PauseFile(store.child("control")).write(LeaderPause(until=ago(-60), by="me", since=ago(3 * DAY)))
+    add_upstream_backups(store, 34, 19, 4)
+    return store
+
+
+@pytest.fixture
+def run(store: LocalStore, capsys: pytest.CaptureFixture[str]) -> Run:
+    def main(command: str) -> tuple[int, str]:
+        code = run_command_line([*command.split(), "--backup-store", store.url])
+        return code, "".join(capsys.readouterr())
+
+    return main
+
+
+@pytest.mark.parametrize(
+    ("upstream_backups", "change", "expected"),
+    [
+        pytest.param((4,), lambda _: None, True, id="never migrated"),
+        pytest.param((90 * DAY,), lambda _: None, True, id="upstream is down"),
+        pytest.param((4,), lambda store: add_native_leader(store, 4.1), True, id="just rolled back"),
+        pytest.param((4,), lambda store: add_native_backup(store, 1, suffix="-added"), True, id="imported backup"),
+        pytest.param(
+            (19,), lambda store: add_native_backup(store, 4, reason="request"), True, id="one member is migrated"
+        ),
+        pytest.param((), lambda _: None, False, id="no backup yet"),
+        pytest.param((4,), lambda store: add_native_leader(store, 0, has_reported=False), False, id="just migrated"),
+        pytest.param((0,), lambda store: add_native_leader(store, 1), False, id="our leader asks an upstream member"),
+        pytest.param((60,), lambda store: add_native_leader(store, 50), False, id="migrated and down"),
+        pytest.param((60,), lambda store: add_native_backup(store, 50), False, id="migrated, and status deleted"),
+        pytest.param(
+            (4,), lambda store: store.delete("control/etcd-cluster-created"), False, id="new, with copied backups"
+        ),
+    ],
+)
+def test_upstream_is_recognized_only_if_it_was_the_last_leader(
+    store: LocalStore, upstream_backups: tuple[float, ...], change: Callable[[LocalStore], object], expected: bool
+) -> None:
+    add_upstream_backups(store, *upstream_backups)
+    change(store)
+
+    assert (find_upstream_cluster(store, "main") is not None) is expected
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "expected"),
+    [
+        ("status", ExitCode.FINDING, "unknown ?/3 – 3.5.16 – – 4m"),
+        ("members", ExitCode.FINDING, "asks for 3 member(s) of etcd 3.5.16"),
+        ("watch --count 1", ExitCode.OK, "upstream etcd-manager runs this cluster"),
+        ("history", ExitCode.OK, "upstream etcd-manager runs this cluster"),
+        ("check", ExitCode.FINDING, "WARNING"),
+        ("check --max-age 3m", ExitCode.FINDING, "expected at most 3m"),
+        ("doctor --fix", ExitCode.OK, "1 finding from"),
+        ("verify-backup --all", ExitCode.OK, "ok"),
+        ("backup-now", ExitCode.REFUSED, "ignores backup requests"),
+        ("backup-now --no-wait", ExitCode.REFUSED, "ignores backup requests"),
+        ("keep latest", ExitCode.REFUSED, "copy-backups"),
+        ("pause", ExitCode.REFUSED, "ignores pauses"),
+        (f"defrag {CONFIRM}", ExitCode.REFUSED, "etcdctl defrag"),
+        (f"upgrade --to 3.6.12 {CONFIRM}", ExitCode.REFUSED, "configure-cluster"),
+        (f"move-leader {CONFIRM}", ExitCode.REFUSED, "ignores requests about members"),
+        (f"remove-member etcd-b {CONFIRM}", ExitCode.REFUSED, "ignores requests about members"),
+        (f"replace-member etcd-b {CONFIRM}", ExitCode.REFUSED, "ignores requests about members"),
+        (f"recover-from-member etcd-b {CONFIRM}", ExitCode.REFUSED, "restore-backup"),
+    ],
+)
+def test_command_reports_the_truth_and_writes_nothing(
+    upstream: LocalStore, run: Run, command: str, code: int, expected: str
+) -> None:
+    before = upstream.list()
+
+    actual, output = run(command)
+
+    assert (actual, upstream.list()) == (code, before), output
+    assert expected in " ".join(output.split())
+    assert [text for text in ("0/0", "no manager", "STALE", "PAUSED", "systemctl", "no alarms") if text in output] == []
+
+
+def test_failed_drill_is_not_recorded(upstream: LocalStore, run: Run) -> None:
+    upstream.write(f"{BackupStore(upstream).resolve('latest').text}/etcd.backup.gz", snapshot(3)[:-40])
+    before = upstream.list()
+
+    assert (run("drill")[0], upstream.list()) == (ExitCode.VERIFICATION, before)
+
+
+@pytest.mark.parametrize(
+    ("minutes_ago", "is_overdue"),
+    [((75, 60, 45), True), ((75, 74, 60, 35), False), ((170, 110, 50), False), ((260, 200, 140), True)],
+)
+def test_backups_are_overdue_after_two_of_their_own_intervals(
+    store: LocalStore, run: Run, minutes_ago: tuple[float, ...], is_overdue: bool
+) -> None:
+    names = add_upstream_backups(store, *minutes_ago)
+
+    (status,) = json.loads(run("status --json")[1])["items"]
+
+    assert status["health"] == ("backup stale" if is_overdue else "unknown")
+    assert (status["upstream"]["lastBackup"]["name"], status["upstream"]["spec"]["memberCount"]) == (names[-1], 3)
+    assert ("EM018" in run("doctor")[1]) is is_overdue
+
+
+def test_configure_cluster_writes_the_spec_and_asks_for_a_restart(upstream: LocalStore, run: Run) -> None:
+    assert "learner" not in run("configure-cluster --member-count 5")[1]
+
+    code, output = run(f"configure-cluster --member-count 5 {CONFIRM}")
+
+    assert (code, ControlStore(upstream).read_spec()) == (ExitCode.OK, replace(SPEC, member_count=5))
+    assert "restart the etcd-manager container" in output
+
+
+def test_unattended_restore_is_reported_until_it_is_canceled(store: LocalStore, run: Run) -> None:
+    add_upstream_backups(store, 4)
+
+    assert "never lets the command expire" in run(f"restore-backup latest --no-wait {CONFIRM}")[1]
+    assert "upstream-restore-queued" in run("status")[1]
+    assert "!! EM019" in run("doctor")[1]
+    assert "may still run it" in run("cancel-restore")[1]
+    assert run("doctor")[0] == ExitCode.OK
+
+
+def test_finished_command_that_upstream_would_repeat_can_be_canceled(upstream: LocalStore, run: Run) -> None:
+    command = ControlStore(upstream).queue_restore(backup="old", spec=SPEC, queued_at=ago(4 * DAY))
+    upstream.write(f"control/{command.name}/_receipt.json", b"{}")
+
+    assert "!! EM019" in run("doctor")[1]
+    assert run("cancel-restore")[0] == ExitCode.OK
+    assert ControlStore(upstream).observe().commands == ()
+
+
+@contextmanager
+def when_queued(store: LocalStore, act: Callable[[str], None]) -> Iterator[None]:
+    """Call `act` in another thread with the key of the first restore command that appears."""
+
+    def watch() -> None:
+        deadline = time.monotonic() + 60
+        while not (commands := ControlStore(store).observe().commands) and time.monotonic() < deadline:
+            time.sleep(0.02)
+        act(f"control/{commands[0].command.name}/_command.json")
+
+    thread = threading.Thread(target=watch)
+    thread.start()
+    yield
+    thread.join()
+
+
+@pytest.mark.parametrize(("is_executed", "code"), [(True, ExitCode.OK), (False, ExitCode.TEMPORARY)])
+def test_restore_succeeds_only_if_upstream_executed_the_deleted_command(
+    store: LocalStore, run: Run, is_executed: bool, code: int
+) -> None:
+    add_upstream_backups(store, 4)
+
+    def finish(key: str) -> None:
+        if is_executed:
+            store.write("control/etcd-cluster-spec", store.read("control/etcd-cluster-spec"))
+        store.delete(key)
+
+    with when_queued(store, finish):
+        actual, output = run(f"restore-backup latest {CONFIRM}")
+
+    assert actual == code, output
+
+
+def test_restore_that_times_out_leaves_no_command(store: LocalStore, run: Run) -> None:
+    add_upstream_backups(store, 4)
+
+    assert run(f"restore-backup latest --timeout 100ms {CONFIRM}")[0] == ExitCode.TIMEOUT
+    assert ControlStore(store).observe().commands == ()
+
+
+def test_corrupt_backup_is_not_queued_although_its_manifest_says_verified(store: LocalStore, run: Run) -> None:
+    name = add_native_backup(store, 60)
+    store.write(f"{name}/etcd.backup.gz", snapshot(7)[:-40] + bytes(40))
+    add_upstream_backups(store, 4)
+
+    assert run(f"restore-backup {name} --timeout 1s {CONFIRM}")[0] == ExitCode.VERIFICATION
+    assert ControlStore(store).observe().commands == ()
+
+
+def test_encrypted_backup_is_not_queued(store: LocalStore, run: Run) -> None:
+    name = add_native_backup(store, 60, encryption_key="0123456789abcdef")
+    add_upstream_backups(store, 4)
+
+    code, output = run(f"restore-backup {name} --no-wait {CONFIRM}")
+
+    assert (code, ControlStore(store).observe().commands) == (ExitCode.REFUSED, ())
+    assert "cannot decrypt" in output
+
+
+def test_read_commands_accept_read_only_credentials_on_a_migrated_cluster(
+    store: LocalStore, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    add_upstream_backups(store, 19)
+    add_native_backup(store, 4)
+    with read_only_bucket() as bucket:
+        url = f"{bucket.server.url}/{CLUSTER}/backups/etcd/main"
+        remote = open_store(url, environment=bucket.server.environment)
+        for entry in store.list():
+            remote.write(entry.key, store.read(entry.key))
+        add_native_leader(remote, 0)
+        for name, value in bucket.reader_environment.items():
+            monkeypatch.setenv(name, value)
+
+        for command in ("status", "members", "check", "history", "list-backups", "browse", "verify-backup"):
+            assert run_command_line([command, "--backup-store", url]) == ExitCode.OK, capsys.readouterr()
+        run_command_line(["doctor", "--backup-store", url])
+
+    assert " i EM011" in capsys.readouterr().out
