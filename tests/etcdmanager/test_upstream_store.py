@@ -262,8 +262,9 @@ def test_restore_waits_for_upstream_to_be_restarted_and_reports_its_result(clust
     group, backup = cluster.mixed.group, cluster.wait_for_backup()
     asyncio.run(group.until_written(MEMBER, b"later", b"value"))
 
-    with cluster.start("restore-backup", backup, *CONFIRM, "--timeout", "5m", may_write=True) as restore:
-        wait_until(lambda: group.control.observe().commands)
+    with cluster.start("restore-backup", backup, *CONFIRM, "--discard-newer", may_write=True) as restore:
+        wait_until(lambda: group.control.observe().commands or restore.poll() is not None)
+        assert restore.poll() is None, restore.communicate()[0]
         assert "upstream-restore-queued" in cluster.run("status", code=ExitCode.FINDING)
         cluster.restart_manager()
         print(output := restore.communicate(timeout=400)[0])
