@@ -55,13 +55,17 @@ def exchange(  # noqa: PLR0913 - the parts of one request
     proxies: ProxySettings,
     connect_timeout: timedelta,
     read_timeout: timedelta,
+    ca_bundle: str = "",
 ) -> WholeResponse:
-    """Send a request on a new connection and return the response. Raises one of `EXCHANGE_ERRORS` on failure."""
+    """Send a request on a new connection and return the response. Raises one of `EXCHANGE_ERRORS` on failure.
+
+    `ca_bundle` is the path of a file that replaces the system's CAs.
+    """
     target, proxy = urlsplit(url), urlsplit(proxies.select_proxy(url))
     timeouts = connect_timeout.total_seconds(), read_timeout.total_seconds()
     if proxy.scheme not in {"", "http"}:
-        return _exchange_through_tls_proxy(method, url, headers, body, proxies, timeouts)
-    connection = _create_connection(target, proxy, timeouts[0])
+        return _exchange_through_tls_proxy(method, url, headers, body, proxies, timeouts, ca_bundle=ca_bundle)
+    connection = _create_connection(target, proxy, timeouts[0], ca_bundle)
     path = (target.path or "/") + (f"?{target.query}" if target.query else "")
     if proxy.hostname and target.scheme == "http":
         path, headers = url, {**headers, **build_proxy_headers(proxy)}
@@ -75,7 +79,9 @@ def exchange(  # noqa: PLR0913 - the parts of one request
             )
 
 
-def _create_connection(target: SplitResult, proxy: SplitResult, timeout_seconds: float) -> HTTPConnection:
+def _create_connection(
+    target: SplitResult, proxy: SplitResult, timeout_seconds: float, ca_bundle: str
+) -> HTTPConnection:
     """Return an unopened connection to the target, or to the proxy if there is one."""
     if target.scheme not in {"http", "https"} or not target.hostname:
         raise ValueError("not an http:// or https:// URL")
@@ -83,15 +89,15 @@ def _create_connection(target: SplitResult, proxy: SplitResult, timeout_seconds:
     address = (proxy.hostname, proxy.port or 80) if proxy.hostname else (target.hostname, port)
     if target.scheme == "http":
         return HTTPConnection(*address, timeout=timeout_seconds)
-    connection = HTTPSConnection(*address, timeout=timeout_seconds, context=_get_tls_context())
+    connection = HTTPSConnection(*address, timeout=timeout_seconds, context=_get_tls_context(ca_bundle))
     if proxy.hostname:
         connection.set_tunnel(target.hostname, port, build_proxy_headers(proxy))
     return connection
 
 
-def _get_tls_context() -> ssl.SSLContext:
-    """Return a context that trusts the system's current CAs."""
-    bundle = find_system_ca_bundle()
+def _get_tls_context(ca_bundle: str) -> ssl.SSLContext:
+    """Return a context that trusts the given bundle, or else the system's current CAs."""
+    bundle = ca_bundle or find_system_ca_bundle()
     if isinstance(bundle, bool):
         return _load_tls_context(None, None)
     status = Path(bundle).stat()
@@ -104,13 +110,15 @@ def _load_tls_context(bundle: str | None, _version: object) -> ssl.SSLContext:
     return create_client_context(Path(bundle) if bundle else None)
 
 
-def _exchange_through_tls_proxy(
+def _exchange_through_tls_proxy(  # noqa: PLR0913 - the parts of one request
     method: str,
     url: str,
     headers: Mapping[str, str],
     body: bytes,
     proxies: ProxySettings,
     timeouts: tuple[float, float],
+    *,
+    ca_bundle: str,
 ) -> WholeResponse:
     """Send the request with `requests`, because the standard library cannot connect to an https:// proxy."""
     from agents.net.requests_session import create_session
@@ -126,7 +134,7 @@ def _exchange_through_tls_proxy(
             proxies=proxies.build_requests_proxies(url),
             timeout=timeouts,
             allow_redirects=False,
-            verify=find_system_ca_bundle(),
+            verify=ca_bundle or find_system_ca_bundle(),
         )
     return WholeResponse(
         status_code=response.status_code, reason=response.reason, headers=response.headers, content=response.content

@@ -22,6 +22,7 @@ def send_store_request(  # noqa: PLR0913 - the parts of one request
     needs: str,
     timeout: timedelta = REQUEST_TIMEOUT,
     body: bytes = b"",
+    ca_bundle: str = "",
 ) -> WholeResponse:
     """Send an authenticated request and return the successful response.
 
@@ -39,6 +40,7 @@ def send_store_request(  # noqa: PLR0913 - the parts of one request
             proxies=proxies,
             connect_timeout=min(CONNECT_TIMEOUT, timeout),
             read_timeout=timeout,
+            ca_bundle=ca_bundle,
         )
     except EXCHANGE_ERRORS as error:
         raise make_connection_error(url, error, code="store-transient") from error

@@ -153,10 +153,13 @@ def _look_up_region(settings: S3Settings) -> str | None:
     endpoint, bucket = key = _get_region_cache_key(settings)
     if region := _regions.get(key):
         return region
+    ca_bundle = settings.get_aws_config().find_ca_bundle()
     # Without a timeout, threads would queue behind one another's requests to an endpoint that does not respond.
     is_locked = _regions_lock.acquire(timeout=CONNECT_TIMEOUT.total_seconds())
     try:
-        if region := _regions.get(key) or fetch_bucket_region(bucket, endpoint=endpoint, proxies=settings.proxies):
+        if region := _regions.get(key) or fetch_bucket_region(
+            bucket, endpoint=endpoint, proxies=settings.proxies, ca_bundle=ca_bundle
+        ):
             _regions[key] = region
         return region
     finally:

@@ -30,7 +30,11 @@ def build_s3_endpoint(region: str) -> str:
 
 
 def fetch_bucket_region(
-    bucket: str, *, endpoint: str = "https://s3.amazonaws.com", proxies: ProxySettings | None = None
+    bucket: str,
+    *,
+    endpoint: str = "https://s3.amazonaws.com",
+    proxies: ProxySettings | None = None,
+    ca_bundle: str = "",
 ) -> str | None:
     """Return the region that S3 reports for a bucket, or None if it reports none.
 
@@ -54,6 +58,7 @@ def fetch_bucket_region(
             proxies=proxies or ProxySettings(),
             connect_timeout=CONNECT_TIMEOUT,
             read_timeout=CONNECT_TIMEOUT,
+            ca_bundle=ca_bundle,
         )
     except EXCHANGE_ERRORS as error:
         raise make_connection_error(failure, error, code="store-transient", hint=hint) from error

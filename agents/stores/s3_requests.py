@@ -60,6 +60,7 @@ class S3BucketClient:
             needs=needs,
             body=body,
             timeout=self.timeout,
+            ca_bundle=self.settings.get_aws_config().find_ca_bundle(),
         )
 
 

@@ -185,7 +185,7 @@ class Undelete:
                 f"{self._history.url} does not have the current content of the objects, so replacing them could not be "
                 "undone; no object was replaced",
                 code="not-recorded",
-                hint="check the deltas with etcd-manager status, or omit --replace",
+                hint="omit --replace, or check the deltas with etcd-manager status (upstream's manager writes none)",
             )
         return revision
 

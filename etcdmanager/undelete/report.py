@@ -63,6 +63,8 @@ def format_plan(found: SearchResult, plan: Plan) -> str:
     ]
     lines += (
         f"Objects are read as of revision {each.revision} ({format_time(each.time)})."
+        if each.revision
+        else f"Objects are read from the full backup {each.backup}, so later changes are lost."
         for each in found.points[:_MAX_LISTED]
     )
     lines += (

@@ -49,9 +49,15 @@ class RecordedHistory:
     open_decoder: Callable[[], AbstractContextManager[ObjectDecoder]]
     scratch: Path
     now: Callable[[], datetime]
+    #: The error for a request without --at if changes are not being recorded, or None if they are.
+    no_deltas: NotFoundError | None = None
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
+        if self.no_deltas is not None and not request.at:
+            if request.since or not client or not (began := _read_deletion_start(client, request.scope)):
+                raise self.no_deltas
+            request = replace(request, at=began)
         if client is not None:
             # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
             self.await_revision(client, read_revision(client))
@@ -68,6 +74,8 @@ class RecordedHistory:
 
     def await_revision(self, client: ParallelClient, revision: int) -> int | None:
         """Return the latest recorded revision, or None if it does not reach `revision` in the usual time."""
+        if self.no_deltas is not None:
+            return None
 
         def read_latest() -> int:
             return self.timeline.resolve("latest", now=datetime.now(UTC)).revision

@@ -223,8 +223,9 @@ class HistorySearch:
         versions, snapshot = LaterVersions(point), Snapshot(state, newer_values, self._decoded)
         changes = self._reader.read_changes(point.time - NEARBY, _widen_scope(build_scope(roots)), result.gaps)
         deletions = find_deletions(versions.observe(changes), keep_value=lambda _: False)
+        is_unrecorded = point.chain is None  # After a full backup without deltas, any object may have been deleted.
         roles = snapshot.find_roles(
-            roots, lambda key: (key in roots or key in deletions) and not self._reader.is_excluded(key)
+            roots, lambda key: (is_unrecorded or key in roots or key in deletions) and not self._reader.is_excluded(key)
         )
         result.excluded |= set(filter(self._reader.is_excluded, roles))
         roles = {key: role for key, role in roles.items() if key not in result.excluded}

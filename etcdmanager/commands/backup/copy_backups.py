@@ -31,7 +31,9 @@ from etcdmanager.status.formatting import format_size
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     parser.add_argument("--to", required=True, metavar="URL", help="copy to the backup store at URL")
-    parser.add_argument("--since", metavar="TIME", help="copy only backups taken since TIME, for example 24h or 7d")
+    parser.add_argument(
+        "--since", metavar="TIME|REVISION", help="copy only backups taken since this point, such as 24h or 02:50"
+    )
     parser.add_argument("--latest", action="store_true", help="copy only the newest backup")
     parser.add_argument("--only", metavar="BACKUP", default="", help="copy only this backup")
     add_cluster_arguments(parser)
@@ -53,7 +55,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     missing = find_missing_backups(listed, target.list())
     if arguments.since:
-        oldest = parse_since(arguments.since, now=datetime.now(UTC))
+        oldest = parse_since(arguments.since, now=datetime.now(UTC), backups=source)
         missing = tuple(backup for backup in missing if backup.taken_at >= oldest)
     if arguments.latest or arguments.only:
         chosen = source.resolve(arguments.only or "latest", listed)

@@ -14,6 +14,7 @@ import argparse
 import asyncio
 import logging
 import time
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -35,12 +36,14 @@ from etcdmanager.backups.verify_deep import (
 )
 from etcdmanager.commands.backup.drill_directory import clean_drill_directory, drill_work_directory
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
+from etcdmanager.commands.common.etcd_programs import prepare_etcd_for_backup, require_etcd_for_backup
 from etcdmanager.commands.common.node_config import etcd_binary_directories, load_node_config
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
 from etcdmanager.control.drills import DrillFile, DrillResult
 from etcdmanager.control.store import CONTROL
 from etcdmanager.control.url_hints import has_cluster
 from etcdmanager.peering.work import WorkKind, find_exclusion
+from etcdmanager.programs.cache import add_download_option
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.upstream import find_upstream_cluster
 
@@ -53,6 +56,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--binaries", action="append", default=[], metavar="DIR", help="search DIR for etcd and its tools; repeatable"
     )
+    add_download_option(parser)
     parser.add_argument(
         "--scratch",
         metavar="DIR",
@@ -103,17 +107,22 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
     if not is_upstream:  # Upstream's restores can stay queued for months.
         _require_no_restore(target)
-    backups, started = target.backups, time.monotonic()
+    backups = target.backups
     listed = backups.resolve(backup_name)
     should_record = not arguments.no_record and not is_upstream and (listed.has_manifest or has_cluster(target.store))
     name, size, kind = listed.text, estimate_db_size(listed, backups.read_manifest(listed.text)), "light"
+    directories = etcd_binary_directories(arguments, etcd)
+    prepare_etcd_for_backup(backups, name, directories, may_download=arguments.download)
+    started = time.monotonic()
     try:
         with drill_work_directory(
             etcd, config=arguments.config, scratch=arguments.scratch, db_size_bytes=size
         ) as work_dir:
             verified = verify_light(backups, name, scratch=work_dir)
             kind = "drill"
-            restored, live = asyncio.run(_restore_and_compare(backups, verified, arguments, etcd, work_dir))
+            restored, live = asyncio.run(
+                _restore_and_compare(backups, verified, directories, arguments.config, etcd, work_dir)
+            )
     except VerificationError as error:
         if should_record:
             _record_result(target, _build_drill_record(name, started, problem=str(error)), kind=kind)
@@ -142,12 +151,12 @@ def _require_no_restore(target: Target) -> None:
 
 
 async def _restore_and_compare(
-    backups: BackupStore, verified: VerifiedBackup, arguments: argparse.Namespace, etcd: str, scratch: Path
+    backups: BackupStore, verified: VerifiedBackup, directories: Sequence[str], config: str, etcd: str, scratch: Path
 ) -> tuple[DrillObservation, LiveClusterKeyCounts | None]:
     restored = await run_restore_drill(
-        backups, verified, scratch=scratch, directories=etcd_binary_directories(arguments, etcd)
+        backups, verified, scratch=scratch, directories=require_etcd_for_backup(backups, verified.name, directories)
     )
-    live = await _read_live_cluster(etcd, arguments.config, verified.contents.revision)
+    live = await _read_live_cluster(etcd, config, verified.contents.revision)
     if problem := describe_live_mismatch(verified, restored, live):
         raise VerificationError(problem, code="backup-differs")
     return restored, live

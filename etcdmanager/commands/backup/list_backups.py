@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -29,7 +30,7 @@ _RIGHT_ALIGNED = {"ID", "AGE", "SIZE", "REVISION", "KEYS", "MEMBERS", "LEASES", 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     parser.add_argument(
-        "--since", metavar="TIME", help="list only backups taken since TIME, which is an age (24h, 7d) or a timestamp"
+        "--since", metavar="TIME|REVISION", help="list only backups taken since this point, such as 24h or 02:50"
     )
     parser.add_argument(
         "-o",
@@ -60,7 +61,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     now = datetime.now(UTC)
     selected = listed
     if arguments.since:
-        oldest = parse_since(arguments.since, now=now)
+        oldest = parse_since(arguments.since, now=now, backups=backups)
         selected = tuple(backup for backup in listed if backup.taken_at >= oldest)
     rows = _read_rows(backups, selected)
     windows = RestorePointFinder(backups).list_windows()
@@ -133,7 +134,7 @@ def _build_window_document(window: RestorableWindow) -> dict[str, object]:
 def _format_empty_listing(backups: BackupStore, listed: tuple[ListedBackup, ...], *, since: str | None) -> str:
     if not listed:
         return f"no backups found in {backups.url} (check the store URL)"
-    period = f"since {since}" if ":" in str(since) or "ago" in str(since) else f"in the last {since}"
+    period = f"in the last {since}" if re.fullmatch(r"([\d.]+ ?[a-z]+)+(?<!ago)", str(since)) else f"since {since}"
     return f"{backups.url} has {len(listed)} backups, but none {period}; the newest is {listed[-1].text}"
 
 

@@ -26,8 +26,10 @@ from etcdmanager.backups.verify import VerifiedBackup, record_verification, veri
 from etcdmanager.backups.verify_deep import BootedEtcdStats, explain_incomparable_hash, verify_deep
 from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
+from etcdmanager.commands.common.etcd_programs import prepare_etcd_for_backup, require_etcd_for_backup
 from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import add_target_options, current_user, format_error_with_hint, resolve_target
+from etcdmanager.programs.cache import add_download_option
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.upstream import find_upstream_cluster
 
@@ -46,6 +48,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="search DIR for etcd and its tools, which --deep needs; repeatable",
     )
+    add_download_option(parser)
     parser.add_argument(
         "--scratch", metavar="DIR", default=tempfile.gettempdir(), help="unpack the backup in DIR (default: TMPDIR)"
     )
@@ -114,6 +117,8 @@ def _verify_backup(
     *,
     should_record: bool,
 ) -> _VerificationOutcome:
+    if arguments.deep:
+        prepare_etcd_for_backup(backups, listed.text, directories, may_download=arguments.download)
     started, name = time.monotonic(), listed.text
     scratch = Path(arguments.scratch)
     try:
@@ -121,6 +126,7 @@ def _verify_backup(
         booted = None
         if arguments.deep:
             steps.show(f"restore and start etcd ({name})")
+            directories = require_etcd_for_backup(backups, name, directories)
             booted = asyncio.run(verify_deep(backups, verified, scratch=scratch, directories=directories))
         if should_record:
             kind = "deep" if booted else "light"

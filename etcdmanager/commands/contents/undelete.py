@@ -25,9 +25,11 @@ from agents.values.durations import parse_human_duration
 from etcdmanager.apiserver.decoder import ObjectDecoder
 from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.commands.common.target import Target, resolve_target
+from etcdmanager.commands.common.upstream import build_unknown_deletion_error
 from etcdmanager.commands.contents.data_source import open_object_decoder
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.objects.names import join_object_arguments, resolve_selector
+from etcdmanager.status.upstream import find_upstream_cluster
 from etcdmanager.timeline.timeline import Timeline, parse_bound
 from etcdmanager.undelete import report
 from etcdmanager.undelete.client import ParallelClient
@@ -100,12 +102,18 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.output:
         return _export(arguments, target)
     mode = get_confirmation_mode(arguments, target.cluster)
+    history = _open_history(arguments, target)
+
+    def record_event(text: str) -> None:
+        if history.no_deltas is None:  # Nothing is written to a store that upstream etcd-manager runs.
+            target.record_event("undelete", text, arguments.reason)
+
     with ParallelClient(open_cluster_api(arguments)) as client:
         undelete = Undelete(
             _build_request(arguments, target, client),
-            _open_history(arguments, target),
+            history,
             client,
-            record_event=lambda text: target.record_event("undelete", text, arguments.reason),
+            record_event=record_event,
             report_progress=StepReporter().show,
         )
         proposal = undelete.propose(
@@ -185,12 +193,14 @@ def _build_request(arguments: argparse.Namespace, target: Target, client: Parall
 
 
 def _open_history(arguments: argparse.Namespace, target: Target) -> RecordedHistory:
+    upstream = find_upstream_cluster(target.store, target.etcd)
     return RecordedHistory(
         timeline=Timeline(target.backups),
         url=target.store.url,
         open_decoder=lambda: _open_decoder(arguments),
         scratch=Path(arguments.scratch).absolute(),
         now=target.now,
+        no_deltas=build_unknown_deletion_error(upstream) if upstream else None,
     )
 
 

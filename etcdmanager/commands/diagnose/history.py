@@ -19,9 +19,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     parser.add_argument(
         "--since",
-        metavar="TIME",
+        metavar="TIME|REVISION",
         default=f"{HISTORY_RETENTION.days}d",
-        help="show only events since TIME, which is an age (24h, 7d) or a timestamp (default 90d)",
+        help="show only events since this point, such as 24h or 02:50 (default 90d)",
     )
     add_cluster_arguments(parser)
 
@@ -29,7 +29,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the events, oldest first."""
     target = resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT)
-    since = parse_since(arguments.since, now=datetime.now(UTC))
+    since = parse_since(arguments.since, now=datetime.now(UTC), backups=target.backups)
     events = ClusterHistory(target.store).read_events(since=since)
     if not events:
         require_cluster(target.store)

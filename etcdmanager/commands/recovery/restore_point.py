@@ -19,12 +19,14 @@ from agents.values.durations import format_age
 from agents.values.timestamps import MICROSECOND, format_timestamp
 from etcdmanager.backups.preflight import RestoreCandidate, list_manifest_members
 from etcdmanager.backups.store import BackupStore
+from etcdmanager.commands.common.etcd_programs import require_etcd_for_backup
 from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.target import Target, current_user
 from etcdmanager.commands.recovery.latest_point import find_latest_point, is_latest_alias
 from etcdmanager.commands.recovery.restore_checks import RestoreCheckResult, check_restore
 from etcdmanager.control.store import ControlStore
 from etcdmanager.peering.messages import OperationProgress
+from etcdmanager.programs.cache import add_download_option
 from etcdmanager.status.formatting import format_count
 
 if TYPE_CHECKING:
@@ -77,6 +79,7 @@ def add_point_in_time_options(parser: argparse.ArgumentParser) -> None:
             "TIME may be missing"
         ),
     )
+    add_download_option(parser)
     parser.add_argument(
         "--binaries",
         action="append",
@@ -197,8 +200,6 @@ def _resolve_restore_path(
     target: Target, arguments: argparse.Namespace
 ) -> tuple[RestorePoint, BackupManifest, tuple[str, ...]]:
     """Return the point that --at selects, the manifest of its base backup, and the etcd binary directories."""
-    from etcdmanager.backups.scratch_etcd import find_etcd_binaries
-
     point = _find_point(arguments, target)
     name = point.path.full.name
     base = target.backups.read_manifest(name)
@@ -206,7 +207,7 @@ def _resolve_restore_path(
         raise NotFoundError(f"the manifest of base backup {name} no longer exists", code="no-base-backup")
     directories = etcd_binary_directories(arguments, target.etcd)
     try:
-        find_etcd_binaries(base.server_version, directories)
+        directories = require_etcd_for_backup(target.backups, name, directories, may_download=arguments.download)
     except NotFoundError as error:
         lost = point.path.revision - point.path.full.revision
         fallback = (

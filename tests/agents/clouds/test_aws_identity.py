@@ -333,6 +333,18 @@ def test_all_clients_trust_the_ca_bundle_of_the_profile(set_up: SetUp, aws: AwsL
     assert aws.used == ["ADMIN_BY_DEFAULT"] * 3
 
 
+def test_region_lookup_and_signed_requests_trust_the_ca_bundle(set_up: SetUp, aws: AwsLogin, tmp_path: Path) -> None:
+    environment = set_up(
+        TWO_PROFILES, {"AWS_ENDPOINT_URL": "", "AWS_CA_BUNDLE": "~/ca.pem", "NO_PROXY": "", "no_proxy": ""}
+    )
+    tls = create_tls_context(tmp_path, "s3.dualstack.us-east-1.amazonaws.com")
+    with http_server(aws.answer, tls=tls) as s3, redirecting_proxy(s3.url) as proxy:
+        settings = S3Settings.from_environment("s3", "private", environment | {"HTTPS_PROXY": proxy})
+        open_bucket(settings).send_signed_request("GET", "?acl", needs="")
+
+    assert aws.used == ["", "DEFAULT"]
+
+
 def test_region_and_endpoint_come_from_the_profile(set_up: SetUp) -> None:
     services = "services = local\n[services local]\ns3 =\n  endpoint_url = https://s3.example.com\n"
     environment = set_up({CONFIG: f"[default]\nregion = cn-north-1\n{services}"}, {"AWS_ENDPOINT_URL": ""})
