@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import sys
 from collections.abc import Sequence
@@ -21,15 +22,20 @@ from nodeup.rollout.coordinator.progress import GroupProgress, summarize_groups
 from nodeup.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.rollout.objects.store import StoredRollout
 from nodeup.rollout.operator.follow import Follower, has_coordinator
+from nodeup.rollout.operator.other_agents import describe_nodes_without_agents, find_nodes_without_agents
 from nodeup.rollout.operator.record import require_rollout, update_rollout
 from nodeup.rollout.operator.status import build_status_document, describe_failure, format_status
 from nodeup.rollout.operator.text import join_lines
+
+log = logging.getLogger(__name__)
 
 
 def control_rollout(arguments: argparse.Namespace) -> ExitCode:
     """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
     clock, expected = SystemClock(), get_named_cluster(arguments)
     with open_cluster_api(arguments) as api:
+        if arguments.what == "status":
+            _warn_about_other_agents(api, clock)
         stored = require_rollout(api)
         verify_cluster_name(expected, stored.rollout)
         if not expected and not get_common_options(arguments).json:
@@ -89,6 +95,11 @@ def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, roll
     """Print the status of a rollout."""
     groups = summarize_groups(rollout, list_nodes(api))
     _print_status(arguments, clock, rollout, groups, is_coordinated=has_coordinator(api, clock, rollout))
+
+
+def _warn_about_other_agents(api: KubeApi, clock: Clock) -> None:
+    if nodes := find_nodes_without_agents(list_nodes(api), clock.now()):
+        log.warning("%s", describe_nodes_without_agents(nodes))
 
 
 def _choose_exit_code(rollout: Rollout) -> ExitCode:

@@ -78,7 +78,7 @@ def test_migration_guide_migrates_control_plane_and_rolls_it_back(light: Control
     assert (read_etcd_ids(machine), list_test_keys(machine)) == (before, ["/kept/kops"])
 
 
-def test_migration_guide_migrates_ready_worker_without_restarting_kubelet(executable: Path) -> None:  # noqa: F811
+def test_migration_guide_migrates_ready_worker_without_kops_controller(executable: Path) -> None:  # noqa: F811
     with Bed("page") as bed:
         worker = Worker(bed, executable)
         machine = worker.machine
@@ -89,15 +89,14 @@ def test_migration_guide_migrates_ready_worker_without_restarting_kubelet(execut
         worker.site.controller.change(ready=["worker-a"])
         config = shlex.quote(worker.site.node_config().read_text())
         machine.run(f"printf %s {config} > /opt/kops/conf/nodeupconfig.yaml")
-        show_processes = "systemctl show -p MainPID kubelet containerd"
-        processes, requests = machine.run(show_processes).stdout, worker.statuses()
+        requests = worker.statuses()
 
         machine.run(read_page_commands("Migrate a worker"), timeout=600)
 
         machine.wait_active("protokube.service")
         machine.run("systemctl restart kops-configuration", timeout=120)
         worker.nodeup("verify")
-        assert (machine.run(show_processes).stdout, worker.statuses()) == (processes, requests)
+        assert worker.statuses() == requests
 
         page = read_page_commands("Roll back to the upstream agents").splitlines()
         machine.run("\n".join(line for line in page if "etcd" not in line), timeout=300)

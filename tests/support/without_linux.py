@@ -5,16 +5,19 @@ This does not replace a run on a Mac, where some of the remaining calls behave d
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import importlib
 import os
 import re
 import runpy
+import shutil
 import sys
+import tempfile
 
 _LINUX_NAMES = {
     "os": "memfd_create MFD_.* O_PATH O_TMPFILE O_DIRECT O_NOATIME fdatasync copy_file_range posix_fa.* POSIX_FADV_.* "
-    "sched_[gs]etaffinity .*pidfd.* P_PIDFD .*xattr eventfd.* pipe2 splice waitid unshare setns CLONE_.* getrandom "
+    "sched_[gs]et(affinity|scheduler|param) .*pidfd.* P_PIDFD .*xattr eventfd.* pipe2 splice waitid unshare setns CLONE_.* getrandom "
     "[gs]etres[ug]id",
     "socket": "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_QUICKACK TCP_CORK SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED SO_MARK "
     "AF_NETLINK AF_PACKET",
@@ -32,13 +35,28 @@ def _refuse_linux_path(path: object) -> None:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 
-def _remove_linux() -> None:
+class _PortableLibrary(ctypes.CDLL):
+    def __getattr__(self, name: str) -> object:
+        if name in {"fallocate", "prctl", "unshare", "setns", "malloc_trim", "mallopt"}:
+            raise AttributeError(name)
+        return super().__getattr__(name)
+
+
+def remove_linux_calls() -> None:
+    """Remove the names from this process. Call it before importing the project."""
     for name, patterns in _LINUX_NAMES.items():
         module = importlib.import_module(name)
         for attribute in [found for found in vars(module) if re.fullmatch(patterns.replace(" ", "|"), found)]:
             delattr(module, attribute)
     # `socket` has imported this module, which has already chosen epoll.
     importlib.reload(importlib.import_module("selectors"))
+    ctypes.CDLL = _PortableLibrary
+    # These modules looked for the names when they were imported.
+    shutil._copyxattr = lambda *_, **__: None
+    tempfile._O_TMPFILE_WORKS = False
+
+
+def _hide_linux_paths() -> None:
     events = {"open", "os.listdir", "os.scandir"}
     sys.addaudithook(lambda event, arguments: event in events and _refuse_linux_path(arguments[0]))
     stat, access = os.stat, os.access
@@ -47,7 +65,8 @@ def _remove_linux() -> None:
 
 
 if __name__ == "__main__":
-    _remove_linux()
+    remove_linux_calls()
+    _hide_linux_paths()
     sys.argv.pop(0)
     sys.path[0] = os.getcwd()  # noqa: PTH109
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

@@ -12,7 +12,7 @@ from etcdmanager.backups.stalls import _read_cpu_seconds
 
 #: Commands import most modules only when they run, so all modules are imported.
 IMPORT_ALL = """
-from tests.support.without_linux_calls import remove_linux_calls
+from tests.support.without_linux import remove_linux_calls
 remove_linux_calls()
 import importlib, pkgutil, etcdmanager
 for module in pkgutil.walk_packages(etcdmanager.__path__, "etcdmanager."):

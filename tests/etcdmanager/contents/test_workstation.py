@@ -66,7 +66,7 @@ class Workstation:
         }
         if "--backup-store" not in line:
             environment |= {"KOPS_STATE_STORE": f"file://{self.directory}/state", "KOPS_CLUSTER_NAME": CLUSTER_NAME}
-        argv = [*prefix, sys.executable, "-m", "tests.support.without_linux_calls", *line.split()]
+        argv = [*prefix, sys.executable, "-m", "tests.support.without_linux", "etcdmanager.cli", *line.split()]
         pipe = subprocess.PIPE
         return subprocess.Popen(argv, env=environment, cwd=ROOT, stdout=pipe, stderr=pipe, text=True)
 
