@@ -15,6 +15,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 PROGRAMS = (
     "plan.py",
+    "preflight.py",
     "start.py",
     "downloads.py",
     "apply.py",

@@ -20,6 +20,7 @@ from nodeup.commands.legacy import is_upstream_syntax, translate_upstream_args
 #: the groups and the order in which `--help` lists them.
 VERBS: Mapping[str, str] = MappingProxyType(
     {
+        "preflight": "check whether a kops cluster can move to these agents; only reads its state store",
         "plan": "show what apply would change, without changing or downloading anything or querying any service",
         "apply": "configure this machine to match its specification, then check the result",
         "rollback": "restore files and units to their state before a run; shows a plan unless --yes is given",

@@ -11,7 +11,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Inspect and troubleshoot": ("status", "doctor", "verify", "explain", "support"),
         "Recover": ("rollback", "revive", "certs"),
         "Configure this machine": ("plan", "apply", "install", "reset"),
-        "Change the cluster": ("rollout", "remove-node"),
+        "Change the cluster": ("preflight", "rollout", "remove-node"),
         "Prepare files and assets": ("render", "assets", "bundle"),
     }
 )
@@ -28,6 +28,16 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Find out why a node does not join the cluster
         nodeup status
         nodeup doctor
+        """,
+        "preflight": """
+        # Check the current kops cluster
+        nodeup preflight
+
+        # Check every cluster in a state store
+        nodeup preflight --all --state s3://kops-state
+
+        # Also restore the newest backups into a temporary etcd
+        nodeup preflight demo.example.com --restore-test --download
         """,
         "plan": """
         # Show what would change on this machine
@@ -194,6 +204,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
 
 FINDINGS: Mapping[str, str] = MappingProxyType(
     {
+        "preflight": "there are warnings or incomplete checks; a blocker gives exit code 4",
         "plan": "there are pending changes",
         "verify": "the machine differs from its desired state",
         "rollback": "a rollback would make changes, but none were made",

@@ -22,7 +22,7 @@ ORDER = {
     "nodeup": """
         paths data cri spec render bootstrap resources engine assets facts run_context planners load approval bundle
         certificates status session run explain reset support doctor
-        install rollout removal commands manual cli
+        install rollout removal preflight commands manual cli
         """,
     "protokube": """
         spec certificates instance_lock background component peers permit

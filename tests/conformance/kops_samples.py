@@ -21,7 +21,7 @@ from agents.secret import Secret
 REPOSITORY = os.environ.get("KOPS_REPOSITORY", "")
 
 _CLUSTERS = "tests/integration/update_cluster"
-_OBJECT = re.compile(r'^resource "\w+object\w*" "[^"]+" \{(.*?)^\}', re.DOTALL | re.MULTILINE)
+_OBJECT = re.compile(r'^resource "\w+(?:object|blob)\w*" "[^"]+" \{(.*?)^\}', re.DOTALL | re.MULTILINE)
 _BOOT = re.compile(rb"kube_env\.yaml << '__EOF_KUBE_ENV'\n(.*?)\n__EOF_KUBE_ENV", re.DOTALL)
 
 
@@ -35,6 +35,8 @@ class SampleCluster:
     name: str
     objects: Mapping[str, bytes]
     boots: tuple[bytes, ...]
+    #: The Cluster and InstanceGroup objects from which kops generated the rest.
+    manifest: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +93,13 @@ def load_samples(tag: str, clusters: str) -> Iterator[SampleCluster]:
             for path, content in files.items()
             if path.endswith("_user_data") and (match := _BOOT.search(content))
         )
-        yield SampleCluster(name=name, objects=dict(_iter_store_objects(files)), boots=boots)
+        manifest = files.get("in-v1alpha2.yaml") or files.get("in-v1alpha3.yaml", b"")
+        yield SampleCluster(name=name, objects=dict(_iter_store_objects(files)), boots=boots, manifest=manifest)
 
 
 def _iter_store_objects(files: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
     for match in _OBJECT.finditer(files.get("kubernetes.tf", b"").decode()):
-        content = re.search(r'content\s*= file\("\$\{path\.module\}/([^"]+)"\)', match[1])
-        key = re.search(r'key\s*= "([^"]+)"', match[1])
+        content = re.search(r'(?:content|source)\s*= (?:file\()?"\$\{path\.module\}/([^"]+)"', match[1])
+        key = re.search(r'(?:key|name)\s*= "([^"]+)"', match[1])
         if content and key:
             yield key[1], files[content[1]]
