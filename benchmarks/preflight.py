@@ -17,12 +17,12 @@ import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.core import format_table
 from tests.nodeup.preflight.stores import CLUSTER, Bucket, run_bucket, write_cluster
 
+ROOT = Path(__file__).resolve().parents[1]
 GROUPS = 10
 LATENCIES_MS = (0, 50, 100)
 TARGET_SECONDS = 10

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from agents.cli.core import get_common_options, print_result
 from agents.cli.kops_defaults import current_context_cluster, default_state_store
-from agents.codec.encode import encode_value
+from agents.codec.encode import encode
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from nodeup.preflight.report import Verdict
@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     name = _select_cluster(arguments)
     reports = (preflight.check_cluster(name),) if name else preflight.check_all()
     worst = min((report.verdict for report in reports), key=list(Verdict).index)
-    items = [{"verdict": report.verdict} | encode_value(report) for report in reports]
+    items = [{"verdict": report.verdict, **encode(report)} for report in reports]
     print_result(
         get_common_options(arguments),
         "Preflight",

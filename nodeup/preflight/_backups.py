@@ -21,6 +21,7 @@ _DOLLARS_PER_GIB_MONTH = 0.023
 #: Upstream takes a backup every 15 minutes by default.
 _STALE_AFTER = timedelta(days=1)
 _BACKUP = re.compile(r"([^/]+)/_etcd_backup\.meta")
+_COMMAND = re.compile(r"control/[^/]+/_command\.json")
 _STORES_PAGE = "docs/reference/stores.md"
 _FEATURE_TEXT = {True: "yes", False: "no"}
 
@@ -66,10 +67,18 @@ def describe_backups(store: BackupStore) -> EtcdReport:
 
 
 def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Finding]:
-    """Yield a finding if an etcd cluster has no recent backup to fall back on."""
+    """Yield a finding if an etcd cluster has a queued restore, or no recent backup to fall back on."""
     for store in stores:
         if isinstance(store.entries, AgentError):
             yield build_unknown("backups", "the backups", store.entries)
+        elif any(_COMMAND.fullmatch(entry.key) for entry in store.entries):
+            # Upstream reads commands only when a manager becomes the leader, so one can be forgotten for months.
+            yield Finding(
+                severity=Severity.BLOCKER,
+                check="restore-queued",
+                message=f"a restore of etcd {store.etcd} is queued, and may run when the managers restart",
+                fix=f"let it finish, or delete it: etcd-manager-ctl --backup-store={store.url} list-commands",
+            )
     stale = [
         f"{report.name} ({f'{format_age(now - report.newest_backup)} old' if report.newest_backup else 'none'})"
         for report in map(describe_backups, stores)

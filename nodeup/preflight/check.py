@@ -130,8 +130,8 @@ class Preflight:
         results = tuple(pool.map(checker.check, roles, roles.values()))
         if any(result.group.role is Role.CONTROL_PLANE and not result.is_skipped for result in results):
             return results, []
-        error = NotFoundError("the state store has no such group", hint="check `kops get instancegroups`")
-        return results, [build_unknown("not-planned", "the control plane", error)]
+        missing = NotFoundError("the state store has no such group", hint="check `kops get instancegroups`")
+        return results, [build_unknown("not-planned", "the control plane", missing)]
 
     def _check_stores(self, listed: Iterable[BackupStore]) -> ClusterReport:
         """Return the part of a report that describes the backups and their buckets."""

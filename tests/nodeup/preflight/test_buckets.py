@@ -123,6 +123,7 @@ def test_groups_are_planned_and_cas_are_checked_without_access_to_keys(bucket: B
 
 
 _EXPIRE = "<Expiration><Days>30</Days></Expiration>"
+_ARCHIVE = "<Transition><Days>9</Days><StorageClass>GLACIER</StorageClass></Transition>"
 _ABORT = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
 
 
@@ -130,13 +131,13 @@ _ABORT = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterIniti
     ("selector", "status", "action", "severities"),
     [
         (f"<Prefix>{CLUSTER}/backups</Prefix>", "Enabled", _EXPIRE, ["warning", "note"]),
-        ("", "Enabled", "<Transition><Days>9</Days><StorageClass>GLACIER</StorageClass></Transition>", ["warning", "note"]),
+        ("", "Enabled", _ARCHIVE, ["warning", "note"]),
         ("<Prefix>logs/</Prefix>", "Enabled", _EXPIRE + _ABORT, ["note"]),
         ("<Tag><Key>a</Key><Value>b</Value></Tag>", "Enabled", _EXPIRE, ["note"]),
         ("", "Disabled", _EXPIRE, ["note"]),
         ("", "Enabled", _ABORT, []),
     ],
-)  # fmt: skip
+)
 def test_lifecycle_rules_are_judged_by_what_they_cover(
     bucket: Bucket, selector: str, status: str, action: str, severities: list[str]
 ) -> None:

@@ -106,8 +106,8 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
 @pytest.mark.parametrize(
     ("image", "cloud", "title", "level"),
     [
-        ("099720109477/ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-arm64-server-20260714", "aws", "Ubuntu 24.04", "planned only"),
-        ("ssm:/aws/service/canonical/ubuntu/server/20.04/stable/current/amd64/hvm/ebs-gp2/ami-id", "aws", "Ubuntu 20.04", "untested"),
+        ("ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-arm64-server-20260714", "aws", "Ubuntu 24.04", "planned only"),
+        ("ssm:/aws/service/canonical/ubuntu/server/20.04/stable/current/amd64", "aws", "Ubuntu 20.04", "untested"),
         ("ubuntu-os-cloud/ubuntu-2404-noble-amd64-v20260615", "gce", "Ubuntu 24.04", "planned only"),
         ("Canonical:ubuntu-24_04-lts:server:24.04.202606060", "azure", "Ubuntu 24.04", "mocked"),
         ("ubuntu-24-04-x64", "digitalocean", "Ubuntu 24.04", "mocked"),
@@ -228,6 +228,14 @@ def test_loss_of_digests_is_reported_unless_there_is_a_file_repository(cluster: 
     assert check(cluster).findings == ()
 
 
+def test_forgotten_restore_command_is_a_blocker(cluster: Path) -> None:
+    command = cluster / "backups/etcd/main/control/2026-01-01T00:00:00Z-000000/_command.json"
+    command.parent.mkdir()
+    command.write_text("{}")
+
+    assert list_problems(check(cluster)) == ["blocker restore-queued"]
+
+
 def test_terraform_settings_give_a_warning(cluster: Path) -> None:
     edit(cluster / "cluster-completed.spec", "spec", target={"terraform": {}})
 
@@ -298,8 +306,11 @@ def test_copy_of_a_real_state_store_is_checked_in_place(
 
 def test_supported_versions_and_costs_match_the_docs() -> None:
     readme, stores = (" ".join((ROOT / name).read_text().split()) for name in ("README.md", "docs/reference/stores.md"))
+    kops, etcd, kubernetes = (
+        [f"{major}.{minor}" for major, minor in versions] for versions in (KOPS_RANGE, ETCD_RANGE, TESTED_KUBERNETES)
+    )
 
-    assert "kops 1.{0[1]} to 1.{1[1]}".format(*KOPS_RANGE) in readme
-    assert "etcd 3.{0[1]} to 3.{1[1]}".format(*ETCD_RANGE) in readme
-    assert "Kubernetes 1.{0[1]}, 1.{1[1]} and 1.{2[1]}".format(*TESTED_KUBERNETES) in readme
+    assert f"kops {' to '.join(kops)}" in readme
+    assert f"etcd {' to '.join(etcd)}" in readme
+    assert f"Kubernetes {', '.join(kubernetes[:-1])} and {kubernetes[-1]}" in readme
     assert all(f"| ${dollars:.2f} |" in stores for dollars in REQUEST_DOLLARS)
