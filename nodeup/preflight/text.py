@@ -13,7 +13,7 @@ from agents.values.durations import format_age
 from nodeup.preflight.report import ClusterReport, Differences, EtcdReport, Finding, Severity, Verdict
 
 _WIDTH, _INDENT = 120, 9
-_MAX_NAMES = 3
+_MAX_NAMES = 2
 _COUNTED_IF_NEW = ("file", "symlink", "image-files", "archive")
 _MEANINGS = {
     Verdict.BLOCKED: "the cluster cannot move yet",
@@ -102,7 +102,7 @@ def _format_differences(report: ClusterReport) -> Iterator[str]:
         if group.differences is not None:
             groups.setdefault(tuple(_summarize(group.differences, group.name)), []).append(group.name)
     for summary, names in groups.items():
-        yield f"Differences from upstream's current nodeup on {_format_names(names)}:"
+        yield from _wrap("", f"Differences from upstream's current nodeup on {_format_names(names)}:", indent=0)
         yield from (line for label, text in summary for line in _wrap(f"  {label}", text, indent=_INDENT + 2))
 
 
