@@ -20,6 +20,7 @@ from nodeup.spec.section import Section
 KOPS_RANGE, ETCD_RANGE = ((1, 29), (1, 37)), ((3, 4), (3, 7))
 #: The Kubernetes versions with which whole clusters are tested.
 TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
+APPLY_FIRST = "run `kops update cluster --yes` as a step of its own before you migrate, or undo the edit"
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
 _GUIDE = "docs/getting-started/migration.md"
@@ -53,7 +54,7 @@ def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> It
             severity=Severity.UNKNOWN,
             check="not-applied",
             message="the cluster spec has edits that are not applied, and therefore not checked",
-            fix="run `kops update cluster --yes` without KOPS_BASE_URL",
+            fix=APPLY_FIRST,
         )
     yield from _check_kops_version(cluster.kops_version, configurations)
     for etcd in cluster.spec.sections("etcdClusters"):

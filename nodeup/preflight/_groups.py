@@ -10,7 +10,7 @@ from agents.errors import AccessError, AgentError, SpecError, TransientError, no
 from agents.stores.protocol import StoreEntry
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.load import FIX_SPEC_HINT
-from nodeup.preflight._cluster_checks import is_reported_for_cluster
+from nodeup.preflight._cluster_checks import APPLY_FIRST, is_reported_for_cluster
 from nodeup.preflight._images import DEFAULT_DISTRIBUTION, check_image, rate_testing, recognize_image
 from nodeup.preflight._node_spec import LoadedGroup, build_boot_config, load_group
 from nodeup.preflight._plan import build_typical_facts, compare_with_upstream, plan_strictly
@@ -24,7 +24,6 @@ from nodeup.spec.boot import CloudProvider, Role
 from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section
 
-APPLY_FIRST = "run `kops update cluster --yes` without KOPS_BASE_URL, or undo the edit"
 _CONFIGURATION = re.compile(r"([^/]+)/([^/]+)/nodeupconfig\.yaml")
 _PLAN_ON_NODE = "run `nodeup plan --strict` on one of the machines (docs/getting-started/migration.md)"
 
