@@ -6,12 +6,15 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 import requests
 
+from agents.stores.bucket_features import read_bucket_features
 from agents.stores.url import open_store
+from nodeup.preflight._backups import BackupStore, check_bucket
 from nodeup.preflight.check import Preflight
 from nodeup.preflight.report import ClusterReport, Severity, Verdict
 from tests.nodeup.preflight.stores import CLUSTER, NOW, Bucket, run_bucket, write_cluster
@@ -144,9 +147,13 @@ def test_lifecycle_rules_are_judged_by_what_they_cover(
     rule = f"<Rule><ID>r</ID><Filter>{selector}</Filter><Status>{status}</Status>{action}</Rule>"
     configure(bucket, "PUT", "lifecycle", f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>")
 
-    assert [finding.severity.value for finding in check(bucket.url, bucket.environment).findings] == severities
+    store = BackupStore(etcd="main", version="", url=f"{bucket.url}/{CLUSTER}/backups/etcd/main", entries=())
+    features = read_bucket_features(store.url, environment=bucket.environment, patience=timedelta(minutes=1))
+
+    assert [finding.severity.value for finding in check_bucket(features, [store])] == severities
 
 
+@pytest.mark.slow
 def test_conditional_writes_are_known_only_for_known_services(bucket: Bucket) -> None:
     configure(
         bucket, "PUT", "versioning", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"

@@ -258,6 +258,7 @@ def test_missing_keysets_are_reported(cluster: Path, path: str, problem: str) ->
     assert list_problems(check(cluster)) == [f"{problem} keys-missing"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "content"),
     [
