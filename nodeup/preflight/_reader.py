@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
-from concurrent.futures import Future
 from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import AccessError, NotFoundError, none_on_error
+from agents.errors import AccessError, AgentError, NotFoundError, none_on_error
 from agents.stores.protocol import Store, StoreEntry
 from agents.stores.url import S3_SCHEMES, open_store, split_blob_url
 from nodeup.spec.section import Section
@@ -30,7 +29,8 @@ class ClusterReader:
         self._environment = environment
         self._alias = directory.url
         self._other_stores: dict[str, Store] = {}
-        self._contents: dict[str, Future[bytes]] = {}
+        self._contents: dict[str, bytes | AgentError] = {}
+        self._file_locks: dict[str, threading.Lock] = {}
         self._lock = threading.Lock()
 
     @property
@@ -50,18 +50,14 @@ class ClusterReader:
     def read(self, url: str) -> bytes:
         """Return a file's content. Raise NotFoundError if it does not exist."""
         url = self.resolve(url)
-        mine: Future[bytes] = Future()
         with self._lock:
-            content = self._contents.setdefault(url, mine)
-        if content is mine:
-            try:
-                parent, key = split_blob_url(url)
-                mine.set_result(self._open(parent).read(key))
-            except Exception as error:  # noqa: BLE001 - `result` raises it in every thread that waits for the file
-                mine.set_exception(
-                    _name_permission(error, url, listing=False) if isinstance(error, AccessError) else error
-                )
-        return content.result()
+            file_lock = self._file_locks.setdefault(url, threading.Lock())
+        with file_lock:
+            if url not in self._contents:
+                self._contents[url] = self._fetch(url)
+        if isinstance(content := self._contents[url], AgentError):
+            raise content
+        return content
 
     def read_optional(self, url: str) -> bytes:
         """Return a file's content, or nothing if it does not exist."""
@@ -78,6 +74,15 @@ class ClusterReader:
             return self._open(self.resolve(url)).list()
         except AccessError as error:
             raise _name_permission(error, self.resolve(url), listing=True) from error
+
+    def _fetch(self, url: str) -> bytes | AgentError:
+        parent, key = split_blob_url(url)
+        try:
+            return self._open(parent).read(key)
+        except AccessError as error:
+            return _name_permission(error, url, listing=False)
+        except AgentError as error:
+            return error
 
     def _open(self, url: str) -> Store:
         """Return the store at a URL. A child store shares its parent's connections and credentials."""
