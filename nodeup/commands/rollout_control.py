@@ -42,12 +42,7 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
             announce_context_cluster(stored.rollout.cluster)
         match arguments.what:
             case "status":
-                rollout = stored.rollout
-                if arguments.watch:
-                    rollout = _follow(arguments, clock, stored)
-                else:
-                    print_status(arguments, api, clock, rollout)
-                return _choose_exit_code(rollout)
+                return _show_status(arguments, api, clock, stored)
             case "pause":
                 print_status(arguments, api, clock, update_rollout(api, clock, transitions.pause).rollout)
             case "resume":
@@ -95,6 +90,13 @@ def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, roll
     """Print the status of a rollout."""
     groups = summarize_groups(rollout, list_nodes(api))
     _print_status(arguments, clock, rollout, groups, is_coordinated=has_coordinator(api, clock, rollout))
+
+
+def _show_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
+    if arguments.watch:
+        return _choose_exit_code(_follow(arguments, clock, stored))
+    print_status(arguments, api, clock, stored.rollout)
+    return _choose_exit_code(stored.rollout)
 
 
 def _warn_about_other_agents(api: KubeApi, clock: Clock) -> None:

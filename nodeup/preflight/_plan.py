@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from agents.errors import AgentError, none_on_error
 from agents.host.distribution import Distribution
@@ -29,6 +30,7 @@ from nodeup.resources.asset import Asset
 from nodeup.resources.file import Directory, File, Symlink
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.unit import Unit
+from nodeup.spec._kops_release import CURRENT_KOPS_MINOR
 from nodeup.spec.boot import CloudProvider
 from nodeup.spec.node import NodeSpec
 
@@ -69,6 +71,8 @@ def compare_with_upstream(spec: NodeSpec, facts: Facts) -> Differences:
 
     Some of upstream's builders reject the configuration of an old Kubernetes version. They are left out on both sides.
     """
+    # What nodeup keeps from an older kops is no change for that cluster's nodes.
+    spec = replace(spec, newest_kops_minor=CURRENT_KOPS_MINOR)
     native, upstream = (build_plan_context(spec, facts, profile) for profile in (Profile.NATIVE, Profile.KOPS))
     planners = [planner for planner in PLANNERS if _can_plan(planner, upstream)]
     ours, theirs = _index_contents(native, planners), _index_contents(upstream, planners)
