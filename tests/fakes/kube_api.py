@@ -168,7 +168,8 @@ class KubeCluster:
             for key, item in self.objects.items()
             if key.startswith(f"{base}/") and key.rpartition("/")[0].endswith(f"/{plural}")
         }
-        return {"items": [item for item in below.values() if _matches_selector(item, query.get("labelSelector", ""))]}
+        items = [item for item in below.values() if _matches_selector(item, query.get("labelSelector", ""))]
+        return {"metadata": {}, "items": items}
 
     def _create(self, path: str, document: Document) -> Document:
         path = f"{path}/{document['metadata']['name']}"
