@@ -98,12 +98,12 @@ def test_command_finds_the_cluster_as_kops_does_and_writes_nothing(bucket: Bucke
 @pytest.mark.parametrize(
     ("denied", "permission"),
     [
-        (r"\?versioning", "s3:GetBucketVersioning"),
+        pytest.param(r"\?versioning", "s3:GetBucketVersioning", marks=pytest.mark.slow),
         (r"\?lifecycle", "s3:GetLifecycleConfiguration"),
         ("/pki/", "s3:GetObject"),
-        ("/igconfig/node/", "s3:GetObject"),
-        ("prefix=.*backups", "s3:ListBucket"),
-        ("prefix=.*igconfig", "s3:ListBucket"),
+        pytest.param("/igconfig/node/", "s3:GetObject", marks=pytest.mark.slow),
+        pytest.param("prefix=.*backups", "s3:ListBucket", marks=pytest.mark.slow),
+        pytest.param("prefix=.*igconfig", "s3:ListBucket", marks=pytest.mark.slow),
     ],
 )
 def test_denied_request_gives_unknown_and_names_the_permission(bucket: Bucket, denied: str, permission: str) -> None:
@@ -174,6 +174,7 @@ def test_conditional_writes_are_known_only_for_known_services(bucket: Bucket) ->
     assert {report.buckets[0].versioning for report in reports} == {"yes"}
 
 
+@pytest.mark.slow
 def test_settings_of_a_google_bucket_are_unknown(tmp_path: Path) -> None:
     with gcs_server(page=1000) as server:
         write_cluster(tmp_path, base=f"{server.url}/{CLUSTER}")

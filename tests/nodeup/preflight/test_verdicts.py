@@ -287,6 +287,7 @@ def test_state_store_without_clusters_is_an_error(tmp_path: Path) -> None:
         Preflight(state=str(tmp_path), environment={}, now=NOW).check_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("archive", "name", "problems"),
     [
