@@ -64,6 +64,7 @@ def test_healthy_cluster_is_ready_and_its_report_fits_on_a_screen(cluster: Path)
     assert "unit:protokube.service" in worker.added
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "problems"),
     [
@@ -86,6 +87,7 @@ def test_cluster_of_kops_1_28_is_blocked(cluster: Path) -> None:
     assert list_problems(check(cluster)) == ["blocker kops-version"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["3.3.17", "3.8.0"])
 def test_unsupported_etcd_is_a_blocker(cluster: Path, version: str) -> None:
     edit(cluster / "cluster-completed.spec", "spec", etcdClusters=[{"name": "main", "version": version}])
@@ -178,6 +180,7 @@ def test_bastion_and_deleted_group_are_skipped(cluster: Path) -> None:
     assert [group.plan for group in report.groups] == ["skipped: runs no nodeup", "ok", "skipped: deleted"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("role", "problem"), [("Node", "unknown not-applied"), ("Etcd", "blocker role-unsupported")])
 def test_group_without_configuration_is_not_ready(cluster: Path, role: str, problem: str) -> None:
     add_group(cluster, "new", role=role)
@@ -242,6 +245,7 @@ def test_terraform_settings_give_a_warning(cluster: Path) -> None:
     assert list_problems(check(cluster)) == ["warning terraform"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("days_left", "problems"), [(91, []), (89, ["warning ca-expiry"]), (-1, ["blocker ca-expiry"])]
 )
@@ -251,6 +255,7 @@ def test_ca_expiry_is_reported_in_advance(cluster: Path, days_left: int, problem
     assert list_problems(report) == [*problems, "warning backups"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "problem"), [("pki/private/kubernetes-ca", "blocker"), ("pki", "unknown")])
 def test_missing_keysets_are_reported(cluster: Path, path: str, problem: str) -> None:
     shutil.rmtree(cluster / path)
