@@ -37,7 +37,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--state", metavar="URL", help="use this kops state store (default: KOPS_STATE_STORE, or ~/.kops.yaml)"
     )
     parser.add_argument(
-        "--os", default="", metavar="SYSTEM", help="assume this system, such as ubuntu-24.04, for images that name none"
+        "--os",
+        default="",
+        metavar="SYSTEM",
+        help="assume this system, such as ubuntu-24.04, for images whose name shows no supported one",
     )
     group = parser.add_argument_group("test restore")
     group.add_argument(

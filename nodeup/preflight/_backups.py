@@ -21,6 +21,7 @@ _DOLLARS_PER_GIB_MONTH = 0.023
 #: Upstream takes a backup every 15 minutes by default.
 _STALE_AFTER = timedelta(days=1)
 _BACKUP = re.compile(r"([^/]+)/_etcd_backup\.meta")
+_DATA = re.compile(r"([^/]+)/etcd\.backup\.[^/]+")
 _COMMAND = re.compile(r"control/[^/]+/_command\.json")
 _STORES_PAGE = "docs/reference/stores.md"
 _FEATURE_TEXT = {True: "yes", False: "no"}
@@ -55,7 +56,9 @@ def describe_backups(store: BackupStore) -> EtcdReport:
     """Summarize the complete backups of a store."""
     if isinstance(store.entries, AgentError):
         return EtcdReport(name=store.etcd, version=store.version, backup_store=store.url, backups=None)
-    times = [_get_backup_time(match[1], entry) for entry in store.entries if (match := _BACKUP.fullmatch(entry.key))]
+    with_data = {match[1] for entry in store.entries if entry.size_bytes and (match := _DATA.fullmatch(entry.key))}
+    metas = ((match[1], entry) for entry in store.entries if (match := _BACKUP.fullmatch(entry.key)))
+    times = [_get_backup_time(name, entry) for name, entry in metas if name in with_data]
     return EtcdReport(
         name=store.etcd,
         version=store.version,
@@ -78,6 +81,13 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
                 check="restore-queued",
                 message=f"a restore of etcd {store.etcd} is queued, and may run when the managers restart",
                 fix=f"let it finish, or delete it: etcd-manager-ctl --backup-store={store.url} list-commands",
+            )
+        elif not store.has("control/etcd-cluster-spec") and store.has("control/etcd-cluster-created"):
+            yield Finding(
+                severity=Severity.WARNING,
+                check="backups",
+                message=f"{store.url}/control/etcd-cluster-spec is missing, so no manager acts as etcd's leader",
+                fix="run `kops update cluster --yes`, which writes the file",
             )
     stale = [
         f"{report.name} ({f'{format_age(now - report.newest_backup)} old' if report.newest_backup else 'none'})"

@@ -12,6 +12,7 @@ from agents.values.versions import Version
 from nodeup.preflight._stored_cluster import StoredCluster
 from nodeup.preflight.report import Finding, Severity
 from nodeup.rollout.operator._spec_edits import is_cluster_edited
+from nodeup.spec.boot import CloudProvider
 from nodeup.spec.migrations import OLDEST_KUBERNETES, UPGRADE_HINT
 from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section
@@ -20,11 +21,14 @@ from nodeup.spec.section import Section
 KOPS_RANGE, ETCD_RANGE = ((1, 29), (1, 37)), ((3, 4), (3, 7))
 #: The Kubernetes versions with which whole clusters are tested.
 TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
-APPLY_FIRST = "run `kops update cluster --yes` as a step of its own before you migrate, or undo the edit"
+APPLY_FIRST = "run `kops update cluster --yes` as a step of its own, and replace the machines, before you migrate"
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
 _GUIDE = "docs/getting-started/migration.md"
 _NEWER_RELEASE = "use a newer release of these agents"
+#: The lists that kops copies unchanged into the completed spec, and the sections in which it only adds defaults.
+_COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")
+_COMPLETED_SECTIONS = ("containerd", "kubeAPIServer", "kubeControllerManager", "kubeProxy", "kubeScheduler", "kubelet")
 
 
 def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> Iterator[Finding]:
@@ -41,6 +45,7 @@ def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> It
         yield Finding(severity=Severity.BLOCKER, check="cloud-unsupported", message=message, fix=_NEWER_RELEASE)
     yield from _check_kubernetes_version(cluster.spec.text("kubernetesVersion"))
     yield from _check_terraform(cluster.spec)
+    yield from _check_user_data(cluster)
     if not cluster.completed:
         yield Finding(
             severity=Severity.UNKNOWN,
@@ -49,7 +54,7 @@ def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> It
             fix="run `kops update cluster --yes`; for a new cluster, see docs/getting-started/installing.md",
         )
         return
-    if is_cluster_edited(cluster.edited, cluster.completed):
+    if is_cluster_edited(cluster.edited, cluster.completed) or _has_unapplied_settings(cluster):
         yield Finding(
             severity=Severity.UNKNOWN,
             check="not-applied",
@@ -67,6 +72,32 @@ def is_reported_for_cluster(cluster: StoredCluster, error: AgentError) -> bool:
     return (error.code == "gossip-dns" and cluster.dns == "gossip") or (
         error.code == "kops-too-old" and minor is not None and minor < OLDEST_KUBERNETES
     )
+
+
+def _has_unapplied_settings(cluster: StoredCluster) -> bool:
+    """Compare the nodes' main settings, because a repeated `kops replace` clears the generation that marks an edit."""
+    edited, completed = cluster.edited.section("spec"), cluster.spec
+    if not edited:
+        return False
+    return any((edited.raw(name) or []) != (completed.raw(name) or []) for name in _COPIED_LISTS) or any(
+        # kops omits some empty values, and rewrites image names.
+        value
+        and isinstance(value, str | int)
+        and "image" not in key.lower()
+        and completed.section(name).raw(key) != value
+        for name in _COMPLETED_SECTIONS
+        for key, value in edited.section(name).fields.items()
+    )
+
+
+def _check_user_data(cluster: StoredCluster) -> Iterator[Finding]:
+    if cluster.cloud is CloudProvider.GCE:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="user-data-reruns",
+            message="GCE can run user data at every boot, which reinstalls upstream's nodeup on a migrated machine",
+            fix=f"replace the machines instead of migrating them in place ({_GUIDE}#gce)",
+        )
 
 
 def _check_kops_version(text: str, configurations: Sequence[bytes]) -> Iterator[Finding]:

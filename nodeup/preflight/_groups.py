@@ -63,7 +63,7 @@ class GroupChecker:
     cluster: StoredCluster
     #: The groups that have an InstanceGroup object. If none has, a group without one does not count as deleted.
     existing: frozenset[str]
-    #: The image name to assume if a group's own does not reveal its operating system.
+    #: The image name to assume if a group's own does not indicate a supported operating system.
     assumed_image: str
 
     def check(self, name: str, configured_roles: tuple[str, ...]) -> GroupResult:
@@ -94,7 +94,8 @@ class GroupChecker:
         if group.role is Role.BASTION:
             return GroupResult(group=group, report=replace(report, plan="skipped: runs no nodeup"))
         image, cloud = group.spec.text("image"), self.cluster.cloud
-        effective_image = image if recognize_image(image) else self.assumed_image or image
+        guess = recognize_image(image)
+        effective_image = image if guess and guess.distribution else self.assumed_image or image
         system = recognize_image(effective_image)
         report = replace(
             report, image=image, operating_system=system.title if system else "", tested=rate_testing(system, cloud)

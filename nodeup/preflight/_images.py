@@ -14,7 +14,7 @@ from nodeup.spec.boot import CloudProvider
 #: Pairs of an os-release ID and a pattern, whose groups form the VERSION_ID. The names are those in kops'
 #: channels/stable and docs/operations/images.md.
 _PATTERNS = (
-    ("ubuntu", r"ubuntu.*?(?<![0-9])(1[468]|2[0-9])[._-]?(04|10)(?![0-9])"),
+    ("ubuntu", r"ubuntu.*?(?<![0-9.])(1[468]|2[0-9])[._-]?(04|10)(?![0-9]|[._-]20[0-9]{2}(?![0-9]))"),
     ("debian", r"debian(?:[-_/]|/release/)?(9|1[0-9])(?![0-9])"),
     ("amzn", r"(?<![a-z])al(20[2-9][0-9])(?![0-9])"),
     ("amzn", r"amzn(2)-ami"),
@@ -118,7 +118,10 @@ def check_image(image: str, cloud: CloudProvider | None) -> Iterator[Finding]:
                 severity=Severity.BLOCKER,
                 check="os-unsupported",
                 message=f"nodeup does not support {system.title}",
-                fix="switch to an image of a system in docs/reference/clouds.md",
+                fix=(
+                    "switch to a system in docs/reference/clouds.md, apply that and replace the machines; if the "
+                    "image's name is misleading, name its system with --os"
+                ),
             )
         case "planned only":
             message = f"{subject} has never been booted with these agents; its plans are compared with upstream's"

@@ -48,7 +48,8 @@ def write_store(sample: SampleCluster, state: Path) -> str:
                 dumped = Keyset(name=keyset, primary_id=key_id, items=(item,)).dump()
                 files.setdefault(f"pki/private/{keyset}/keyset.yaml", dumped)
         if key.endswith("/control/etcd-cluster-spec"):
-            files[key.replace("control/etcd-cluster-spec", "2026-01-01T00:00:00Z-000001/_etcd_backup.meta")] = b"{}"
+            backup = key.replace("control/etcd-cluster-spec", "2026-01-01T00:00:00Z-000001")
+            files |= {f"{backup}/_etcd_backup.meta": b"{}", f"{backup}/etcd.backup.gz": b"data"}
     files["config"] = yaml.safe_dump(cluster).encode()
     if cluster["spec"].get("encryptionConfig"):
         files["secrets/encryptionconfig"] = b'{"Data": "a2V5"}'
@@ -76,6 +77,7 @@ def list_expected_problems(sample: SampleCluster, tag: str) -> set[tuple[Severit
         (Severity.WARNING, "kops-version"): stamp.startswith(b"1.21."),
         (Severity.WARNING, "os-untested"): not is_tested and "18.04" not in text,
         (Severity.WARNING, "karpenter"): "manager: Karpenter" in text and tag >= "v1.34",
+        (Severity.WARNING, "user-data-reruns"): "cloudProvider: gce" in text,
         (Severity.WARNING, "terraform"): "    terraform:" in text,
         (Severity.WARNING, "etcd-manager-image"): "image: gcr.io/k8s-staging-etcdadm/" in text,
         (Severity.WARNING, "plan-warning"): not is_too_old

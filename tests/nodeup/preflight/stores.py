@@ -42,7 +42,8 @@ def write_cluster(state: Path, name: str = CLUSTER, *, base: str = "", control_p
     for path in directory.glob("instancegroup/*"):
         edit(path, "spec", image="136693071363/debian-12-amd64-20250530-2128")
     for etcd in ("main", "events"):
-        store.write(f"backups/etcd/{etcd}/{NOW:%Y-%m-%dT%H:%M:%SZ}-000001/_etcd_backup.meta", b"{}")
+        for file in ("_etcd_backup.meta", "etcd.backup.gz"):
+            store.write(f"backups/etcd/{etcd}/{NOW:%Y-%m-%dT%H:%M:%SZ}-000001/{file}", b"{}")
     return directory
 
 

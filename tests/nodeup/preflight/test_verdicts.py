@@ -122,6 +122,8 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
         ("cos-cloud/cos-stable-77-12371-114-0", "gce", "Container-Optimized OS", "planned only"),
         ("kope.io/k8s-1.17-debian-stretch-amd64-hvm-ebs-2021-02-05", "aws", "Debian 9", "unsupported"),
         ("ami-0ab12204c2404d12e", "aws", None, "unknown"),
+        ("123456789012/ubuntu-golden-18-10-2025", "aws", None, "unknown"),
+        ("123456789012/ubuntu-k8s-1.29.10-gold", "aws", None, "unknown"),
         ("123456789012/golden-ubuntu-20241004", "aws", None, "unknown"),
         ("123456789012/golden-ubuntu-2024-10-04", "aws", None, "unknown"),
     ],
@@ -321,3 +323,20 @@ def test_supported_versions_and_costs_match_the_docs() -> None:
     assert f"etcd {' to '.join(etcd)}" in readme
     assert f"Kubernetes {', '.join(kubernetes[:-1])} and {kubernetes[-1]}" in readme
     assert all(f"| ${dollars:.2f} |" in stores for dollars in REQUEST_DOLLARS)
+
+
+def test_edit_is_found_after_kops_replace_has_cleared_the_generation(cluster: Path) -> None:
+    edit(cluster / "config", "spec", sysctlParameters=["vm.swappiness=1"])
+
+    assert list_problems(check(cluster)) == ["unknown not-applied"]
+
+
+def test_backup_without_data_and_running_etcd_without_a_spec_are_reported(cluster: Path) -> None:
+    next(cluster.glob("backups/etcd/main/*/etcd.backup.gz")).unlink()
+    (cluster / "backups/etcd/events/control/etcd-cluster-spec").unlink()
+    (cluster / "backups/etcd/events/control/etcd-cluster-created").write_text("{}")
+
+    messages = " ".join(finding.message for finding in check(cluster).findings)
+
+    assert "no recent backup of etcd main (none)" in messages
+    assert "events/control/etcd-cluster-spec is missing" in messages
