@@ -10,6 +10,7 @@ from pathlib import Path
 
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
 from agents.errors import SpecError
+from agents.host.user_files import read_user_file
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +70,7 @@ def _in_home(environment: Mapping[str, str], *names: str) -> list[Path]:
 def _read_settings(path: Path) -> dict[str, object]:
     """Return a YAML file's settings. Like kops, log a warning and continue if the file is unusable."""
     try:
-        return as_mapping(load_yaml(path.read_bytes(), where=str(path)), where=str(path))
+        return as_mapping(load_yaml(read_user_file(path), where=str(path)), where=str(path))
     except FileNotFoundError:
         return {}
     except (OSError, SpecError) as error:

@@ -6,9 +6,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 
 from agents.errors import AgentError, VerificationError, none_on_error
+from agents.host.local import LocalHost
+from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
+from agents.host.user_files import read_user_file
 from agents.kube._connection import parse_server_url
 from agents.kube._kubeconfig import Context, read_context
 from agents.kube.access import KubeAccess, add_credentials, read_server
@@ -22,6 +26,15 @@ _EXPORT_COMMAND = "run `kops export kubeconfig --admin`"
 _STATIC_CREDENTIALS = ("client-certificate", "client-certificate-data", "token", "tokenFile", "username")
 
 
+class Workstation(LocalHost):
+    """The operator's machine, on which a kubeconfig or a file that it names may be a pipe."""
+
+    def read(self, path: str) -> bytes:
+        """Return a file's content."""
+        with translate_os_errors("read", path):
+            return read_user_file(Path(path))
+
+
 class KubeconfigLogin:
     """The credential source for one context. Its server stays the same, whatever happens to the kubeconfigs."""
 
@@ -32,6 +45,11 @@ class KubeconfigLogin:
         url = parse_server_url(self._server).geturl()
         self._proxy = self._server.proxy or ProxySettings.from_environment(environment).select_proxy(url)
 
+    @property
+    def cluster_name(self) -> str:
+        """The name of the context's cluster in the kubeconfig."""
+        return self._context.cluster.name
+
     def load(self) -> KubeAccess:
         """Return the access with the user's credentials, from their files or their plugin."""
         access = add_credentials(self._host, self._server, self._context.user, run_credential_plugin)
@@ -40,7 +58,7 @@ class KubeconfigLogin:
 
     def reload(self) -> KubeAccess:
         """Like `load`, but with the user that the context has now, if it still has the same server and CA."""
-        # The kubeconfig may be a pipe that is empty now, or kops may be writing it.
+        # kops may be writing the kubeconfig.
         with suppress(AgentError):
             context = read_context(self._host, self._paths, self._context.name)
             if self._has_same_server(context):

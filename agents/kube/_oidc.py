@@ -108,6 +108,8 @@ def _save_tokens(host: Host, user: Entry, tokens: dict[str, str]) -> None:
         entry = next(entry for entry in document["users"] if entry["name"] == user.name)
         entry["user"]["auth-provider"]["config"].update(tokens)
         path = Path(user.path).resolve()
+        if not path.is_file():
+            raise SpecError("it is not a regular file")
         status = path.stat()
         durable_write(path, [dump_yaml(document).encode()], mode=status.st_mode & 0o777, uid=status.st_uid)
     except (AgentError, OSError, LookupError, TypeError, StopIteration) as error:

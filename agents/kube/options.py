@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from agents.errors import NotFoundError
 
 if TYPE_CHECKING:
+    from agents.kube._login import KubeconfigLogin
     from agents.kube.api import KubeApi
 
 #: The admin kubeconfig, which nodeup writes on nodes that run an API server.
@@ -29,17 +30,36 @@ def add_kubeconfig_option(parser: argparse.ArgumentParser) -> None:
 def open_cluster_api(arguments: argparse.Namespace) -> KubeApi:
     """Return a client for the live cluster, which renews its credentials. The first request opens the connection.
 
+    The first call selects the cluster and stores the selection in `arguments`. Later calls return clients for the same
+    cluster with the same credentials, even if the user has switched the current context since.
+
     Raises:
         NotFoundError: If there is no kubeconfig.
         SpecError: If the kubeconfig is invalid or does not have the context.
         AccessError: If the kubeconfig's credential plugin fails.
     """
-    from agents.host.local import LocalHost
-    from agents.kube._login import KubeconfigLogin
     from agents.kube.api import KubeApi
 
-    login = KubeconfigLogin(LocalHost(), _find_kubeconfigs(arguments.kubeconfig), arguments.context or "", os.environ)
-    return KubeApi(login.load(), source=login)
+    if not hasattr(arguments, "cluster_api"):
+        login = _select_login(arguments)
+        arguments.cluster_api = KubeApi(login.load(), source=login)
+    api: KubeApi = arguments.cluster_api
+    return api.clone()
+
+
+def get_context_cluster(arguments: argparse.Namespace) -> str:
+    """Return the name that the kubeconfig has for the cluster to which `open_cluster_api` connects."""
+    return _select_login(arguments).cluster_name
+
+
+def _select_login(arguments: argparse.Namespace) -> KubeconfigLogin:
+    from agents.kube._login import KubeconfigLogin, Workstation
+
+    if not hasattr(arguments, "cluster_login"):
+        paths = _find_kubeconfigs(arguments.kubeconfig)
+        arguments.cluster_login = KubeconfigLogin(Workstation(), paths, arguments.context or "", os.environ)
+    login: KubeconfigLogin = arguments.cluster_login
+    return login
 
 
 def _find_kubeconfigs(option: str | None) -> list[str]:

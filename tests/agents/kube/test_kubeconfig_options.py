@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 from pathlib import Path
 
 import pytest
 
+from agents.cli.kops_defaults import current_context_cluster
 from agents.errors import AccessError, NotFoundError, SpecError
 from agents.host.local import LocalHost
 from agents.kube.access import KubeAccess, read_kubeconfig_access, read_merged_access
 from agents.kube.credential_plugin import run_credential_plugin
-from agents.kube.options import open_cluster_api
+from agents.kube.options import get_context_cluster, open_cluster_api
 
 
 def write_kubeconfig(path: Path, name: str, **user: object) -> str:
@@ -87,3 +89,25 @@ def test_missing_current_context_is_named(tmp_path: Path) -> None:
 
     with pytest.raises(SpecError, match="current-context is not set; available contexts: prod"):
         find_server(str(path))
+
+
+def test_command_keeps_its_cluster_if_the_current_context_changes(tmp_path: Path) -> None:
+    arguments = argparse.Namespace(kubeconfig=write_kubeconfig(tmp_path / "config", "prod"), context=None)
+    first = open_cluster_api(arguments)
+
+    write_kubeconfig(tmp_path / "config", "staging")
+
+    assert first.server == open_cluster_api(arguments).server == "https://prod.invalid"
+    assert get_context_cluster(arguments) == "prod"
+    assert find_server(arguments.kubeconfig) == "https://staging.invalid"
+
+
+def test_piped_kubeconfig_serves_every_reader(tmp_path: Path) -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "wb") as stream:
+        stream.write(Path(write_kubeconfig(tmp_path / "config", "prod")).read_bytes())
+    with os.fdopen(reader):
+        path = f"/dev/fd/{reader}"
+
+        assert current_context_cluster({}, kubeconfig=path) == "prod"
+        assert find_server(path) == find_server(path) == "https://prod.invalid"
