@@ -12,9 +12,10 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
-from agents.errors import SpecError
+from agents.errors import AgentError, SpecError, none_on_error
 
 #: The error code for an invalid variable or profile. Stores use the same code for their other settings.
 INVALID_SETTING = "store-invalid-setting"
@@ -26,6 +27,15 @@ ATTEMPTS = 2
 
 _REGION = re.compile(r"[a-z]{2,4}(-[a-z]+)+-\d+")
 _KEY_PAIR = ("aws_access_key_id", "aws_secret_access_key")
+#: The settings with which a profile provides credentials without a person who logs in.
+_UNATTENDED_SETTINGS = frozenset({"aws_access_key_id", "credential_process", "role_arn"})
+#: The variables that give a system service credentials.
+_IDENTITY_VARIABLES = (
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,7 +46,7 @@ class AwsConfig:
     #: The sections of both files, by names such as "profile default" and "sso-session work". A nested setting has a
     #: dotted key, such as "s3.endpoint_url".
     sections: Mapping[str, Mapping[str, str]] = field(repr=False)
-    #: The user's home directory, or "" for a system service.
+    #: The user's home directory, or "" for a system service that does not use ~/.aws.
     home: str = ""
 
     @property
@@ -87,12 +97,41 @@ class AwsConfig:
 def load_aws_config(environment: Mapping[str, str]) -> AwsConfig:
     """Read the configuration that `environment` selects. As in kops, an unreadable file counts as empty.
 
-    systemd starts the agents without HOME. They then read ~/.aws only if a variable names a profile, so that files that
-    someone left in /root/.aws cannot replace the instance's role.
+    systemd starts the agents without HOME. They then use ~/.aws only if a variable names a profile or the machine has
+    no other credentials, so that files that someone left in /root/.aws cannot replace the instance's role.
     """
-    home = environment.get("HOME", "")
-    if not home and (environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE")):
-        home = os.path.expanduser("~")  # noqa: PTH111 - Path.home raises an error for a user without a home directory
+    if home := environment.get("HOME"):
+        return _read_config(environment, home)
+    home = os.path.expanduser("~")  # noqa: PTH111 - Path.home raises an error for a user without a home directory
+    if environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE"):
+        return _read_config(environment, home)
+    config = _read_config(environment, "")
+    # If the process has HOME, the caller left it out on purpose.
+    if os.environ.get("HOME") or config.get_variable(*_IDENTITY_VARIABLES) or _has_credentials(config):
+        return config
+    fallback = _read_config(environment, home)
+    return fallback if _has_credentials(fallback) and not _has_instance_role(config) else config
+
+
+def _has_credentials(config: AwsConfig) -> bool:
+    return not _UNATTENDED_SETTINGS.isdisjoint(config.profile)
+
+
+def _has_instance_role(config: AwsConfig) -> bool:
+    is_disabled = config.get_variable("AWS_EC2_METADATA_DISABLED").lower() == "true"
+    return not is_disabled and bool(_fetch_role_name(config.get_variable("AWS_EC2_METADATA_SERVICE_ENDPOINT")))
+
+
+@cache
+def _fetch_role_name(endpoint: str) -> str | None:
+    """Request the name of the instance's role once, so that all clients of a process select the same identity."""
+    from agents.clouds.aws import ENDPOINT_VARIABLE, AwsMetadata
+
+    url = endpoint if "://" in endpoint or not endpoint else f"http://{endpoint}"
+    return none_on_error(AgentError, lambda: AwsMetadata({ENDPOINT_VARIABLE: url}).get("iam/security-credentials/"))
+
+
+def _read_config(environment: Mapping[str, str], home: str) -> AwsConfig:
     config, credentials = (
         _parse_ini(_read_text(environment.get(variable) or (home and f"{home}/.aws/{name}")))
         for variable, name in (("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials"))

@@ -6,12 +6,14 @@ import os
 from typing import Any
 
 from botocore.config import Config
+from botocore.httpsession import URLLib3Session
 from botocore.session import Session
 
 from agents.clouds.aws import ENDPOINT_VARIABLE
 from agents.clouds.aws_config import ATTEMPTS, CONNECT_SECONDS, READ_SECONDS, AwsConfig
 from agents.clouds.aws_identity import SsoRole
 from agents.net.ca_bundle import find_system_ca_bundle
+from agents.net.proxies import ProxySettings
 
 #: The services whose name in the endpoint settings differs from botocore's.
 _ENDPOINT_NAMES = {"autoscaling": "auto_scaling", "sso-oidc": "sso_oidc"}
@@ -34,7 +36,11 @@ class ConfiguredSession(Session):  # type: ignore[misc] # botocore has no type a
         if endpoint := config.get_variable(ENDPOINT_VARIABLE):
             self.set_config_variable("ec2_metadata_service_endpoint", endpoint)
         resolver = self.get_component("credential_provider")
-        resolver.providers = [resolver.get_provider("iam-role")]
+        provider = resolver.get_provider("iam-role")
+        resolver.providers = [provider]
+        # botocore has no option that keeps requests to the metadata service away from HTTP_PROXY.
+        metadata_seconds = self.get_config_variable("metadata_service_timeout")
+        provider._role_fetcher._session = URLLib3Session(timeout=metadata_seconds)  # noqa: SLF001
 
     @property
     def full_config(self) -> dict[str, object]:
@@ -42,11 +48,12 @@ class ConfiguredSession(Session):  # type: ignore[misc] # botocore has no type a
         return self._settings
 
     def create_client(self, service_name: str, **options: Any) -> Any:
-        """Return a client with the configured endpoint and CA bundle, and with short timeouts."""
+        """Return a client with the configured endpoint, proxy and CA bundle, and with short timeouts."""
         limits = Config(
             connect_timeout=CONNECT_SECONDS,
             read_timeout=READ_SECONDS,
             retries={"total_max_attempts": ATTEMPTS, "mode": "standard"},
+            proxies={},
         )
         config = limits.merge(options.pop("config", None) or Config())
         defaults = {
@@ -55,4 +62,10 @@ class ConfiguredSession(Session):  # type: ignore[misc] # botocore has no type a
             "verify": self._aws_config.find_ca_bundle() or find_system_ca_bundle(),
         }
         given = {name: value for name, value in options.items() if value is not None}
+        client = super().create_client(service_name, config=config, **defaults | given)
+        # The proxy depends on the endpoint, which only a client resolves. The second one reuses the service model.
+        proxy = ProxySettings.from_environment(self._aws_config.environment).select_http_proxy(client.meta.endpoint_url)
+        if not proxy:
+            return client
+        config = config.merge(Config(proxies={"http": proxy, "https": proxy}))
         return super().create_client(service_name, config=config, **defaults | given)

@@ -88,7 +88,7 @@ def _send_get_parameter(region: str, name: str, credentials: ReadOnlyCredentials
         method="POST", url=url, headers=_HEADERS, data=dump_json({"Name": name, "WithDecryption": True}).encode()
     )
     SigV4Auth(credentials, "ssm", region).add_auth(request)
-    proxy = ProxySettings.from_environment(config.environment).select_proxy(url)
+    proxy = ProxySettings.from_environment(config.environment).select_http_proxy(url)
     http = URLLib3Session(
         verify=config.find_ca_bundle() or find_system_ca_bundle(),
         proxies={"http": proxy, "https": proxy} if proxy else None,

@@ -61,7 +61,7 @@ def exchange(  # noqa: PLR0913 - the parts of one request
 
     `ca_bundle` is the path of a file that replaces the system's CAs.
     """
-    target, proxy = urlsplit(url), urlsplit(proxies.select_proxy(url))
+    target, proxy = urlsplit(url), urlsplit(proxies.select_http_proxy(url))
     timeouts = connect_timeout.total_seconds(), read_timeout.total_seconds()
     if proxy.scheme not in {"", "http"}:
         return _exchange_through_tls_proxy(method, url, headers, body, proxies, timeouts, ca_bundle=ca_bundle)

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from urllib.parse import SplitResult, quote, unquote_to_bytes, urlsplit
 
+from agents.errors import SpecError
 from agents.values.addresses import try_parse_ip
 
 #: Networks of cloud metadata services: link-local addresses such as 169.254.169.254, and EC2's IPv6 range.
@@ -62,12 +63,26 @@ class ProxySettings:
             else ""
         )
 
+    def select_http_proxy(self, url: str) -> str:
+        """Like `select_proxy`, for the clients of stores and cloud APIs. Raise SpecError for a SOCKS proxy."""
+        proxy = self.select_proxy(url)
+        if proxy and (scheme := proxy.partition("://")[0].lower()) not in _DEFAULT_PORTS:
+            target = urlsplit(url)
+            variable = "HTTPS_PROXY" if target.scheme == "https" else "HTTP_PROXY"
+            raise SpecError(
+                f"cannot connect to {target.hostname}: {variable} is a {scheme}:// proxy, but stores and cloud APIs "
+                "support only http:// and https:// proxies",
+                code="store-invalid-setting",
+                hint="add the host to NO_PROXY; for the API server alone, set proxy-url in the kubeconfig instead",
+            )
+        return proxy
+
     def build_requests_proxies(self, url: str) -> dict[str, str]:
         """Return the `proxies` argument of the requests library for `url`.
 
         It overrides the process's proxy variables.
         """
-        proxy = self.select_proxy(url)
+        proxy = self.select_http_proxy(url)
         # Avoid the "no_proxy" key, because requests implements it by temporarily changing the environment, which is not
         # thread-safe.
         return {urlsplit(url).scheme: proxy} if proxy else {"http": "", "https": ""}
@@ -77,7 +92,7 @@ class ProxySettings:
 
         The options include exclusions, because obstore also contacts other hosts for credentials and redirects.
         """
-        proxy = self.select_proxy(url)
+        proxy = self.select_http_proxy(url)
         if not proxy:
             # Set a dummy proxy that excludes all hosts. Otherwise obstore would read the process's proxy variables and
             # use them for metadata services too.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import pwd
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -13,14 +14,16 @@ from pathlib import Path
 
 import pytest
 
+from agents.clouds.aws_config import load_aws_config
 from agents.clouds.aws_instances import fetch_instance_groups
+from agents.clouds.aws_session import ConfiguredSession
 from agents.clouds.aws_ssm import get_parameter
-from agents.errors import AccessError, AgentError
+from agents.errors import AccessError, AgentError, SpecError
 from agents.stores.s3 import open_bucket
 from agents.stores.s3_settings import S3Settings
 from agents.stores.url import open_store
 from tests.fakes.aws_login import FUTURE, PAST, START_URL, AwsLogin, create_tls_context, redirecting_proxy, sso_token
-from tests.support.http import HttpServer, http_server
+from tests.support.http import FakeResponse, HttpServer, http_server
 
 CONFIG, CREDENTIALS, ROLE = ".aws/config", ".aws/credentials", "arn:aws:iam::111122223333:role"
 ADMIN = f"role_arn = {ROLE}/admin\n"
@@ -367,3 +370,58 @@ def test_node_uses_its_role_without_botocore_despite_stray_files(
     subprocess.run([sys.executable, "-c", script], env=environment, check=True, timeout=60)
 
     assert aws.used == ["INSTANCE"]
+
+
+@pytest.mark.parametrize(("metadata", "expected"), [("role", "INSTANCE"), ("no role", "DEFAULT"), ("down", "DEFAULT")])
+def test_service_uses_the_files_of_root_only_without_an_instance_role(
+    set_up: SetUp, aws: AwsLogin, monkeypatch: pytest.MonkeyPatch, metadata: str, expected: str
+) -> None:
+    with http_server(
+        lambda request: aws.answer(request) if request.method == "PUT" else FakeResponse(status=404)
+    ) as bare:
+        endpoint = {"role": "URL", "no role": bare.url, "down": "CLOSED"}[metadata]
+        home = set_up(TWO_PROFILES, {"AWS_EC2_METADATA_SERVICE_ENDPOINT": endpoint})["HOME"]
+        monkeypatch.delenv("HOME")
+        monkeypatch.setattr("pwd.getpwuid", lambda uid: pwd.struct_passwd(("root", "x", uid, 0, "", home, "/bin/sh")))
+
+        open_store("s3://state", environment=os.environ).read("a")
+        fetch_instance_groups("eu-west-1", "demo.example.com", os.environ)
+
+    assert aws.used == [expected] * 2
+
+
+def test_sts_and_metadata_requests_skip_the_proxy_for_loopback(set_up: SetUp, aws: AwsLogin) -> None:
+    proxy = {"HTTP_PROXY": "CLOSED", "http_proxy": "CLOSED", "NO_PROXY": "", "no_proxy": ""}
+    fetch_instance_groups("eu-west-1", "demo.example.com", set_up({}, proxy))
+    role = TWO_PROFILES | {CONFIG: f"[default]\n{ADMIN}"}
+    fetch_instance_groups("eu-west-1", "demo.example.com", set_up(role, proxy))
+
+    assert aws.used == ["INSTANCE", "ADMIN_BY_DEFAULT"]
+
+
+@pytest.mark.parametrize(("excepted", "is_proxied"), [("192.0.2.0/24", False), ("10.0.0.0/8", True)])
+def test_botocore_client_gets_the_selected_proxy(excepted: str, is_proxied: bool) -> None:
+    proxy = "http://127.0.0.1:1"
+    config = load_aws_config({"AWS_ENDPOINT_URL": "https://192.0.2.1", "HTTPS_PROXY": proxy, "NO_PROXY": excepted})
+
+    client = ConfiguredSession(config).create_client("sts", aws_access_key_id="A", aws_secret_access_key="s")
+
+    assert client.meta.config.proxies == ({"http": proxy, "https": proxy} if is_proxied else {})
+
+
+@pytest.mark.parametrize("files", [TWO_PROFILES, TWO_PROFILES | {CONFIG: f"[default]\n{ADMIN}"}])
+def test_socks_proxy_is_reported_as_an_invalid_setting(
+    set_up: SetUp, server: HttpServer, files: dict[str, str]
+) -> None:
+    proxy = server.url.replace("http://", "socks5://user:hunter2@")
+    environment = set_up(files, {"AWS_ENDPOINT_URL": "", "HTTPS_PROXY": proxy, "NO_PROXY": "", "no_proxy": ""})
+
+    for call in (
+        lambda: open_store("s3://socks", environment=environment).read("a"),
+        lambda: open_store("s3://socks", environment=environment | {"S3_REGION": "eu-west-1"}).read("a"),
+        lambda: get_parameter("eu-west-1", "name", environment),
+        lambda: fetch_instance_groups("eu-west-1", "demo.example.com", environment),
+    ):
+        with pytest.raises(SpecError, match="HTTPS_PROXY is a socks5:// proxy") as raised:
+            call()
+        assert "hunter2" not in str(raised.value)
