@@ -9,11 +9,11 @@ from collections.abc import Sequence
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.core import get_common_options, print_result
-from agents.cli.kops_defaults import announce_context_cluster, current_context_cluster, default_state_store
+from agents.cli.kops_defaults import announce_context_cluster, default_state_store
 from agents.clock import SystemClock
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
-from agents.kube.options import add_kubeconfig_option, open_cluster_api
+from agents.kube.options import add_kubeconfig_option, get_context_cluster, open_cluster_api
 from agents.values.durations import format_go_duration, parse_human_duration
 from nodeup.removal.etcd_manager import EtcdManager
 from nodeup.removal.execute import execute_removal
@@ -56,9 +56,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     drain_timeout = parse_human_duration(arguments.drain_timeout, where="--drain-timeout")
     state = arguments.state or _find_default_state_store()
     cluster = arguments.name or os.environ.get("KOPS_CLUSTER_NAME", "")
-    context = current_context_cluster(
-        os.environ, kubeconfig=arguments.kubeconfig or "", context=arguments.context or ""
-    )
+    context = get_context_cluster(arguments)
     with open_cluster_api(arguments) as api:
 
         def observe() -> Removal:

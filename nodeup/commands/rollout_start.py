@@ -23,12 +23,13 @@ from agents.errors import AgentError, BusyError, RefusedError, SpecError, none_o
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.api import KubeApi
-from agents.kube.options import open_cluster_api
+from agents.kube.options import get_context_cluster, open_cluster_api
 from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
 from nodeup.commands.rollout_control import follow_to_end, get_named_cluster, print_status, verify_cluster_name
 from nodeup.load import load_boot_config
+from nodeup.removal.identity import require_named_cluster
 from nodeup.rollout.coordinator.node_cache import list_nodes
 from nodeup.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.rollout.objects.store import read_rollout
@@ -104,13 +105,17 @@ def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, 
 
 def _make_proposal(arguments: argparse.Namespace, api: KubeApi, clock: Clock, previous: Rollout | None) -> _Proposal:
     named = get_named_cluster(arguments)
-    cluster = resolve_cluster_name(named, list_nodes(api))
+    nodes = list_nodes(api)
+    cluster = resolve_cluster_name(named, nodes)
     if not named and not get_common_options(arguments).json:
         announce_context_cluster(cluster)
     # Reject --yes without --cluster before any node is asked.
     get_confirmation_mode(arguments, cluster)
     environment = read_unit_environment(LocalHost(), os.environ)
     source = _locate_cluster(arguments.state, cluster, environment)
+    if all(node.applied is None for node in nodes):
+        context, state = get_context_cluster(arguments), source.rpartition("/")[0]
+        require_named_cluster(api, cluster, context_cluster=context, state=state, environment=environment)
     pending_addons = wait_for_addons(api, clock, source, environment)
     survey = survey_cluster(
         api,

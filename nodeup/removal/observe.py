@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import logging
 import os
-import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +16,7 @@ from agents.kube.renewals import list_renewal_requests
 from agents.stores.url import open_store
 from agents.values.addresses import try_parse_ip
 from nodeup.removal.etcd_manager import EtcdManager
+from nodeup.removal.identity import KOPS_CLUSTER_NAME, require_named_cluster
 from nodeup.removal.members import (
     MemberEvidence,
     find_node_member,
@@ -31,20 +30,17 @@ from nodeup.rollout.objects.nodes import CONTROL_PLANE_LABEL, HOSTS_PATH, parse_
 from nodeup.rollout.objects.store import read_rollout
 from nodeup.spec.section import Section
 
-log = logging.getLogger(__name__)
-
 NODES_PATH = "/api/v1/nodes"
-#: kops requires a fully qualified DNS name. A node's own kubeconfig calls its cluster "local".
-_KOPS_CLUSTER_NAME = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)+")
 
 
 def observe_removal(
-    api: KubeApi, name: str, *, cluster: str, state: str, members: Collection[str], context_cluster: str = ""
+    api: KubeApi, name: str, *, cluster: str, state: str, members: Collection[str], context_cluster: str | None = None
 ) -> Removal:
     """Return what the cluster has of a node. This changes nothing.
 
     `cluster`, `state` and `members` come from the command line and may be empty. `context_cluster` is the cluster's
-    name in the kubeconfig, which matters only if no node reports a name.
+    name in the kubeconfig, which matters only if no node reports a name. If it is None, the caller vouches for
+    `cluster`.
     """
     document = none_on_error(NotFoundError, lambda: api.get(f"{NODES_PATH}/{name}"))
     control_plane = tuple(api.iter_objects(NODES_PATH, labels=CONTROL_PLANE_LABEL))
@@ -52,8 +48,10 @@ def observe_removal(
     stored = read_rollout(api)
     applied = (parse_node(item, {}).applied for item in control_plane)
     reported = next((item.cluster for item in applied if item is not None), "")
+    if not reported and context_cluster is not None:
+        reported = _identify_cluster(api, context_cluster, cluster, state)
     removal = Removal(
-        cluster=_resolve_cluster_name(cluster, reported or _check_context_cluster(context_cluster, cluster, state)),
+        cluster=_resolve_cluster_name(cluster, reported),
         name=name,
         node=None if document is None else parse_node(document, {}),
         control_plane=tuple(parse_node(item, {}) for item in others),
@@ -79,17 +77,12 @@ def list_node_requests(api: KubeApi, name: str) -> tuple[str, ...]:
     return tuple(request.name for request in list_renewal_requests(api) if request.node == name)
 
 
-def _check_context_cluster(context_cluster: str, given: str, state: str) -> str:
-    """Return the cluster's name in the kubeconfig, or "" if it may be an alias of `given`."""
-    is_kops_name = _KOPS_CLUSTER_NAME.fullmatch(context_cluster) is not None
-    if not given or context_cluster in {"", given}:
-        return context_cluster if is_kops_name else ""
-    if state and is_kops_name:
-        store = open_store(state, environment=os.environ)
-        if none_on_error(NotFoundError, lambda: store.read(f"{context_cluster}/config")) is not None:
-            return context_cluster
-    log.warning("cannot verify that cluster %s in the kubeconfig is %s: no node reports a name", context_cluster, given)
-    return ""
+def _identify_cluster(api: KubeApi, context_cluster: str, given: str, state: str) -> str:
+    """Return the name of a cluster whose nodes report none, or "" if the user has to name it."""
+    if not given:
+        return context_cluster if KOPS_CLUSTER_NAME.fullmatch(context_cluster) else ""
+    require_named_cluster(api, given, context_cluster=context_cluster, state=state, environment=os.environ)
+    return given
 
 
 def _resolve_cluster_name(given: str, reported: str) -> str:

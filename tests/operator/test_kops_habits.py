@@ -14,6 +14,7 @@ from agents.cli.kops_defaults import current_context_cluster, default_state_stor
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube import node_annotations
+from agents.pki.keyset import Keyset
 from etcdmanager.cli import build_parser
 from etcdmanager.commands.common.target import Target, resolve_target
 from nodeup.cli import main
@@ -142,9 +143,14 @@ class _Cluster(KubeCluster):
 
 
 @pytest.fixture
-def server(home: Path) -> Iterator[str]:
+def cluster() -> _Cluster:
+    return _Cluster()
+
+
+@pytest.fixture
+def server(home: Path, cluster: _Cluster) -> Iterator[str]:
     """Serve a cluster that is up to date. Only its workers report the cluster's name."""
-    store, cluster = write_store(home / "state", "aws"), _Cluster()
+    store = write_store(home / "state", "aws")
     cluster.kinds.append(("v1", "pods", "Pod", True))
     groups = read_groups(f"file://{store}", CLUSTER, [path.name for path in store.glob("igconfig/node/*")], {})
     name, group = next(iter(groups.items()))
@@ -197,3 +203,43 @@ def test_nodeup_command_line(
     output = "".join(capsys.readouterr())
     assert text in output
     assert code in {None, result}, output
+
+
+@pytest.mark.parametrize("command", ["remove-node a", "rollout"])
+@pytest.mark.parametrize(
+    ("context", "authority", "problem"),
+    [
+        ("staging.k8s.local", "other", "its CA is not the one in the state store"),
+        ("local", "none", "has not published its CA"),
+        (OTHER, "same", f"another cluster named {OTHER}"),
+        ("alias.k8s.local", "same", ""),
+        (CLUSTER, "none", ""),
+    ],
+)
+def test_cluster_without_a_reported_name_must_be_verified(
+    request: pytest.FixtureRequest, home: Path, command: str, context: str, authority: str, problem: str
+) -> None:
+    cluster, capsys = request.getfixturevalue("cluster"), request.getfixturevalue("capsys")
+    write_kubeconfig(home, context, request.getfixturevalue("server"))
+    for name in (CLUSTER, OTHER):
+        (home / "state" / name).mkdir(exist_ok=True)
+        (home / "state" / name / "config").touch()
+    cluster.put("/api/v1/nodes/a", {"metadata": {"name": "a"}})
+    keyset = Keyset.parse((home / "state" / CLUSTER / "pki/private/kubernetes-ca/keyset.yaml").read_bytes(), where="ca")
+    other = get_test_ca().certificate_pem
+    if bundle := {"other": other, "same": other + keyset.build_trust_bundle()}.get(authority):
+        published = {"metadata": {"name": "kube-root-ca.crt"}, "data": {"ca.crt": bundle.decode()}}
+        cluster.put("/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt", published)
+    confirmation = ["--yes", "--cluster", CLUSTER] if problem else ["--plan"]
+    request.getfixturevalue("monkeypatch").setattr(
+        sys, "argv", ["nodeup", *command.split(), "--name", CLUSTER, *confirmation]
+    )
+
+    code = main()
+
+    output = capsys.readouterr()
+    if problem:
+        assert code == ExitCode.REFUSED
+        assert problem in output.err
+    else:
+        assert CLUSTER in output.out, output

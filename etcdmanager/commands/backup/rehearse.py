@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from agents.cli.core import get_common_options, print_result
 from agents.codec.encode import encode
-from agents.errors import NotFoundError, SpecError
+from agents.errors import NotFoundError, RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.os_errors import translate_os_errors
 from agents.kube.options import add_kubeconfig_option, open_cluster_api
@@ -21,7 +21,9 @@ from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, open_backup_keyspace
 
 if TYPE_CHECKING:
+    from agents.kube.api import KubeApi
     from etcdmanager.apiserver.rehearsal.run import RehearsalSetup
+    from etcdmanager.timeline.timeline import KeyState
 
 _PROGRAMS = (PROGRAM, "kube-controller-manager", "kube-scheduler")
 #: The live etcd and API server on the same machine must get the processors and the disk first.
@@ -71,9 +73,21 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     with open_backup_keyspace(arguments, arguments.backup) as state:
         scratch = Path(arguments.scratch).absolute()
-        report = rehearse(setup, state, scratch=scratch, open_live_api=lambda: open_cluster_api(arguments))
+        report = rehearse(setup, state, scratch=scratch, open_live_api=lambda: _open_live_api(arguments, state))
     print_result(get_common_options(arguments), "Rehearsal", encode(report), "\n".join(report.format_lines()))
     return ExitCode.FINDING if report.problems else ExitCode.OK
+
+
+def _open_live_api(arguments: argparse.Namespace, state: KeyState) -> KubeApi:
+    """Return a client for the backup's cluster. In any other, the unreadable objects would seem to be lost already."""
+    from etcdmanager.commands.contents.live_cluster import is_same_cluster
+
+    with open_cluster_api(arguments) as api:
+        if not is_same_cluster(api, state):
+            raise RefusedError(
+                f"the kubeconfig selects {api.server}, which is not the backup's cluster", code="another-cluster"
+            )
+        return api.clone()
 
 
 def _find_setup(arguments: argparse.Namespace) -> RehearsalSetup:
