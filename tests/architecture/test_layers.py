@@ -20,7 +20,7 @@ ORDER = {
         replication leadership member leader status doctor run commands upstream_cli manual ctl cli
         """,
     "nodeup": """
-        paths data cri spec render bootstrap resources engine assets facts run_context planners load approval bundle
+        paths data cri spec render bootstrap resources engine assets facts run_context planners load _takeover approval bundle
         certificates status session run explain reset support doctor
         install rollout removal preflight commands manual cli
         """,
