@@ -83,13 +83,20 @@ def list_older_kubelet_flags(context: PlanContext, configuration: Mapping[str, o
     image = context.spec.kubelet.text("podInfraContainerImage")
     if image and context.follows_kops_up_to(34) and not context.spec.kubernetes_version.at_least(1, 35):
         flags.append(f"--pod-infra-container-image={image}")
-    if context.follows_kops_up_to(35) and is_mentioned_by_operator(context, _KUBELET_FILES):
+    if _needs_former_flags(context):
         for field, flag in _FORMER_FLAGS.items():
             value = _get_field(configuration, field)
             # In the file, "0s" and [""] stand for unset values.
             if value not in (None, "0s", [""]):
                 flags.append(f"--{flag}={_format_value(field, value)}")
     return flags
+
+
+def _needs_former_flags(context: PlanContext) -> bool:
+    if not context.follows_kops_up_to(36) or not is_mentioned_by_operator(context, _KUBELET_FILES):
+        return False
+    # A worker of kops 1.35 cannot be told from one of 1.36, but a hook that names a former flag expects to find it.
+    return context.follows_kops_up_to(35) or is_mentioned_by_operator(context, "|".join(_FORMER_FLAGS.values()))
 
 
 def _get_field(document: object, field: str) -> object:

@@ -79,6 +79,8 @@ _CNI_CONFIGURATION = """\
     ]
 }
 """
+#: Matches the tables `registry.mirrors` and `registry.configs`, also with the quotes of TOML or of a shell.
+_REGISTRY_TABLES = r"""registry[\\"']*\.[\\"']*(mirrors|configs)\b"""
 
 
 def plan_containerd(context: PlanContext) -> Iterator[AnyResource]:
@@ -286,8 +288,8 @@ def _needs_inline_mirrors(context: PlanContext) -> bool:
     added = read_registry_additions(context.spec.containerd)
     if ("config_path",) in added:
         return not added["config_path",]
-    adds_mirrors = context.follows_kops_up_to(36) and any(path[0] == "mirrors" for path in added)
-    if adds_mirrors or _has_registry_tls_settings(context, added):
+    adds_tables = any(path[0] == "mirrors" for path in added) or is_mentioned_by_operator(context, _REGISTRY_TABLES)
+    if (adds_tables and context.follows_kops_up_to(36)) or _has_registry_tls_settings(context, added):
         return True
     return context.follows_kops_up_to(35) and not _has_registry_files(context)
 

@@ -87,6 +87,17 @@ def test_mirrors_stay_in_config_toml_if_additions_rule_out_config_path(minor: in
     assert "file:/etc/containerd/certs.d/docker.io/hosts.toml" in by_id(plan_containerd(context))
 
 
+@pytest.mark.parametrize("table", ['mirrors."quay.io"', 'configs."quay.io".tls'])
+def test_mirrors_stay_in_config_toml_if_a_file_asset_has_a_registry_table(table: str) -> None:
+    asset = {"path": "/etc/site.toml", "content": f"[{REGISTRY}.{table}]"}
+    context = older_context(35, containerd={"registryMirrors": MIRRORS}, config={"FileAssets": [asset]})
+
+    registry = read_config(context)["plugins"][CRI]["registry"]
+
+    assert "config_path" not in registry
+    assert registry["mirrors"]["docker.io"] == {"endpoint": ["https://cache.example.com"]}
+
+
 def test_operators_own_config_path_beside_tls_setting_gets_warning() -> None:
     additions = {f"{TLS}.ca_file": "/ca", f"{REGISTRY}.config_path": "/etc/mine"}
 

@@ -41,5 +41,12 @@ def test_settings_are_also_flags_if_a_hook_edits_the_kubelets_files() -> None:
     }
 
 
-def test_settings_are_not_flags_without_such_a_hook_or_if_kops_1_36_may_have_written_them() -> None:
-    assert "--max-pods=20" not in [*list_flags(33), *list_flags(36, HOOK)]
+@pytest.mark.parametrize(("minor", "is_passed"), [(35, True), (36, True), (37, False)])
+def test_worker_that_may_be_from_kops_1_35_gets_the_flag_that_its_hook_edits(minor: int, is_passed: bool) -> None:
+    assert ("--max-pods=20" in list_flags(minor, HOOK)) is is_passed
+
+
+def test_settings_are_not_flags_without_such_a_hook() -> None:
+    other = {"name": "proxy.service", "manifest": "ExecStart=sed -i $aNO_PROXY=x /etc/sysconfig/kubelet"}
+
+    assert "--max-pods=20" not in [*list_flags(33), *list_flags(36, other)]
