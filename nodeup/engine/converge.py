@@ -12,7 +12,7 @@ import logging
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -24,7 +24,15 @@ from agents.host.protocol import Host
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
 from nodeup.engine.edits import Overwrite, find_overwrites
 from nodeup.engine.graph import Step, StepGraph
-from nodeup.engine.hook_edits import assign_hooks, await_hooks, request_hook_runs, write_files_before_hooks
+from nodeup.engine.hook_edits import (
+    adopt_hooks,
+    assign_hooks,
+    await_hooks,
+    keep_files,
+    list_kept_paths,
+    request_hook_runs,
+    write_files_before_hooks,
+)
 from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
 from nodeup.resources.file import File
@@ -103,6 +111,11 @@ class ConvergeResult:
         return tuple(outcome for outcome in self.outcomes if outcome.status is status)
 
     @property
+    def kept_paths(self) -> set[str]:
+        """The edited files that the run left alone."""
+        return list_kept_paths(outcome.overwrite for outcome in self.outcomes if outcome.overwrite is not None)
+
+    @property
     def is_complete(self) -> bool:
         """True if no step failed or was skipped."""
         return not self.with_status(StepStatus.FAILED) and not self.with_status(StepStatus.SKIPPED)
@@ -118,7 +131,8 @@ def detect_drift(
     `overwrites` is the same as for `converge`.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
-    return tuple(_add_overwrite(_observe_step(step, host, context), overwrites, context) for step in graph.steps)
+    steps = keep_files(graph, list_kept_paths(overwrites), context).steps
+    return _add_overwrites((_observe_step(step, host, context) for step in steps), overwrites, context)
 
 
 def converge(  # noqa: PLR0913 - the last four arguments are optional
@@ -143,12 +157,13 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
     are found from the graph alone.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
+    adopt_hooks(graph.steps, host, context)
     request_hook_runs(overwrites, context)
-    graph = write_files_before_hooks(graph, context)
+    graph = write_files_before_hooks(keep_files(graph, list_kept_paths(overwrites), context), context)
     run = _GraphExecution(graph, host, context, on_event, is_stopping, before_change)
     outcomes = run.execute(overwrites)
     return ConvergeResult(
-        outcomes=tuple(_add_overwrite(outcomes[step.id], overwrites, context) for step in graph.steps),
+        outcomes=_add_overwrites((outcomes[step.id] for step in graph.steps), overwrites, context),
         duration=run.elapsed(),
     )
 
@@ -272,6 +287,18 @@ def _shorten_switch_interval() -> Iterator[None]:
 
 def _find_overwrites(graph: StepGraph, host: Host, context: RunContext) -> tuple[Overwrite, ...]:
     return assign_hooks(find_overwrites(graph.steps, host, context), graph.steps, host, context)
+
+
+def _add_overwrites(
+    outcomes: Iterable[StepOutcome], overwrites: Sequence[Overwrite], context: RunContext
+) -> tuple[StepOutcome, ...]:
+    """Attach each overwrite to its step's outcome, and append an outcome for each kept file, which has no step."""
+    kept = (
+        StepOutcome(id=f"file:{one.path}", status=StepStatus.UNCHANGED, overwrite=one)
+        for one in overwrites
+        if one.kept_for
+    )
+    return (*(_add_overwrite(outcome, overwrites, context) for outcome in outcomes), *kept)
 
 
 def _add_overwrite(outcome: StepOutcome, overwrites: Sequence[Overwrite], context: RunContext) -> StepOutcome:

@@ -52,14 +52,23 @@ class EditOrigin(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overwrite:
-    """A planned file that differs from the plan, so that a run would overwrite it."""
+    """A planned file whose content differs from the plan, so that a run overwrites it unless it is kept."""
 
     path: str
     origin: EditOrigin
-    #: True if a hook edited the file and its plan is unchanged, so that a run should end with the same file.
-    is_repeated: bool = False
+    #: True if the file was edited and its plan is unchanged.
+    is_plan_unchanged: bool = False
     #: The names of the finished hooks that run again because the file is overwritten.
     hooks: tuple[str, ...] = ()
+    #: The hooks that may have edited the file and do not run again. If there are any, the run leaves the file alone.
+    kept_for: tuple[str, ...] = ()
+    #: True if systemd starts one of those hooks at boot, before nodeup could rewrite the file.
+    is_kept_after_boot: bool = False
+
+    @property
+    def is_deferred(self) -> bool:
+        """True if the run leaves the file alone although its plan has changed, or may have."""
+        return bool(self.kept_for) and not self.is_plan_unchanged
 
     @property
     def is_edit(self) -> bool:
@@ -109,11 +118,11 @@ def list_planned_states(steps: Iterable[Step], context: RunContext) -> dict[str,
 
 
 def find_overwrites(steps: Sequence[Step], host: Host, context: RunContext) -> tuple[Overwrite, ...]:
-    """Return the files of these steps that differ from the plan. A new file is not included."""
+    """Return the files of these steps whose content differs from the plan. A new file is not included."""
     differing = [
         (path, planned, actual)
         for path, planned, actual in _iter_states(steps, host, context)
-        if not planned.matches(actual)
+        if not planned.signature or planned.signature != actual.signature
     ]
     record = _read_record(host) if differing else _Record()
     has_unrecorded = any(path not in record.files and actual.signature for path, _, actual in differing)
@@ -127,14 +136,21 @@ def find_overwrites(steps: Sequence[Step], host: Host, context: RunContext) -> t
     )
 
 
-def record_writes(steps: Sequence[Step], host: Host, context: RunContext, *, complete: bool) -> None:
-    """Add the files of a run to the record. After an incomplete run, a file that differs may not have been written."""
+def record_writes(
+    steps: Sequence[Step], host: Host, context: RunContext, *, complete: bool, kept: Collection[str] = ()
+) -> None:
+    """Add the files of a run to the record. After an incomplete run, a file that differs may not have been written.
+
+    The `kept` files were not written, so their records stay as they are.
+    """
     hooks_ran = complete and any(isinstance(step, Unit) and step.is_hook and step.running for step in steps)
     earlier = _read_record(host).files
     files = {} if complete else dict(earlier)
     for path, planned, actual in _iter_states(steps, host, context):
         is_intact = planned.matches(actual)
-        if complete or is_intact:
+        if path in kept and path in earlier:
+            files[path] = earlier[path]
+        elif complete or is_intact:
             write = _Write(planned=planned, after_hooks=actual if hooks_ran and not is_intact else None)
             files[path] = (*(other for other in earlier.get(path, ()) if other != write), write)[-_KEPT_STATES:]
     content = json.dumps(asdict(_Record(files=files)), sort_keys=True).encode() + b"\n"
@@ -157,10 +173,12 @@ def dismiss_known_files(
 
 
 def describe_edits(overwrites: Iterable[Overwrite]) -> Iterator[str]:
-    """Yield a note for each edit that a run overwrites. Notes have no file content, because it may be secret."""
+    """Yield a note for each edit that a run overwrites or keeps. Notes omit the content, which may be secret."""
     unknown: list[Overwrite] = []
     for one in overwrites:
-        if one.origin is EditOrigin.UNKNOWN:
+        if one.kept_for:
+            yield _describe_kept_file(one)
+        elif one.origin is EditOrigin.UNKNOWN:
             unknown.append(one)
         elif one.origin is EditOrigin.HOOK and one.hooks:
             yield f"{one.path} was edited while the hooks ran: nodeup rewrites it and runs {', '.join(one.hooks)} again"
@@ -171,6 +189,14 @@ def describe_edits(overwrites: Iterable[Overwrite]) -> Iterator[str]:
             f"nodeup has no record of writing {', '.join(one.path for one in unknown)}; the content differs from the "
             f"plan, and if the cause is an edit and not another version of kops, {_describe_loss(unknown)}"
         )
+
+
+def _describe_kept_file(kept: Overwrite) -> str:
+    hooks = ", ".join(kept.kept_for)
+    note = f"{kept.path} is kept, because a hook that does not run again may have edited it ({hooks})"
+    if not kept.is_deferred:
+        return note
+    return f"{note}; the planned content needs {'a new machine' if kept.is_kept_after_boot else 'a reboot'}"
 
 
 def _describe_loss(overwrites: Collection[Overwrite]) -> str:
@@ -194,15 +220,16 @@ def _name_spec_field(path: str) -> str:
 def _classify(
     path: str, planned: FileState, actual: FileState, writes: Sequence[_Write], managed_signatures: Collection[str]
 ) -> Overwrite:
-    if any(write.planned.matches(actual) for write in writes):
+    if actual.signature and any(write.planned.signature == actual.signature for write in writes):
         return Overwrite(path=path, origin=EditOrigin.NODEUP)
     if edited := [write for write in writes if write.after_hooks == actual]:
-        is_repeated = any(write.planned == planned for write in edited)
-        return Overwrite(path=path, origin=EditOrigin.HOOK, is_repeated=is_repeated)
+        is_plan_unchanged = any(write.planned == planned for write in edited)
+        return Overwrite(path=path, origin=EditOrigin.HOOK, is_plan_unchanged=is_plan_unchanged)
     # Some systems lose /etc at every boot. Earlier releases kept only the manifest, which includes edits by hooks.
-    if not actual.signature or (not writes and actual.signature in (*managed_signatures, planned.signature)):
+    if not actual.signature or (not writes and actual.signature in managed_signatures):
         return Overwrite(path=path, origin=EditOrigin.UNLIKELY)
-    return Overwrite(path=path, origin=EditOrigin.PROGRAM if writes or managed_signatures else EditOrigin.UNKNOWN)
+    origin = EditOrigin.PROGRAM if writes or managed_signatures else EditOrigin.UNKNOWN
+    return Overwrite(path=path, origin=origin, is_plan_unchanged=bool(writes) and writes[-1].planned == planned)
 
 
 def _iter_states(steps: Sequence[Step], host: Host, context: RunContext) -> Iterator[tuple[str, FileState, FileState]]:

@@ -32,7 +32,7 @@ class PlanReport:
     differences: tuple[ResourceDiff, ...]
     unreadable: tuple[StepOutcome, ...]
     restarts: tuple[PredictedRestart, ...]
-    #: The files with edits by hooks or other programs that the plan overwrites.
+    #: The files with edits by hooks or other programs that the plan overwrites or keeps.
     edits: tuple[Overwrite, ...] = ()
 
     @property
@@ -52,7 +52,7 @@ class PlanReport:
     @property
     def is_empty(self) -> bool:
         """True if the machine already matches the plan."""
-        return not self.changes and not self.restarts and not self.unreadable
+        return not (self.changes or self.restarts or self.unreadable or any(edit.is_deferred for edit in self.edits))
 
     @property
     def summary(self) -> str:
@@ -63,13 +63,8 @@ class PlanReport:
 
 
 def build_plan_report(steps: Sequence[Step], outcomes: Sequence[StepOutcome], *, unit_directory: str) -> PlanReport:
-    """Build a plan report from the outcomes of reading every step.
-
-    A hook's edit is not a difference if the hook makes it again, because a run then ends with the same file.
-    """
-    differences = tuple(
-        outcome.difference for outcome in outcomes if outcome.difference is not None and not _is_only_repeated(outcome)
-    )
+    """Build a plan report from the outcomes of reading every step."""
+    differences = tuple(outcome.difference for outcome in outcomes if outcome.difference is not None)
     restarts = predict_restarts(steps, differences, unit_directory=unit_directory)
     return PlanReport(
         differences=differences,
@@ -178,26 +173,28 @@ def build_timeline(result: ConvergeResult) -> list[dict[str, object]]:
 
 
 def _predict_hook_runs(outcomes: Iterable[StepOutcome], known: set[str]) -> Iterator[PredictedRestart]:
-    overwrites = (one.overwrite for one in outcomes if one.overwrite is not None and not _is_only_repeated(one))
+    overwrites = (one.overwrite for one in outcomes if one.overwrite is not None)
     paths = {hook: overwrite.path for overwrite in overwrites for hook in overwrite.hooks if hook not in known}
-    return (PredictedRestart(unit=hook, because=f"{path} is rewritten") for hook, path in paths.items())
+    return (
+        PredictedRestart(unit=hook, because=f"{path} is rewritten, so the hook runs again")
+        for hook, path in paths.items()
+    )
 
 
 def _list_edits(outcomes: Iterable[StepOutcome]) -> tuple[Overwrite, ...]:
-    return tuple(one.overwrite for one in outcomes if one.overwrite is not None and one.overwrite.is_edit)
-
-
-def _is_only_repeated(outcome: StepOutcome) -> bool:
-    edit, changes = outcome.overwrite, () if outcome.difference is None else outcome.difference.changes
-    is_repeated = edit is not None and edit.is_repeated and bool(edit.hooks)
-    return is_repeated and all(
-        change.field in {"content", "mode", "owner", "group", "definition"} for change in changes
-    )
+    overwrites = (one.overwrite for one in outcomes if one.overwrite is not None)
+    return tuple(one for one in overwrites if one.is_edit or one.kept_for)
 
 
 def _build_edit_document(edit: Overwrite) -> dict[str, object]:
     (text,) = describe_edits((edit,))
-    return {"path": edit.path, "origin": edit.origin.value, "hooks": list(edit.hooks), "text": text}
+    return {
+        "path": edit.path,
+        "origin": edit.origin.value,
+        "hooks": list(edit.hooks),
+        "keptFor": list(edit.kept_for),
+        "text": text,
+    }
 
 
 def _format_headline(difference: ResourceDiff) -> str:

@@ -32,7 +32,7 @@ def predict_restarts(
 ) -> tuple[PredictedRestart, ...]:
     """Return the running units and containers that will be restarted, in plan order."""
     changing = {difference.id: difference for difference in differences}
-    files = tuple(difference.desired for difference in differences)
+    files = tuple(difference.desired for difference in differences if not _changes_only_attributes(difference))
     predicted = []
     for step in steps:
         if isinstance(step, Unit) and step.running:
@@ -46,17 +46,23 @@ def predict_restarts(
     return tuple(predicted)
 
 
+def _changes_only_attributes(difference: ResourceDiff) -> bool:
+    return not difference.is_creation and all(one.field in {"mode", "owner", "group"} for one in difference.changes)
+
+
 def _find_restart_reason(
     unit: Unit, changing: Mapping[str, ResourceDiff], files: Iterable[Step], unit_directory: str
 ) -> str:
     difference = changing.get(unit.id)
     if difference is not None:
         actual = difference.actual
+        if isinstance(actual, Unit) and unit.is_hook and actual.definition and not actual.running:
+            return "the hook is not known to have succeeded since boot, so it runs again"
         if not isinstance(actual, Unit) or not actual.running:
             return ""  # A stopped unit is started, not restarted.
         if actual.stale:
             return actual.stale
-        if any(change.field == "definition" for change in difference.changes):
+        if not actual.is_adopted and any(change.field == "definition" for change in difference.changes):
             return "its unit file changes"
     inputs = unit.list_input_paths(unit.definition or "", f"{unit_directory}/{unit.full_name}")
     changed = [path for path in inputs if any(_writes_path(step, path) for step in files)]

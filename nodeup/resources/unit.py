@@ -39,6 +39,8 @@ log = logging.getLogger(__name__)
 STAMP_DIRECTORY = f"{STATE_DIRECTORY}/units"
 #: The directory of marker files for oneshot units that have run. It is cleared at boot.
 RAN_MARKER_DIRECTORY = "/run/node-agents/ran"
+#: Upstream's nodeup writes this file, with a new certificate, in every run.
+_KUBELET_KUBECONFIG = "/var/lib/kubelet/kubeconfig"
 #: UnitFileState values that count as enabled. They include units that cannot be enabled because they have no [Install]
 #: section.
 _ENABLED_STATES = frozenset({"enabled", "enabled-runtime", "static", "alias", "indirect", "generated", "linked"})
@@ -72,6 +74,9 @@ class Unit:
     is_hook: bool = False
     #: Input files whose change does not cause a restart in this run. Only the engine sets this field.
     ignored_inputs: tuple[str, ...] = ()
+    #: True for a hook that upstream's nodeup or systemd has started in this boot, and that nodeup has no record of.
+    #: Only `read` sets this field, and it is None in a plan.
+    is_adopted: bool | None = None
 
     @property
     def id(self) -> str:
@@ -195,6 +200,38 @@ class Unit:
             stale=self._find_restart_reason(host, context, properties or {})
             if managed_state and self.running and running
             else "",
+            is_adopted=running and self._is_unrecorded_hook(host, context),
+        )
+
+    def adopt(self, host: Host, context: RunContext) -> None:
+        """Record a hook that already runs or has finished as started, so that a migration does not run it again.
+
+        Call this before the run writes any file. The record names the planned unit file, because upstream renders the
+        same hook slightly differently. A hook that has not run is marked as due, so that the files of an interrupted
+        run are not mistaken for upstream's.
+        """
+        if not self._is_unrecorded_hook(host, context) or context.show_unit(host, self.full_name) is None:
+            return
+        actual = self.read(host, context)
+        if actual is None or not actual.is_adopted:
+            context.begin(self.rerun_journal_key, "a hook that has not run yet")
+            return
+        digests = self._compute_input_digests(host, context, self.definition)
+        host.write(self._ran_marker_path, b"", mode=0o600)
+        self._write_input_digests(digests | {self.path(context): digests["definition"]}, {}, host)
+
+    def _is_unrecorded_hook(self, host: Host, context: RunContext) -> bool:
+        if not (self.is_hook and self.running and self.definition) or context.is_pending(self.rerun_journal_key):
+            return False
+        return host.stat(f"{STAMP_DIRECTORY}/{self.full_name}.json") is None
+
+    def _was_started_by_upstream(self, host: Host, context: RunContext) -> bool:
+        """Return True if upstream's nodeup has run since boot with this hook installed, and so has started it."""
+        if not self._is_unrecorded_hook(host, context) or (unit_file := host.stat(self.path(context))) is None:
+            return False
+        booted_ns = (context.now().timestamp() - context.monotonic()) * 1e9
+        return any(
+            stat is not None and stat.mtime_ns > booted_ns for stat in (unit_file, host.stat(_KUBELET_KUBECONFIG))
         )
 
     def _is_start_already_queued(self, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
@@ -254,9 +291,13 @@ class Unit:
                 systemctl(host, "stop", self.full_name)
         elif self.running:
             changed = actual is None or (self.definition is not None and actual.definition != self.definition)
-            if changed or not was_running or (actual is not None and actual.stale):
-                start = self._queue_start if self.is_hook else self._start
-                start(host, context)
+            if self.is_hook:
+                # Compare again, because the new unit file of an adopted hook matches its record.
+                properties = self._read_properties(host, context) or {}
+                if not was_running or self._find_restart_reason(host, context, properties):
+                    self._queue_start(host, context)
+            elif changed or not was_running or (actual is not None and actual.stale):
+                self._start(host, context)
             elif actual is not None and actual.unready:
                 self._await_running_and_record_inputs(self._compute_input_digests(host, context), host, context)
                 self._await_ready(host, context)
@@ -270,10 +311,7 @@ class Unit:
             TransientError: If systemd rejects the job.
         """
         digests = self._compute_input_digests(host, context)
-        # A restart of an active hook would otherwise also restart the units that require it, such as a mount.
-        is_repeated = context.is_pending(self.rerun_journal_key) and _is_active(context.show_unit(host, self.full_name))
-        options = ("--job-mode=ignore-requirements",) if is_repeated else ()
-        systemctl(host, "restart", "--no-block", *options, self.full_name)
+        systemctl(host, "restart", "--no-block", self.full_name)
         context.end(self.rerun_journal_key)
         context.begin(self.stability_journal_key, "a hook whose start was queued")
         host.write(self._ran_marker_path, b"", mode=0o600)
@@ -396,7 +434,9 @@ class Unit:
             return {**properties, "ConditionResult": "no", "ConditionTimestampMonotonic": "1"}
         if properties is None or not self.may_exit:
             return properties
-        is_forgotten = properties.get(STARTED) == "0" and host.stat(self._ran_marker_path) is not None
+        is_forgotten = properties.get(STARTED) == "0" and (
+            host.stat(self._ran_marker_path) is not None or self._was_started_by_upstream(host, context)
+        )
         return {**properties, "Type": "oneshot", STARTED: "1" if is_forgotten else properties.get(STARTED, "0")}
 
     def _was_started_with_current_inputs(self, inputs: Iterable[str], host: Host, context: RunContext) -> bool:
@@ -500,9 +540,9 @@ class Unit:
         """The command that shows more of the unit's log."""
         return f"journalctl -u {self.full_name} -n 50"
 
-    def _compute_input_digests(self, host: Host, context: RunContext) -> dict[str, str]:
+    def _compute_input_digests(self, host: Host, context: RunContext, planned: str | None = None) -> dict[str, str]:
         path = self.path(context)
-        definition = _read_text_or_none(host, path)
+        definition = planned or _read_text_or_none(host, path)
         if definition is None:
             shown = query_systemctl(host, "cat", self.full_name)
             definition = shown or ""
@@ -525,6 +565,9 @@ class Unit:
         ran_once = properties.get("Type") == "oneshot" and properties.get("ActiveState") != "active"
         kind = "was run" if ran_once else "was started"
         stamp = _read_text_or_none(host, f"{STAMP_DIRECTORY}/{self.full_name}.json")
+        if stamp is None and (self.is_hook or self.full_name.endswith(".mount")):
+            # Upstream's nodeup started the unit. A restart could format a disk again, or unmount one that is in use.
+            return ""
         if stamp is None:
             # The unit was started at boot or by a nodeup process that was killed. Restarting it now would interrupt its
             # work.
@@ -625,10 +668,6 @@ def has_job(shown: Mapping[str, str]) -> bool:
 def _awaits_condition(shown: Mapping[str, str]) -> bool:
     was_evaluated = shown.get("ConditionTimestampMonotonic", "0") not in {"0", ""}
     return shown.get("ActiveState") == "inactive" and shown.get("ConditionResult") == "no" and was_evaluated
-
-
-def _is_active(shown: Mapping[str, str] | None) -> bool:
-    return shown is not None and shown.get("ActiveState") == "active"
 
 
 def _is_enabled(shown: Mapping[str, str]) -> bool:

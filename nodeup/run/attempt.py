@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
 from agents.clock import Clock, SystemClock
@@ -121,7 +121,13 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
         # enough.
         _clean_asset_cache(session, free_cache_space)
     finalize_run_records(
-        recorder, graph, session.planned, session.host, session.context, complete=result.is_complete and choose is None
+        recorder,
+        graph,
+        session.planned,
+        session.host,
+        session.context,
+        complete=result.is_complete and choose is None,
+        kept=result.kept_paths,
     )
     if missing is not None:
         missing[:] = [
@@ -148,7 +154,7 @@ def select_writes(
 def remember_writes(graph: StepGraph, result: ConvergeResult, recorder: ChangeRecorder, context: RunContext) -> None:
     """Remember the files that an attempt has brought to their planned state, for `select_writes`."""
     done = {outcome.id for outcome in result.outcomes if outcome.status in {StepStatus.CHANGED, StepStatus.UNCHANGED}}
-    steps = write_files_before_hooks(graph, context).steps
+    steps = write_files_before_hooks(keep_files(graph, result.kept_paths, context), context).steps
     recorder.written |= list_planned_states((step for step in steps if step.id in done), context)
 
 
@@ -181,7 +187,7 @@ def _clean_asset_cache(session: NodeSession, clean: Callable[[Host, str, frozens
         log.warning("failed to clean up the asset cache: %s", error)
 
 
-def finalize_run_records(
+def finalize_run_records(  # noqa: PLR0913 - the last argument is optional
     recorder: ChangeRecorder,
     graph: StepGraph,
     planned: Sequence[AnyResource],
@@ -189,10 +195,12 @@ def finalize_run_records(
     context: RunContext,
     *,
     complete: bool,
+    kept: Collection[str] = (),
 ) -> None:
     """Update the ownership manifest and prune old history after an attempt.
 
-    Errors are only logged, because they do not affect the state of the node.
+    `kept` lists the edited files that the attempt left alone. Errors are only logged, because they do not
+    affect the state of the node.
     """
     try:
         recorder.record_end(complete=complete)
@@ -205,7 +213,7 @@ def finalize_run_records(
             earlier = [run.id for run in read_runs(host) if run.id < recorder.run.id]
             manifest = replace(manifest, settled=earlier[-1] if earlier else "")
         write_manifest(host, manifest)
-        record_writes(graph.steps, host, context, complete=complete)
+        record_writes(graph.steps, host, context, complete=complete, kept=kept)
         prune_history(host, manifest.restorable_digests, most_runs=KEPT_RUNS if complete else KEPT_UNFINISHED_RUNS)
     except AgentError as error:
         log.warning("failed to update the ownership manifest and run history: %s", error)

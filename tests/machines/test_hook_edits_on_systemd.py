@@ -68,11 +68,11 @@ def test_services_keep_the_edits_of_hooks(executable: Path) -> None:
         worker.boot()
         worker.wait_until_joined(within=300)
         pids = _check_edits(machine)
-        assert "runs flags.service again" in worker.nodeup("verify")
+        assert f"{FLAGS} is kept" in worker.nodeup("verify")
 
         machine.run(f"echo '# nvidia' >>{TOML}; systemctl restart kops-configuration", timeout=200)
         assert _check_edits(machine) == pids
-        assert f"{TOML} was edited after nodeup wrote it" in machine.run("journalctl -u kops-configuration").stdout
+        assert f"{TOML} is kept" in machine.run("journalctl -u kops-configuration").stdout
 
         machine.run(f"{NODEUP} rollback --yes", timeout=200)
         _check_edits(machine)

@@ -103,7 +103,9 @@ class Machine:
         context = run_context(self.host)
         graph = self.graph(resources)
         result = converge(graph, self.host, context, before_change=recorder.record_before_change)
-        finalize_run_records(recorder, graph, resources, self.host, context, complete=result.is_complete)
+        finalize_run_records(
+            recorder, graph, resources, self.host, context, complete=result.is_complete, kept=result.kept_paths
+        )
         return result
 
     def files(self) -> dict[str, tuple[bytes, int]]:

@@ -41,6 +41,8 @@ class NodeChange:
     restarts_kubelet: bool = False
     #: Whether applying the candidate would restart containerd.
     restarts_runtime: bool = False
+    #: The changed files that nodeup rewrites only at boot, because a hook that does not run again may have edited them.
+    deferred_files: tuple[str, ...] = ()
     #: The number of pods that the kubelet has.
     pods: int = 0
     #: The names of the certificates that the machine has received from kops-controller.

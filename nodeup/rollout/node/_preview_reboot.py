@@ -53,6 +53,7 @@ def find_reboot_reasons(change: NodeChange) -> tuple[str, ...]:
         *_find_runtime_reasons(change),
         *_find_proxy_reasons(change),
         *_find_kernel_reasons(change),
+        *(f"{path} changes, and a hook that may have edited it runs only at boot" for path in change.deferred_files),
     )
 
 

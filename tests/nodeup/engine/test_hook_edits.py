@@ -18,7 +18,7 @@ from nodeup.engine.recorder import ChangeRecorder
 from nodeup.engine.report import build_plan_document, build_plan_report
 from nodeup.planners.hooks import plan_hooks
 from nodeup.resources.kinds import AnyResource
-from nodeup.resources.unit import Unit
+from nodeup.resources.unit import RAN_MARKER_DIRECTORY, Unit
 from nodeup.run.attempt import remember_writes, select_writes
 from nodeup.run.rollback import execute_rollback, plan_rollback
 from nodeup.run.stability_check import check_stability
@@ -83,13 +83,13 @@ class Site:
 
 
 @pytest.mark.parametrize("path", [FLAGS, CONFIG, UNIT_FILE])
-def test_second_run_repeats_hook_without_restarting_kubelet(path: str) -> None:
+def test_second_run_keeps_edit_and_runs_nothing(path: str) -> None:
     site = Site(path)
 
     site.apply()
     site.apply()
 
-    assert (site.hook.started, site.host.read(path).count(EDIT)) == (2, 1)
+    assert (site.hook.started, site.host.read(path).count(EDIT)) == (1, 1)
     assert site.loaded == [site.host.read(path)]
 
 
@@ -115,29 +115,48 @@ def test_hook_does_not_run_again_if_no_edit_is_overwritten() -> None:
     assert site.hook.started == 1
 
 
-@pytest.mark.parametrize(
-    ("command", "runs"),
-    [(f"/bin/sed -i s/a/b/ {FLAGS}", 2), ("/opt/script", 2), ("/sbin/mkfs.ext4 /dev/nvme1n1", 1)],
-    ids=["names the file", "its script names the file", "unrelated"],
-)
-def test_hook_that_remains_active_runs_again_only_if_it_names_the_file(command: str, runs: int) -> None:
+@pytest.mark.parametrize("command", [f"/bin/sed -i s/a/b/ {FLAGS}", "/opt/script", "/usr/bin/tune"])
+def test_changed_file_waits_for_reboot_if_its_hook_remains_active(command: str) -> None:
     site = Site(settings=f"RemainAfterExit=yes\nExecStart={command}\n")
     site.host.write("/opt/script", b"#!/bin/sh\ncd /etc/sysconfig\necho >>kubelet\n")
 
+    for level in (2, 2, 4, 4):
+        site.apply(level)
+
+    assert (site.hook.started, site.loaded) == (1, [b"ARGS=--v=2" + EDIT])
+    assert site.machine.plan(*site.resources(4))[0].endswith("(tune.service); the planned content needs a reboot")
+
+    site.hook.active, site.hook.started = "inactive", 0
+    site.host.remove(f"{RAN_MARKER_DIRECTORY}/tune.service")
+    site.apply(4)
+    assert site.loaded[-1] == b"ARGS=--v=4" + EDIT
+
+
+def test_changed_file_needs_new_machine_if_systemd_starts_its_hook_before_nodeup() -> None:
+    site = Site(settings="RemainAfterExit=yes\nExecStart=/opt/tune\n[Install]\nWantedBy=multi-user.target\n")
+    site.apply(2)
+
+    assert site.machine.plan(*site.resources(4))[-2].endswith("the planned content needs a new machine")
+
+
+def test_edit_is_not_kept_if_the_service_crashes() -> None:
+    site = Site(settings="RemainAfterExit=yes\nExecStart=/opt/tune\n")
     site.apply()
+    site.machine.systemd.unit("kubelet.service").active = "failed"
+
     site.apply()
 
-    assert site.hook.started == runs
+    assert (site.hook.started, site.loaded[-1]) == (1, b"ARGS=--v=2")
 
 
 def test_running_kubelet_keeps_edit_if_hook_fails_the_second_time() -> None:
     site = Site()
     site.apply()
-    site.hook.ends = "failed"
+    site.hook.active = site.hook.ends = "failed"
 
     site.apply()
 
-    assert site.loaded == [b"ARGS=--v=2" + EDIT]
+    assert (site.hook.started, site.loaded) == (2, [b"ARGS=--v=2" + EDIT])
 
 
 @pytest.mark.parametrize("changes", range(30))
@@ -160,13 +179,13 @@ def test_rollback_and_next_run_end_with_one_edit(path: str) -> None:
     site.apply(2)
     before = site.host.read(path)
     site.apply(4)
-    runs = read_runs(site.host)
+    runs, runs_of_hook = read_runs(site.host), site.hook.started
     recorder = ChangeRecorder(site.host, RecordedRun(id=f"{runs[-1].id}+1", began=runs[-1].began, verb="rollback"))
 
     assert execute_rollback(
         plan_rollback(site.host, runs, runs[-1]), site.host, run_context(site.host), recorder
     ).is_complete
-    assert (site.host.read(path), site.loaded[-1], site.hook.started) == (before, before, 2)
+    assert (site.host.read(path), site.loaded[-1], site.hook.started) == (before, before, runs_of_hook)
 
     site.apply(2)
     assert site.host.read(path) == site.loaded[-1] == before
@@ -205,15 +224,16 @@ def test_edit_is_repeated_on_node_that_an_earlier_release_configured() -> None:
     assert site.loaded == [site.host.read(FLAGS)] == [b"ARGS=--v=2" + EDIT]
 
 
-def test_plan_shows_repeated_edit_as_note_and_not_as_change() -> None:
+def test_plan_shows_kept_edit_as_note_and_not_as_change() -> None:
     site = Site()
     site.apply()
 
     assert site.machine.plan(*site.resources()) == [
-        f"✎ {FLAGS} was edited while the hooks ran: nodeup rewrites it and runs tune.service again",
+        f"✎ {FLAGS} is kept, because a hook that does not run again may have edited it (tune.service)",
         "0 changes, 0 restarts, 0 downloads.",
     ]
-    assert f"↻ tune.service restart, because {FLAGS} is rewritten" in site.machine.plan(*site.resources(4))
+    rerun = f"↻ tune.service restart, because {FLAGS} is rewritten, so the hook runs again"
+    assert rerun in site.machine.plan(*site.resources(4))
 
 
 def test_plan_names_edit_of_another_program_without_its_secrets() -> None:

@@ -237,3 +237,9 @@ def test_kubelet_restart_needs_a_drain_if_the_previous_configuration_is_unknown(
     assert "unknown" in classify(build_change({}, {}, restarts_kubelet=True))["drain"]
     assert "containerd restarts" in classify(build_change({}, {}, restarts_runtime=True))["drain"]
     assert classify(build_change({}, kubelet(logLevel=4), restarts_kubelet=True)) == {}
+
+
+def test_changed_file_that_is_kept_for_a_hook_needs_a_reboot() -> None:
+    change = build_change({}, {}, deferred_files=("/etc/containerd/config.toml",))
+
+    assert classify(change)["reboot"].startswith("/etc/containerd/config.toml changes, and a hook")
