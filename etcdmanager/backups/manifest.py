@@ -54,7 +54,7 @@ class BackupManifest:
     #: The manager's name for the etcd cluster, such as "etcd" or "etcd-events".
     etcd_cluster: str
     taken_at: datetime
-    #: The trigger for the backup: schedule, request, pre-restore, pre-upgrade or membership.
+    #: The trigger for the backup: schedule, request, pre-restore, pre-upgrade, membership or upstream.
     reason: str
     label: str
     #: The version that the etcd server reported, which may differ from the configured version.

@@ -22,6 +22,9 @@ from etcdmanager.control.backup_name import IMPORTED_SUFFIX
 _DEFAULT_INTERVAL = timedelta(minutes=15)
 #: Time allowed for taking a large backup.
 _BACKUP_DURATION = timedelta(minutes=10)
+#: An upstream member also writes no manifest when a migrated leader requests the backup. It names the backup after the
+#: snapshot has finished and by its own clock, so the name can be later than that leader's last sign of life.
+_HANDOVER_MARGIN = timedelta(minutes=5)
 #: Retention thins out backups that are older than an hour, so only the last few show the interval.
 _BACKUPS_FOR_INTERVAL = 4
 
@@ -53,7 +56,7 @@ class UpstreamBackups:
 
 
 def select_upstream_backups(listed: Sequence[ListedBackup], *, led_until: datetime | None) -> UpstreamBackups | None:
-    """Return the backups taken after `led_until`, or None unless upstream took at least one of them.
+    """Return the backups taken well after `led_until`, or None unless upstream took at least one of them.
 
     `listed` is sorted oldest first. `led_until` is the last time at which one of this project's managers was known to
     be the leader, or None if none ever was. Imported, renamed and incomplete backups show nothing about the leader.
@@ -62,6 +65,6 @@ def select_upstream_backups(listed: Sequence[ListedBackup], *, led_until: dateti
         backup
         for backup in listed
         if backup.name is not None and backup.size_bytes and not backup.text.endswith(IMPORTED_SUFFIX)
-        if led_until is None or backup.taken_at > led_until
+        if led_until is None or backup.taken_at > led_until + _HANDOVER_MARGIN
     )
     return None if all(backup.has_manifest for backup in later) else UpstreamBackups(listed=later)

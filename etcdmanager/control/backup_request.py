@@ -11,6 +11,8 @@ from etcdmanager.control.replaced_data import ReplacedData
 
 #: The reason recorded for a backup that an operator requested.
 REASON_REQUEST = "request"
+#: The reason recorded for a backup that an upstream leader requested from a migrated member.
+REASON_UPSTREAM = "upstream"
 #: The reason recorded for a full backup that is needed as the base of a delta chain.
 REASON_DELTAS = "deltas"
 #: The reason recorded for a backup of the data that a restore replaced, which allows the restore to be undone.

@@ -11,6 +11,7 @@ from itertools import dropwhile
 from agents.errors import AccessError, NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_timestamp, parse_timestamp
 from etcdmanager.backups.store import BackupStore, ListedBackup
+from etcdmanager.control.backup_name import BackupName
 from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.deltas import chain
 from etcdmanager.deltas.base_backups import check_base_readable, iter_base_backups
@@ -356,6 +357,8 @@ def _choose_base_backup(before: Sequence[BaseBackup], spans: Sequence[RevisionSp
 def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assume_utc: bool = False) -> int | datetime:
     """Parse a revision (18202994), a timestamp (2026-08-22T02:47:30Z) or an age (15m, 15m ago).
 
+    A backup's name (2026-08-22T02:47:30Z-000009) stands for the time in it.
+
     With `assume_utc`, a time without a zone is in UTC, and a time of day (02:50) is its most recent occurrence.
     Restores do not assume that, because a wrong guess would discard hours of data. `option` is used in messages.
 
@@ -382,6 +385,8 @@ def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assum
             f"{option} {plain} has no date: use a full UTC timestamp, such as {option} {format_timestamp(last)}",
             code="usage",
         )
+    if (name := BackupName.parse(plain.removesuffix("/"))) is not None:
+        return name.taken_at
     if _DATE.match(plain):
         return _parse_date_time(plain, option, assume_utc=assume_utc)
     try:

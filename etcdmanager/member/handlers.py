@@ -18,6 +18,7 @@ from agents.host.hosts_file import format_host_lines
 from agents.values.addresses import try_parse_ip
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.config.spec import EtcdNode, with_scheme
+from etcdmanager.control.backup_request import REASON_UPSTREAM
 from etcdmanager.member.describe import MemberDescriber, TimedDescription
 from etcdmanager.member.hosts_entries import MemberHostsEntries
 from etcdmanager.member.leadership import LeaderTracker
@@ -176,7 +177,7 @@ class MemberHandlers:
 
     async def do_backup(self, storage: str, info: m.BackupInfo, header: m.RequestHeader, *, caller: str | None) -> str:
         """Take a backup for an upstream leader, which receives only the name and no progress reports."""
-        request = m.TakeBackupRequest(storage=storage, info=info, reason="request")
+        request = m.TakeBackupRequest(storage=storage, info=info, reason=REASON_UPSTREAM)
         return (await self.take_backup(request, header, caller=caller, report=ignore_progress)).name
 
     async def do_restore(self, storage: str, backup_name: str, header: m.RequestHeader, *, caller: str | None) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from agents.errors import NotFoundError, VerificationError
@@ -111,8 +111,8 @@ def _explain_unpublished(release: Release) -> str:
         return "install etcd, etcdctl and etcdutl, and pass their directory with --binaries"
     if release.is_for_linux:
         return (
-            "the cluster's Kubernetes version is unknown: select the cluster with --state and --name and add "
-            "--download, or pass --kube-apiserver PATH and --binaries DIR"
+            "the cluster's Kubernetes version is unknown, so --download cannot choose a kube-apiserver: pass "
+            f"--kube-apiserver PATH for {replace(release, version='X.Y.Z').url} (kubectl version shows the version)"
         )
     minor = ".".join(release.version.split(".")[:2]) or "MAJOR.MINOR"
     return (

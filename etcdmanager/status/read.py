@@ -204,9 +204,8 @@ def read_report(store: Store, etcd: str) -> ClusterReport:
     except SpecError as error:
         parse_error = "; ".join(line.strip() for line in str(error).splitlines())
         message = f"cannot read the leader's status report: {parse_error}"
-        return replace(
-            build_empty_report(etcd, message, created=created, leader=leader, pause=pause), unreadable=parse_error
-        )
+        empty = build_empty_report(etcd, message, created=created, leader=leader, pause=pause)
+        return replace(empty, unreadable=parse_error, lock=lock)
 
 
 def build_empty_report(

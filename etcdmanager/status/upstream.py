@@ -4,10 +4,13 @@
     no       any              any                        a new cluster, or only copies of backups
     yes      current          any                        led by this project's manager
     yes      stale            older, or with manifests   this project's managers are down
-    yes      none             without manifests          upstream
+    yes      unreadable       any                        this project's managers, as far as is known
+    yes      deleted          any                        the same
+    yes      never written    without manifests          upstream
     yes      stale            later, without manifests   upstream, after a rollback
 
-If upstream's managers are down, the result is still "upstream", and its backups are overdue.
+If upstream's managers are down, the result is still "upstream", and its backups are overdue. The result is an
+inference, and a wrong "upstream" would mislead the recovery of a migrated cluster, so every doubt counts against it.
 """
 
 from __future__ import annotations
@@ -19,14 +22,16 @@ from agents.errors import AccessError, NotFoundError, SpecError, TransientError,
 from agents.stores.protocol import Store
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
-from etcdmanager.control.backup_request import REASON_REQUEST
-from etcdmanager.control.store import ControlStore
+from etcdmanager.control.backup_request import REASON_UPSTREAM
+from etcdmanager.control.store import LEADER_KEY, LOCK_KEY, ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.model import ClusterStatus, DesiredClusterSpec, LastBackup
 from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster, build_empty_report, read_report
 
 #: Upstream reads the control store only when a leader is elected: its `ControlRefreshInterval` is ten years.
 RESTART_STEP = "restart the etcd-manager container on every control-plane node"
+#: The way out of a wrong inference. A leader's first renewal of the lock ends it.
+IF_STILL_MIGRATED = "if the cluster is in fact migrated, its managers are down: start them, and see nodeup doctor there"
 _LOG_HINT = "check that the control plane is up, and read upstream's log there (with kops: /var/log/etcd*.log)"
 
 
@@ -47,7 +52,7 @@ def find_upstream_cluster(store: Store, etcd: str) -> UpstreamCluster | None:
 def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster | None:
     """Like `find_upstream_cluster`, for a report that was already read. A current report costs no request."""
     now = datetime.now(UTC)
-    if not report.created or not (report.is_stale(now) or report.is_leaderless(now)):
+    if not report.created or report.unreadable or not (report.is_stale(now) or report.is_leaderless(now)):
         return None
     from etcdmanager.backups.reader import BackupReader  # Imported late, because a healthy cluster does not need it.
     from etcdmanager.backups.upstream import select_upstream_backups
@@ -58,9 +63,14 @@ def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster |
     backups = select_upstream_backups(none_on_error(AccessError, reader.list) or (), led_until=led_until)
     if backups is None:
         return None
-    # During a migration, a migrated member writes a manifest with this reason when an upstream leader asks it.
-    manifest = reader.read_manifest(backups.newest.text) if backups.newest.has_manifest else None
-    if manifest is not None and manifest.reason != REASON_REQUEST:
+    if led_until is None and any(map(store.child("control").exists, (LOCK_KEY, LEADER_KEY))):
+        return None  # One of this project's managers has been the leader, and it is unknown until when.
+    # A manifest is a sign of such a leader too, unless a migrated member wrote it for an upstream leader.
+    if native := next((backup for backup in reversed(backups.listed) if backup.has_manifest), None):
+        manifest = reader.read_manifest(native.text)
+        if manifest is None or manifest.reason != REASON_UPSTREAM:
+            backups = select_upstream_backups(backups.listed, led_until=native.taken_at)
+    if backups is None:
         return None
     control = ControlStore(store)
     return UpstreamCluster(

@@ -187,7 +187,7 @@ def _find_unrecorded_end(backups: BackupStore, reader: ChainReader, end: ChainPo
             start=end.time,
             first_revision=end.revision + 1,
         )
-    elif select_upstream_backups(backups.list(), led_until=end.time + _MAX_DELTA_DELAY) is not None:
+    elif select_upstream_backups(backups.list(), led_until=end.time) is not None:
         reason = "upstream etcd-manager has taken backups since then, and it records no changes"
         yield HistoryGap(kind=GapKind.MISSING, reason=reason, start=end.time, first_revision=end.revision + 1)
 

@@ -66,6 +66,10 @@ class Timeline:
         """
         return find_point_by_revision(self._backups, revision, chain)
 
+    def list_backup_times(self, *, before: datetime) -> list[datetime]:
+        """Return the times of the complete full backups before a time, newest first."""
+        return [each.taken_at for each in reversed(self._backups.list()) if each.size_bytes and each.taken_at < before]
+
     def changes(
         self, *, since: Bound, until: Bound, select: KeyFilter, chain: DeltaChainId | None = None
     ) -> Iterator[TimedChange | HistoryGap]:

@@ -169,6 +169,10 @@ class Undelete:
         refused = find_refusal(found, survey.plan, () if will_finish or tolerates_stuck else stuck)
         if will_finish and not refused:
             refused = find_collateral_removal(found, stuck, self._request.excluded)
+        if not refused and self._history.no_deltas is not None and any(step.replaces for step in survey.plan.steps):
+            refused = self._build_unrecorded_error(
+                "upstream etcd-manager records no changes; omit --replace, or use etcd-manager extract and kubectl"
+            )
         # A refused plan saves nothing, so it must not promise that.
         plan, survivors = (survey.plan, []) if refused else (survey.predict_plan(stuck, survivors), survivors)
         return Proposal(
@@ -181,13 +185,16 @@ class Undelete:
         if not versions:
             return 0
         if (revision := self._history.await_revision(self._client, max(map(int, versions)))) is None:
-            raise RefusedError(
-                f"{self._history.url} does not have the current content of the objects, so replacing them could not be "
-                "undone; no object was replaced",
-                code="not-recorded",
-                hint="omit --replace, or check the deltas with etcd-manager status (upstream's manager writes none)",
-            )
+            raise self._build_unrecorded_error("omit --replace, or check the deltas with etcd-manager status")
         return revision
+
+    def _build_unrecorded_error(self, hint: str) -> RefusedError:
+        return RefusedError(
+            f"{self._history.url} does not have the current content of the objects, so replacing them could not be "
+            "undone; no object was replaced",
+            code="not-recorded",
+            hint=hint,
+        )
 
     def _clear_obstacles(self, proposal: Proposal, survey: Survey) -> Plan:
         """Finish the stuck deletions, and return a new plan. A deletion can take more than was predicted."""

@@ -9,9 +9,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import NotFoundError, RefusedError
+from agents.values.timestamps import format_timestamp
 from etcdmanager.apiserver.decoder import ObjectDecoder
 from etcdmanager.objects.names import ObjectKey, ObjectSelector
-from etcdmanager.timeline.timeline import Bound, Timeline
+from etcdmanager.timeline.timeline import Bound, Timeline, TimelinePoint
 from etcdmanager.undelete.client import ParallelClient, object_path
 from etcdmanager.undelete.live import find_in_any_version, is_present, read_revision
 from etcdmanager.undelete.model import Candidate, Role, get_field, get_uid
@@ -21,6 +22,7 @@ from etcdmanager.undelete.selection import hold_possible_owners
 
 #: The leader stores a change within six seconds (`deltas.collect.FLUSH_AFTER`), plus the time for the upload.
 _RECORDING_DELAY = timedelta(seconds=8)
+_SUGGESTED_BACKUPS = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +56,7 @@ class RecordedHistory:
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
+        is_time_given = bool(request.at)
         if self.no_deltas is not None and not request.at:
             if request.since or not client or not (began := _read_deletion_start(client, request.scope)):
                 raise self.no_deltas
@@ -64,13 +67,27 @@ class RecordedHistory:
         now = self.now()
         with self._open_search(request.excluded) as search:
             point = self.timeline.resolve(request.at, now=now) if request.at else None
+            if point is not None:
+                return self._find_at(search, request.scope, point, is_time_given=is_time_given)
             try:
-                return search.find(request.scope, at=point, since=request.since, now=now)
+                return search.find(request.scope, at=None, since=request.since, now=now)
             except NotFoundError:
                 # The history does not show that the deletion of an encrypted object has begun, but the object does.
-                if point or request.since or not client or not (began := _read_deletion_start(client, request.scope)):
+                if request.since or not client or not (began := _read_deletion_start(client, request.scope)):
                     raise
-                return search.find(request.scope, at=self.timeline.resolve(began, now=now), since=None, now=now)
+                return self._find_at(search, request.scope, self.timeline.resolve(began, now=now), is_time_given=False)
+
+    def _find_at(
+        self, search: HistorySearch, scope: Scope, point: TimelinePoint, *, is_time_given: bool
+    ) -> SearchResult:
+        """Return the objects at a point. If they are absent and omitting --at cannot help, suggest earlier backups."""
+        try:
+            return search.find(scope, at=point, since=None, now=self.now())
+        except NotFoundError as error:
+            has_deltas = self.no_deltas is None and point.chain is not None
+            if error.code == "key-not-found" and not (is_time_given and has_deltas):
+                error.hint = _suggest_earlier_backups(self.timeline.list_backup_times(before=point.time))
+            raise
 
     def await_revision(self, client: ParallelClient, revision: int) -> int | None:
         """Return the latest recorded revision, or None if it does not reach `revision` in the usual time."""
@@ -115,6 +132,15 @@ def list_candidates(request: Request, found: SearchResult) -> list[Candidate]:
         replace(each, may_replace=request.may_replace, may_rerun=request.may_rerun and each.role is Role.NAMED)
         for each in hold_possible_owners(list(found.candidates.values()), found.unreadable)
     ]
+
+
+def _suggest_earlier_backups(times: Sequence[datetime]) -> str:
+    if not times:
+        return "check the name and the namespace; the store has no earlier backup"
+    return (
+        f"pass --at with the time of an earlier backup: {', '.join(map(format_timestamp, times[:_SUGGESTED_BACKUPS]))} "
+        "(etcd-manager list-backups shows all); an object that was created after the last backup is in none of them"
+    )
 
 
 def _read_deletion_start(client: ParallelClient, scope: Scope) -> str:

@@ -30,6 +30,7 @@ from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
 from agents.stores.local import LocalStore
 from agents.stores.protocol import Store
+from etcdmanager.backups.store import BackupStore
 from etcdmanager.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
 from tests.etcdmanager.test_upstream_binary import find_backup_after, start_cluster
 from tests.etcdmanager.undelete import samples
@@ -203,18 +204,30 @@ def test_read_command_reports_the_truth_and_attempts_no_write(
 
 
 def test_deleted_namespace_is_undeleted_from_a_full_backup(cluster: Cluster) -> None:
-    at = cluster.create_namespace("shop").rpartition("-")[0]
+    backup = cluster.create_namespace("shop")
+    at = backup.rpartition("-")[0]
     cluster.delete_namespace("shop")
 
     for words in (("namespace/shop",), ("--since", "10m")):
         assert at in cluster.run("undelete", *words, code=ExitCode.NOT_FOUND)
     assert "shop" in cluster.run("diff", "--at", at, "--live", "namespaces", code=ExitCode.FINDING)
-    cluster.run("undelete", "namespace/shop", "--at", at)
+    cluster.run("undelete", "namespace/shop", "--at", backup)
     cluster.run("undelete", "namespace/shop", "--at", at, *CONFIRM)
 
     assert cluster.api.get("/api/v1/namespaces/shop/configmaps/settings")["data"] == {"color": "blue"}
     assert cluster.api.get("/api/v1/namespaces/shop/secrets/password")["data"] == samples.secret("", "")["data"]
     wait_until(lambda: cluster.api.get("/api/v1/namespaces/shop/pods")["items"])
+
+
+def test_replacement_is_refused_in_the_plan(cluster: Cluster) -> None:
+    maps = "/api/v1/namespaces/blog/configmaps"
+    at = BackupStore(cluster.mixed.group.store).resolve("latest").text
+    cluster.api.delete(f"{maps}/settings")
+    cluster.api.create(maps, samples.manifest("ConfigMap", "settings", "blog", data={"color": "blue", "new": "1"}))
+
+    output = cluster.run("undelete", "cm/settings", "-n", "blog", "--at", at, "--replace", code=ExitCode.REFUSED)
+
+    assert "add --yes" not in output
 
 
 def test_stateful_set_is_undeleted_with_its_claim_although_no_deletion_is_recorded(cluster: Cluster) -> None:
@@ -249,6 +262,7 @@ def test_store_is_recognized_after_a_migration_and_after_its_rollback(cluster: C
         assert process.returncode == ExitCode.OK, output
 
     cluster.restart_manager()
+    time.sleep(300)  # Backups in the first five minutes are no evidence of a rollback.
     wait_until(is_upstream)
 
     assert "migrated managers stopped" in cluster.run("doctor")

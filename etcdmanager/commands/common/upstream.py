@@ -9,7 +9,7 @@ from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.target import Target
 from etcdmanager.status.read import UpstreamCluster
-from etcdmanager.status.upstream import find_upstream_cluster
+from etcdmanager.status.upstream import IF_STILL_MIGRATED, find_upstream_cluster
 
 _SUGGESTED_BACKUPS = 4
 
@@ -22,13 +22,18 @@ def require_native_leader(target: Target, *, ignored: str, instead: str) -> None
     """
     upstream = find_upstream_cluster(target.store, target.etcd)
     if upstream is not None:
-        age = format_age(upstream.backups.age(datetime.now(UTC)))
-        raise RefusedError(
-            f"refused, nothing was changed: upstream etcd-manager runs etcd {target.etcd} (its last backup is {age} "
-            f"old), and ignores {ignored}",
-            code="upstream-leads",
-            hint=f"{instead}; or migrate the control plane first (docs/getting-started/migration.md)",
-        )
+        raise build_upstream_refusal(target, upstream, ignored=ignored, instead=instead)
+
+
+def build_upstream_refusal(target: Target, upstream: UpstreamCluster, *, ignored: str, instead: str) -> RefusedError:
+    """Return the error that `require_native_leader` raises."""
+    age = format_age(upstream.backups.age(datetime.now(UTC)))
+    return RefusedError(
+        f"refused, nothing was changed: upstream etcd-manager runs etcd {target.etcd} (its last backup is {age} "
+        f"old), and ignores {ignored}",
+        code="upstream-leads",
+        hint=f"{instead}; or migrate the control plane first (docs/getting-started/migration.md); {IF_STILL_MIGRATED}",
+    )
 
 
 def build_unknown_deletion_error(upstream: UpstreamCluster) -> NotFoundError:

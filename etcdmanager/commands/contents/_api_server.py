@@ -11,7 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import AgentError, none_on_error
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.secret import Secret
 from agents.values.versions import Version
 from etcdmanager.apiserver.locate import MANIFEST, ApiServerSetup, find_api_server
@@ -46,6 +46,7 @@ class ApiServerFinder:
         self._arguments, self._reads_file, self._read_live_version = arguments, reads_file, read_live_version
         self._setup: ApiServerSetup | None = None
         self._state: KeyState | None = None
+        self._is_version_unknown = False
 
     def find(self, state: KeyState | None = None) -> ApiServerSetup:
         """Return the setup. `state` is the data that the command has open. Raises the errors of `find_api_server`."""
@@ -54,7 +55,12 @@ class ApiServerFinder:
         if self._setup is None:
             self._state = state
             directories = etcd_binary_directories(self._arguments, self._arguments.etcd)
-            self._setup = find_api_server(self._arguments, directories, cluster=self)
+            try:
+                self._setup = find_api_server(self._arguments, directories, cluster=self)
+            except NotFoundError as error:
+                if self._is_version_unknown and error.code == "kube-apiserver-missing":
+                    error.hint = f"{self._explain_unknown_version()}; {error.hint}"
+                raise
         return self._setup
 
     def check_before_download(self, words: Sequence[str] = ()) -> None:
@@ -69,7 +75,16 @@ class ApiServerFinder:
 
     def read_kubernetes_version(self, *, may_read_backup: bool) -> str:
         """Return the version in the spec, or else that of the live cluster, or else that of the backup's nodes."""
-        return self._spec_version or self._live_version or (self._backup_version if may_read_backup else "")
+        version = self._spec_version or self._live_version or (self._backup_version if may_read_backup else "")
+        self._is_version_unknown = may_read_backup and not version
+        return version
+
+    def _explain_unknown_version(self) -> str:
+        if self._reads_file:
+            return "the snapshot has no readable Node objects"
+        no_state_store = "no kops state store is selected (--state and --name)"
+        spec_problem = self._cluster.explain_missing_version() if self._cluster else no_state_store
+        return f"{spec_problem}, and the backup has no readable Node objects"
 
     def read_etcd_version(self) -> str:
         """Return the version that wrote the latest backup."""

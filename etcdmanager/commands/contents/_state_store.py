@@ -25,11 +25,17 @@ class ClusterState:
 
     def __init__(self, url: str, environment: Mapping[str, str]) -> None:
         self._url, self._environment = url.rstrip("/"), environment
+        self._spec_error = ""
 
     @property
     def kubernetes_version(self) -> str:
         """The version that was last applied, or "" if the spec cannot be read."""
         return parse_release_version(str(self._spec.get("kubernetesVersion", "")))
+
+    def explain_missing_version(self) -> str:
+        """Return the reason why `kubernetes_version` is empty."""
+        where = f"{self._url}/cluster-completed.spec"
+        return f"cannot read {where} ({self._spec_error})" if self._spec_error else f"{where} has no kubernetesVersion"
 
     def read_encryption_config(self) -> Secret | None:
         """Return the encryption configuration, or None if the cluster has none.
@@ -72,6 +78,7 @@ class ClusterState:
             return as_mapping(as_mapping(load_yaml(content, where=where), where=where).get("spec"), where=where)
         except AgentError as error:
             log.debug("cannot read %s: %s", where, error)
+            self._spec_error = str(error)
             return {}
 
 

@@ -23,7 +23,7 @@ from etcdmanager.status.upstream import RESTART_STEP
 #: The steps of the plan that follow the verification of the backup.
 UPSTREAM_STEPS = (
     ("queue", "write the restore command; upstream etcd-manager runs this cluster, and does not start it by itself"),
-    ("restart", f"YOU {RESTART_STEP}"),
+    ("restart", f"YOU {RESTART_STEP} (on a migrated node, start its manager instead)"),
     ("restore", "upstream creates an empty cluster and copies the keys into it; the old data is NOT backed up"),
 )
 

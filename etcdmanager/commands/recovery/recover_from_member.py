@@ -13,7 +13,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
@@ -33,8 +33,9 @@ from etcdmanager.commands.cluster.membership_safety import (
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.latest_report import read_latest_report
 from etcdmanager.commands.common.leader_requests import new_request_id, request_backup_and_wait
+from etcdmanager.commands.common.node_config import load_config_for_target
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
-from etcdmanager.commands.common.upstream import require_native_leader
+from etcdmanager.commands.common.upstream import build_upstream_refusal
 from etcdmanager.commands.recovery.latest_point import find_latest_point
 from etcdmanager.commands.recovery.restore_checks import cancel_if_another_restore_is_ahead
 from etcdmanager.commands.recovery.restore_watch import RestoreProgressStyle, RestoreWatcher
@@ -45,7 +46,7 @@ from etcdmanager.control.restore_command import RestoreRequest
 from etcdmanager.control.store import QueuedCommand
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.model import MemberStatus
-from etcdmanager.status.read import ClusterReport
+from etcdmanager.status.read import ClusterReport, read_report
 
 #: The data directory states in which a member has the cluster's current data, rather than data that a restore replaced.
 #: Older managers report an empty state.
@@ -91,13 +92,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare the possible recovery sources, or recover from the named member."""
     etcd, name = parse_etcd_and_name(arguments, wanted="[ETCD] [NAME]", default="")
     target = resolve_target(arguments, etcd)
-    require_native_leader(
-        target, ignored="requests to back up one member", instead="restore a backup: etcd-manager restore-backup latest"
-    )
-    report, now = read_latest_report(target), datetime.now(UTC)
+    (report, refusal), now = _read_report_for_recovery(target), datetime.now(UTC)
     sources = list_recovery_sources(report, target.backups, now)
     gone = tuple(sorted(row.name for row in report.members if not row.answers))
-    blocker = _check_recovery_allowed(target, report)
+    blocker = refusal or _check_recovery_allowed(target, report)
     advice = _format_advice(target, sources, blocker, on_disk=_members_recoverable_from_disk(report), gone=gone)
     stored = next((copy for copy in sources if not copy.is_member), None)
     if stored is not None and report.is_stale(now) and not report.refuted:
@@ -144,6 +142,21 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return _back_up_and_restore(
         arguments, target, report, name, gone, rivals=[c for c in sources if not c.is_member or name not in usable]
     )
+
+
+def _read_report_for_recovery(target: Target) -> tuple[ClusterReport, RefusedError | None]:
+    """Return the last report of this project's managers, and a refusal if upstream seems to have replaced them.
+
+    That is only an inference. It never hides the members, and a manager that is configured on this node overrules it.
+    """
+    report = read_latest_report(target)
+    if (upstream := report.upstream) is None:
+        return report, None
+    report = replace(read_report(target.store, target.etcd), leader="", leader_lost=True)
+    if value_or_none(try_observe(lambda: load_config_for_target(target))) is not None:
+        return report, None
+    instead = "restore a backup: etcd-manager restore-backup latest"
+    return report, build_upstream_refusal(target, upstream, ignored="requests to back up one member", instead=instead)
 
 
 def list_recovery_sources(report: ClusterReport, backups: BackupStore, now: datetime) -> tuple[RecoverySource, ...]:
@@ -289,7 +302,7 @@ def _format_advice(
         # The report may be older than the newest backup, so differences in revision do not show how much data would be
         # lost.
         known = [(c.source, str(c.revision) if c.revision else None, c.says) for c in sources]
-        cause = str(blocker).removeprefix(f"{blocker.code}: ")
+        cause = str(blocker).removeprefix(f"{blocker.code}: ").removeprefix("refused, nothing was changed: ")
         return "\n".join(
             (
                 f"Copies of the data of {target.cluster} / {target.etcd}, as last reported:",

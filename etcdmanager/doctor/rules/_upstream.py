@@ -8,7 +8,7 @@ from agents.diagnostics.diagnosis import DiagnosedProblem, Severity, critical_pr
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.doctor.view import DoctorView
-from etcdmanager.status.upstream import find_overdue_backups, find_queued_restores
+from etcdmanager.status.upstream import IF_STILL_MIGRATED, find_overdue_backups, find_queued_restores
 
 
 def check_leader_is_upstream(view: DoctorView) -> Iterator[DiagnosedProblem]:
@@ -17,13 +17,15 @@ def check_leader_is_upstream(view: DoctorView) -> Iterator[DiagnosedProblem]:
         return
     backups, rolled_back_at = view.upstream.backups, view.upstream.rolled_back_at
     evidence = f"its last backup, {backups.newest.text}, is {format_age(backups.age(view.now))} old"
+    fix = "no action is needed; to test a restore of that backup, run: etcd-manager drill"
     if rolled_back_at is not None:
+        fix = f"after a rollback, no action is needed; {IF_STILL_MIGRATED}"
         evidence += f"; the migrated managers stopped at {format_timestamp(rolled_back_at.replace(microsecond=0))}"
     yield DiagnosedProblem(
         severity=Severity.INFO,
         says="upstream etcd-manager runs this cluster, so the members' health cannot be checked from the store",
         evidence=evidence,
-        fix="no action is needed; to test a restore of that backup, run: etcd-manager drill",
+        fix=fix,
     )
 
 

@@ -35,7 +35,7 @@ from etcdmanager.backups.take import BackupParameters, BackupTaker
 from etcdmanager.backups.wal import read_log_end
 from etcdmanager.config.spec import ClusterSpec, kops_cluster_from_url
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX
-from etcdmanager.control.backup_request import REASON_REQUEST
+from etcdmanager.control.backup_request import REASON_REQUEST, REASON_UPSTREAM
 from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.member.loop import MemberController
@@ -107,7 +107,7 @@ class MemberJobs:
             if address is None:
                 raise RefusedError("etcd not running", code="etcd-not-running")
             async with self._etcd.connection(address) as client:
-                if request.reason == REASON_REQUEST and not (await client.status()).has_leader:
+                if request.reason in {REASON_REQUEST, REASON_UPSTREAM} and not (await client.status()).has_leader:
                     return await self._record_upload_result(
                         self._back_up_without_quorum(client, request.storage, order, report)
                     )

@@ -25,6 +25,7 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.leadership.lock import encode_lock_record
 from etcdmanager.leadership.lock_record import LONG_TTL, LockRecord
 from etcdmanager.status.upstream import find_upstream_cluster
+from etcdmanager.timeline.timeline import Timeline
 from tests.fakes.leader import make_upstream_meta
 from tests.fakes.read_only_bucket import read_only_bucket
 from tests.support.leader_status import CLUSTER, THREE_MEMBERS, make_leader_status
@@ -89,10 +90,16 @@ def run(store: LocalStore, capsys: pytest.CaptureFixture[str]) -> Run:
     [
         pytest.param((4,), lambda _: None, True, id="never migrated"),
         pytest.param((90 * DAY,), lambda _: None, True, id="upstream is down"),
-        pytest.param((4,), lambda store: add_native_leader(store, 4.1), True, id="just rolled back"),
+        pytest.param((4,), lambda store: add_native_leader(store, 10), True, id="rolled back"),
+        pytest.param((49,), lambda store: add_native_leader(store, 50), False, id="upstream member's clock is ahead"),
+        pytest.param((49,), lambda store: add_native_backup(store, 50), False, id="the same, and status deleted"),
+        pytest.param((4,), lambda store: store.write("control/_status.json", b"{"), False, id="unreadable status"),
+        pytest.param((4,), lambda store: store.write("control/_lock.json", b"{"), False, id="unreadable lock"),
+        pytest.param((4,), lambda store: store.write("control/_leader.json", b"{}"), False, id="both deleted"),
+        pytest.param((19,), lambda store: add_native_backup(store, 4, reason="request"), False, id="our backup-now"),
         pytest.param((4,), lambda store: add_native_backup(store, 1, suffix="-added"), True, id="imported backup"),
         pytest.param(
-            (19,), lambda store: add_native_backup(store, 4, reason="request"), True, id="one member is migrated"
+            (19,), lambda store: add_native_backup(store, 4, reason="upstream"), True, id="one member is migrated"
         ),
         pytest.param((), lambda _: None, False, id="no backup yet"),
         pytest.param((4,), lambda store: add_native_leader(store, 0, has_reported=False), False, id="just migrated"),
@@ -146,6 +153,63 @@ def test_command_reports_the_truth_and_writes_nothing(
     assert (actual, upstream.list()) == (code, before), output
     assert expected in " ".join(output.split())
     assert [text for text in ("0/0", "no manager", "STALE", "PAUSED", "systemctl", "no alarms") if text in output] == []
+
+
+def test_dead_migrated_cluster_with_unreadable_status_gets_recovery_advice(store: LocalStore, run: Run) -> None:
+    add_upstream_backups(store, 60)
+    name = add_native_backup(store, 2 * DAY, reason="request")
+    add_native_leader(store, 2 * DAY)
+    store.write("control/_status.json", store.read("control/_status.json")[:100])
+
+    code, advice = run("recover-from-member")
+
+    assert (code, name in advice) == (ExitCode.OK, True)
+    for output in (advice, run("doctor")[1], run(f"restore-backup {name}")[1]):
+        assert "upstream etcd-manager runs" not in output
+
+
+def test_recovery_advice_shows_the_last_members_although_upstream_seems_to_lead(store: LocalStore, run: Run) -> None:
+    add_native_leader(store, 60)
+    add_upstream_backups(store, 4)
+
+    code, output = run("recover-from-member")
+
+    assert code == ExitCode.OK
+    assert [text for text in ("etcd-b", "upstream-leads", "its managers are down") if text not in output] == []
+    assert "its managers are down" in run("doctor")[1]
+
+
+def test_configured_manager_overrules_upstream_in_a_recovery(upstream: LocalStore, run: Run, tmp_path: Path) -> None:
+    config = tmp_path / "main.json"
+    flags = {"cluster-name": "etcd", "backup-store": upstream.url}
+    config.write_text(json.dumps({"kind": "EtcdManagerConfig", "flags": flags}))
+
+    output = run(f"recover-from-member etcd-b --config {config} {CONFIRM}")[1]
+
+    assert "recovery requires a manager to be the leader" in output
+
+
+def test_backup_name_is_accepted_as_a_time(store: LocalStore, run: Run) -> None:
+    names = add_upstream_backups(store, 34, 19, 4)
+
+    listed = run(f"list-backups --since {names[1]}")[1]
+
+    assert [name in listed for name in names] == [False, True, True]
+    assert Timeline(BackupStore(store)).resolve(names[1], now=ago(0)).backup == names[1]
+
+
+def test_unknown_kubernetes_version_is_explained(
+    store: LocalStore, run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_upstream_backups(store, 4)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+
+    code, output = run("view --download")
+
+    assert code == ExitCode.NOT_FOUND
+    assert f"{CLUSTER}/cluster-completed.spec" in output
+    assert "add --download" not in output
 
 
 def test_failed_drill_is_not_recorded(upstream: LocalStore, run: Run) -> None:
