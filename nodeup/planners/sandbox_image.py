@@ -27,8 +27,8 @@ def plan_sandbox_image(context: PlanContext) -> Iterator[AnyResource]:
     image = context.spec.containerd.text("sandboxImage")
     if not image or context.profile is Profile.KOPS:
         return
-    if any(path[0] == "configs" for path in read_registry_additions(context.spec.containerd)):
-        return  # Only containerd's own pull uses these TLS settings and credentials, so this pull could fail.
+    if any(path[0] == "configs" and "tls" in path[2:] for path in read_registry_additions(context.spec.containerd)):
+        return  # Only containerd's own pull uses these TLS settings, so this pull could fail.
     try:
         reference = parse_reference(image)
     except SpecError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -74,13 +75,16 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
     for store in stores:
         if isinstance(store.entries, AgentError):
             yield build_unknown("backups", "the backups", store.entries)
-        elif any(_COMMAND.fullmatch(entry.key) for entry in store.entries):
+        elif queued := [entry.modified for entry in store.entries if _COMMAND.fullmatch(entry.key)]:
             # Upstream reads commands only when a manager becomes the leader, so one can be forgotten for months.
             yield Finding(
                 severity=Severity.BLOCKER,
                 check="restore-queued",
-                message=f"a restore of etcd {store.etcd} is queued, and may run when the managers restart",
-                fix=f"let it finish, or delete it: etcd-manager-ctl --backup-store={store.url} list-commands",
+                message=(
+                    f"a restore of etcd {store.etcd} was queued {format_age(now - min(queued))} ago; it may run when "
+                    "the managers restart, and would discard all data that is newer than its backup"
+                ),
+                fix=f"unless you want that, run: etcd-manager cancel-restore --backup-store={shlex.quote(store.url)}",
             )
         elif not store.has("control/etcd-cluster-spec") and store.has("control/etcd-cluster-created"):
             yield Finding(

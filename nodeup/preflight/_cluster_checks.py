@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from agents.errors import AgentError, SpecError, VerificationError, none_on_error
@@ -28,7 +28,11 @@ _GUIDE = "docs/getting-started/migration.md"
 _NEWER_RELEASE = "use a newer release of these agents"
 #: The lists that kops copies unchanged into the completed spec, and the sections in which it only adds defaults.
 _COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")
-_COMPLETED_SECTIONS = ("containerd", "kubeAPIServer", "kubeControllerManager", "kubeProxy", "kubeScheduler", "kubelet")
+_COMPLETED_SECTIONS = (
+    *("containerd", "kubeAPIServer", "kubeControllerManager", "kubeProxy", "kubeScheduler", "kubelet"),
+    *("assets", "karpenter"),
+)
+_REWRITTEN_FIELD = re.compile(r"[iI]mage|Request$|Limit$")
 
 
 def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> Iterator[Finding]:
@@ -44,7 +48,7 @@ def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> It
         message = f"the cloud provider {cluster.cloud_name!r} is not supported"
         yield Finding(severity=Severity.BLOCKER, check="cloud-unsupported", message=message, fix=_NEWER_RELEASE)
     yield from _check_kubernetes_version(cluster.spec.text("kubernetesVersion"))
-    yield from _check_terraform(cluster.spec)
+    yield from _check_terraform((cluster.edited.section("spec"), cluster.spec))
     yield from _check_user_data(cluster)
     if not cluster.completed:
         yield Finding(
@@ -79,18 +83,39 @@ def _has_unapplied_settings(cluster: StoredCluster) -> bool:
     edited, completed = cluster.edited.section("spec"), cluster.spec
     if not edited:
         return False
-    return any((edited.raw(name) or []) != (completed.raw(name) or []) for name in _COPIED_LISTS) or any(
-        # kops omits some empty values, and rewrites image names.
-        value
-        and isinstance(value, str | int)
-        and "image" not in key.lower()
-        and completed.section(name).raw(key) != value
+    versions = {item.text("name"): item.text("version") for item in completed.sections("etcdClusters")}
+    etcd = ((item.text("version"), versions.get(item.text("name"))) for item in edited.sections("etcdClusters"))
+    lists = ((edited.raw(name) or [], completed.raw(name) or []) for name in _COPIED_LISTS)
+    scalars = (
+        (value, completed.section(name).raw(key))
         for name in _COMPLETED_SECTIONS
         for key, value in edited.section(name).fields.items()
+        # kops omits some empty values, and rewrites image names and quantities.
+        if value and isinstance(value, str | int) and not _REWRITTEN_FIELD.search(key)
     )
+    return any(new != old for new, old in (*lists, *scalars)) or any(new and new != old for new, old in etcd)
+
+
+def check_etcd_members(spec: Section, groups: Collection[str]) -> Iterator[Finding]:
+    """Yield a finding if an etcd member's instance group is not among the existing `groups`."""
+    members = (member for etcd in spec.sections("etcdClusters") for member in etcd.sections("etcdMembers"))
+    if missing := sorted({member.text("instanceGroup") for member in members}.difference(groups, {""})):
+        yield Finding(
+            severity=Severity.BLOCKER,
+            check="etcd-members",
+            message=f"etcd has members in {', '.join(missing)}, which does not exist, so a migration could lose quorum",
+            fix="create the instance group again, and check that all members are healthy",
+        )
 
 
 def _check_user_data(cluster: StoredCluster) -> Iterator[Finding]:
+    if cluster.spec.section("assets").text("fileRepository"):
+        yield Finding(
+            severity=Severity.WARNING,
+            check="file-repository",
+            message="new machines cannot boot between a change of nodeup in the file repository and the next update",
+            fix=f"migrate from a separate URL, and change the repository last ({_GUIDE}#a-file-repository)",
+        )
     if cluster.cloud is CloudProvider.GCE:
         yield Finding(
             severity=Severity.WARNING,
@@ -160,9 +185,9 @@ def _check_etcd(etcd: Section) -> Iterator[Finding]:
         )
 
 
-def _check_terraform(spec: Section) -> Iterator[Finding]:
+def _check_terraform(specs: Iterable[Section]) -> Iterator[Finding]:
     """Report Terraform if the spec configures it. kops leaves no other trace of --target in the state store."""
-    if spec.section("target").has("terraform"):
+    if any(spec.section("target").has("terraform") for spec in specs):
         yield Finding(
             severity=Severity.WARNING,
             check="terraform",

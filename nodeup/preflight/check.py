@@ -129,7 +129,7 @@ class Preflight:
         )
         results = tuple(pool.map(checker.check, roles, roles.values()))
         if any(result.group.role is Role.CONTROL_PLANE and not result.is_skipped for result in results):
-            return results, []
+            return results, list(_cluster_checks.check_etcd_members(cluster.spec, checker.existing or roles))
         missing = NotFoundError("the state store has no such group", hint="check `kops get instancegroups`")
         return results, [build_unknown("not-planned", "the control plane", missing)]
 

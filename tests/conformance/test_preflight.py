@@ -78,6 +78,7 @@ def list_expected_problems(sample: SampleCluster, tag: str) -> set[tuple[Severit
         (Severity.WARNING, "os-untested"): not is_tested and "18.04" not in text,
         (Severity.WARNING, "karpenter"): "manager: Karpenter" in text and tag >= "v1.34",
         (Severity.WARNING, "user-data-reruns"): "cloudProvider: gce" in text,
+        (Severity.WARNING, "file-repository"): "fileRepository:" in text,
         (Severity.WARNING, "terraform"): "    terraform:" in text,
         (Severity.WARNING, "etcd-manager-image"): "image: gcr.io/k8s-staging-etcdadm/" in text,
         (Severity.WARNING, "plan-warning"): not is_too_old

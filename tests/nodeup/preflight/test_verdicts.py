@@ -90,7 +90,8 @@ def test_cluster_of_kops_1_28_is_blocked(cluster: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["3.3.17", "3.8.0"])
 def test_unsupported_etcd_is_a_blocker(cluster: Path, version: str) -> None:
-    edit(cluster / "cluster-completed.spec", "spec", etcdClusters=[{"name": "main", "version": version}])
+    for name in ("config", "cluster-completed.spec"):
+        edit(cluster / name, "spec", etcdClusters=[{"name": "main", "version": version}])
 
     assert list_problems(check(cluster)) == ["blocker etcd-version"]
 
@@ -230,7 +231,7 @@ def test_loss_of_digests_is_reported_unless_there_is_a_file_repository(cluster: 
     assert [finding.check for finding in check(cluster).findings] == ["image-digests"]
 
     edit(cluster / "cluster-completed.spec", "spec", assets={"fileRepository": "https://mirror.example.com"})
-    assert check(cluster).findings == ()
+    assert [finding.check for finding in check(cluster).findings] == ["file-repository"]
 
 
 def test_forgotten_restore_command_is_a_blocker(cluster: Path) -> None:
@@ -340,3 +341,16 @@ def test_backup_without_data_and_running_etcd_without_a_spec_are_reported(cluste
 
     assert "no recent backup of etcd main (none)" in messages
     assert "events/control/etcd-cluster-spec is missing" in messages
+
+
+def test_unapplied_etcd_version_is_found_without_a_generation(cluster: Path) -> None:
+    edit(cluster / "config", "spec", etcdClusters=[{"name": "main", "version": "3.7.0"}])
+
+    assert list_problems(check(cluster)) == ["unknown not-applied"]
+
+
+def test_etcd_member_without_its_instance_group_is_a_blocker(tmp_path: Path) -> None:
+    cluster = write_cluster(tmp_path, control_planes=3)
+    next(cluster.glob("instancegroup/control-plane*")).unlink()
+
+    assert list_problems(check(cluster)) == ["blocker etcd-members"]
