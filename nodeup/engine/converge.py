@@ -30,6 +30,7 @@ from nodeup.engine.hook_edits import (
     await_hooks,
     keep_files,
     list_kept_paths,
+    record_boot_progress,
     request_hook_runs,
     write_files_before_hooks,
 )
@@ -157,6 +158,7 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
     are found from the graph alone.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
+    record_boot_progress(graph.steps, host, context)
     adopt_hooks(graph.steps, host, context)
     request_hook_runs(overwrites, context)
     graph = write_files_before_hooks(keep_files(graph, list_kept_paths(overwrites), context), context)

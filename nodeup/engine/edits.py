@@ -56,14 +56,14 @@ class Overwrite:
 
     path: str
     origin: EditOrigin
-    #: True if the file was edited and its plan is unchanged.
+    #: True if the file was edited, and neither its plan nor the hooks have changed since.
     is_plan_unchanged: bool = False
     #: The names of the finished hooks that run again because the file is overwritten.
     hooks: tuple[str, ...] = ()
     #: The hooks that may have edited the file and do not run again. If there are any, the run leaves the file alone.
     kept_for: tuple[str, ...] = ()
-    #: True if systemd starts one of those hooks at boot, before nodeup could rewrite the file.
-    is_kept_after_boot: bool = False
+    #: The name of a hook that is due but waits for the next boot, if this is its unit file.
+    waiting_hook: str = ""
 
     @property
     def is_deferred(self) -> bool:
@@ -97,11 +97,13 @@ class _Write:
     planned: FileState
     #: The state at the end of the run if hooks left the file in another state, and otherwise None.
     after_hooks: FileState | None = None
+    #: The digest of the run's hooks, so that a changed or removed hook counts as a change of the files that it edited.
+    hooks: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Record:
-    #: The most recent writes to each path, oldest first.
+    #: The most recent writes to each path, oldest first. Empty for a file of unknown origin that was kept.
     files: Mapping[str, tuple[_Write, ...]] = field(default_factory=dict)
 
 
@@ -127,12 +129,14 @@ def find_overwrites(steps: Sequence[Step], host: Host, context: RunContext) -> t
     record = _read_record(host) if differing else _Record()
     has_unrecorded = any(path not in record.files and actual.signature for path, _, actual in differing)
     managed = read_manifest(host).things if has_unrecorded else {}
+    signatures = {path: managed[path].signatures for path in managed.keys() - record.files.keys()}
+    hooks = _compute_hooks_digest(steps)
     return tuple(
         _classify(
-            path, planned, actual, record.files.get(path, ()), managed[path].signatures if path in managed else ()
+            path, _Write(planned=planned, hooks=hooks), actual, record.files.get(path, ()), signatures.get(path, ())
         )
         for path, planned, actual in differing
-        if actual.signature or path in record.files
+        if actual.signature or record.files.get(path)
     )
 
 
@@ -141,17 +145,18 @@ def record_writes(
 ) -> None:
     """Add the files of a run to the record. After an incomplete run, a file that differs may not have been written.
 
-    The `kept` files were not written, so their records stay as they are.
+    The `kept` files were not written, so their records stay as they are. An incomplete run may lack the hooks, so it
+    does not record a plan that is already the latest.
     """
-    hooks_ran = complete and any(isinstance(step, Unit) and step.is_hook and step.running for step in steps)
+    hooks = _compute_hooks_digest(steps)
     earlier = _read_record(host).files
     files = {} if complete else dict(earlier)
     for path, planned, actual in _iter_states(steps, host, context):
         is_intact = planned.matches(actual)
-        if path in kept and path in earlier:
-            files[path] = earlier[path]
-        elif complete or is_intact:
-            write = _Write(planned=planned, after_hooks=actual if hooks_ran and not is_intact else None)
+        if path in kept:
+            files[path] = earlier.get(path, ())
+        elif complete or (is_intact and planned not in [last.planned for last in earlier.get(path, ())[-1:]]):
+            write = _Write(planned=planned, after_hooks=actual if hooks and not is_intact else None, hooks=hooks)
             files[path] = (*(other for other in earlier.get(path, ()) if other != write), write)[-_KEPT_STATES:]
     content = json.dumps(asdict(_Record(files=files)), sort_keys=True).encode() + b"\n"
     if read_bytes_if_exists(host, _RECORD_PATH) != content:
@@ -192,11 +197,14 @@ def describe_edits(overwrites: Iterable[Overwrite]) -> Iterator[str]:
 
 
 def _describe_kept_file(kept: Overwrite) -> str:
-    hooks = ", ".join(kept.kept_for)
-    note = f"{kept.path} is kept, because a hook that does not run again may have edited it ({hooks})"
-    if not kept.is_deferred:
-        return note
-    return f"{note}; the planned content needs {'a new machine' if kept.is_kept_after_boot else 'a reboot'}"
+    if kept.waiting_hook:
+        return f"{kept.waiting_hook} is not started, because it could repeat an edit to a kept file; it needs a reboot"
+    if kept.origin is EditOrigin.NODEUP:
+        return f"{kept.path} is kept until the hook that uses it can run; the planned content needs a reboot"
+    note = (
+        f"{kept.path} is kept, because a hook that does not run again may have edited it ({', '.join(kept.kept_for)})"
+    )
+    return f"{note}; the planned content needs a reboot" if kept.is_deferred else note
 
 
 def _describe_loss(overwrites: Collection[Overwrite]) -> str:
@@ -218,18 +226,25 @@ def _name_spec_field(path: str) -> str:
 
 
 def _classify(
-    path: str, planned: FileState, actual: FileState, writes: Sequence[_Write], managed_signatures: Collection[str]
+    path: str, wanted: _Write, actual: FileState, writes: Sequence[_Write], managed_signatures: Collection[str]
 ) -> Overwrite:
     if actual.signature and any(write.planned.signature == actual.signature for write in writes):
         return Overwrite(path=path, origin=EditOrigin.NODEUP)
     if edited := [write for write in writes if write.after_hooks == actual]:
-        is_plan_unchanged = any(write.planned == planned for write in edited)
+        is_plan_unchanged = any(replace(write, after_hooks=None) == wanted for write in edited)
         return Overwrite(path=path, origin=EditOrigin.HOOK, is_plan_unchanged=is_plan_unchanged)
     # Some systems lose /etc at every boot. Earlier releases kept only the manifest, which includes edits by hooks.
     if not actual.signature or (not writes and actual.signature in managed_signatures):
         return Overwrite(path=path, origin=EditOrigin.UNLIKELY)
     origin = EditOrigin.PROGRAM if writes or managed_signatures else EditOrigin.UNKNOWN
-    return Overwrite(path=path, origin=origin, is_plan_unchanged=bool(writes) and writes[-1].planned == planned)
+    is_plan_unchanged = bool(writes) and replace(writes[-1], after_hooks=None) == wanted
+    return Overwrite(path=path, origin=origin, is_plan_unchanged=is_plan_unchanged)
+
+
+def _compute_hooks_digest(steps: Iterable[Step]) -> str:
+    """Return a digest of the hooks that nodeup starts, or "" if there are none."""
+    hooks = {step.name: step.definition for step in steps if isinstance(step, Unit) and step.is_hook and step.running}
+    return hashlib.sha256(json.dumps(hooks, sort_keys=True).encode()).hexdigest() if hooks else ""
 
 
 def _iter_states(steps: Sequence[Step], host: Host, context: RunContext) -> Iterator[tuple[str, FileState, FileState]]:

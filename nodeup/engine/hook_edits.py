@@ -1,8 +1,16 @@
 """Preserve the edits that hooks make to nodeup's files.
 
 Upstream rewrites every file and then starts every hook that is not active, but normally runs only at boot. A hook may
-do anything, such as format a disk, so nodeup prefers to keep an edited file and run nothing. It never repeats an active
-hook. If it must rewrite the file, the finished hooks start from the planned files, so an edit is made only once:
+do anything, such as format a disk, and may append to a file without checking. The first matching rule applies to all
+the files that hooks may have edited, because a hook that runs can edit any of them:
+
+    situation                                                 files       hooks
+    no run has completed since boot                           rewritten   those that are not active run
+    the plans of the files and the hooks are unchanged        kept        none runs
+    every edit was made by hooks, and every hook has exited   rewritten   all run
+    anything else                                             kept        none runs; reported until the next boot
+
+A service that is crashing gets its planned files in any case. If files are rewritten, the order is:
 
     rewrite the files ──► start the hooks ──► wait for them ──► restart a service if its files now differ
 """
@@ -11,13 +19,14 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from itertools import product
 
 from agents.errors import AgentError, none_on_error
 from agents.host.protocol import FileKind, Host
+from agents.host.reading import read_bytes_if_exists
 from nodeup.engine.edits import EditOrigin, Overwrite
 from nodeup.engine.graph import Step, StepDependency, StepGraph
 from nodeup.resources.content import LiteralContent
@@ -25,7 +34,7 @@ from nodeup.resources.file import MAX_DIFF_BYTES, File
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.readiness import CONTAINERD_CONFIG
 from nodeup.resources.systemctl import START_DEADLINE
-from nodeup.resources.unit import Unit, has_job, is_starting
+from nodeup.resources.unit import RAN_MARKER_DIRECTORY, Unit, has_job, is_starting
 
 #: The services that start after the hooks, unless a hook depends on them.
 NODE_SERVICES = frozenset({"containerd.service", "kubelet.service"})
@@ -33,6 +42,9 @@ NODE_SERVICES = frozenset({"containerd.service", "kubelet.service"})
 _USUAL_TARGETS = frozenset({CONTAINERD_CONFIG, "/etc/sysconfig/kubelet"})
 #: Time for a hook to repeat its edit if the hook does not order itself before the service. Such a hook may never end.
 _UNORDERED_HOOK_TIMEOUT = timedelta(minutes=1)
+#: Holds `_BOOTING` from the first run of a boot until a run completes, and `_BOOTED` from then on.
+_BOOT_MARKER = f"{RAN_MARKER_DIRECTORY}/boot"
+_BOOTING, _BOOTED = b"booting\n", b"booted\n"
 _ABSOLUTE_PATH = re.compile(r"/[\w./+@-]+")
 
 
@@ -42,15 +54,29 @@ class _ObservedHook:
     properties: Mapping[str, str]
     #: The unit file, followed by the scripts that it starts.
     text: str
+    #: The path of the unit file.
+    path: str
     #: False if the run is about to start the hook for the first time.
     is_installed: bool
-    #: True if the hook has been started in this boot, has not failed, and has no changed input that restarts it.
-    is_settled: bool
+    #: True if the hook has been started in this boot, has not failed, and has no input that changed since then.
+    is_current: bool
     is_adopted: bool
 
     @property
-    def is_active(self) -> bool:
-        return self.properties.get("ActiveState") == "active"
+    def has_exited(self) -> bool:
+        return self.properties.get("ActiveState") in {"inactive", "failed"} and not has_job(self.properties)
+
+    @property
+    def is_restarted_at_boot(self) -> bool:
+        # A hook that is still starting may have made its edit already. systemd itself repeats one that has crashed.
+        return self.is_installed and (self.has_exited or is_starting(self.properties) or has_job(self.properties))
+
+    def depends_on(self, path: str) -> bool:
+        """Return True if new content in the file is a reason to run the hook again."""
+        if path == self.path:
+            return not self.is_adopted
+        is_input = path in self.unit.list_input_paths(self.unit.definition or "", self.path)
+        return is_input or (self.is_installed and self.has_exited and not self.is_adopted and self.names(path))
 
     def names(self, path: str) -> bool:
         directory, name = posixpath.split(path)
@@ -69,36 +95,36 @@ def list_hooks(steps: Iterable[Step]) -> tuple[Unit, ...]:
 def assign_hooks(
     overwrites: Sequence[Overwrite], steps: Sequence[Step], host: Host, context: RunContext
 ) -> tuple[Overwrite, ...]:
-    """Return the overwrites, each with the hooks for which the file is kept, or else with those that must run again."""
+    """Apply this module's rules: return the overwrites, each with the hooks that it is kept for or that run again.
+
+    A hook that is due but must wait for the next boot is returned as a kept unit file.
+    """
     if not overwrites or not (units := list_hooks(steps)):
         return tuple(overwrites)
-    hooks = [_observe_hook(unit, overwrites, host, context) for unit in units]
-    own_files = {unit.path(context) for unit in units}
-    is_live = _show(host, "containerd.service", context).get("ActiveState") == "active"
-    targets = _USUAL_TARGETS if is_live else frozenset[str]()
-    harmful = set(_iter_inputs_of_crashed_services(steps, host, context))
+    hooks = [_observe_hook(unit, host, context) for unit in units]
+    if _is_booting(units, host, context):
+        return tuple(_rewrite_at_boot(one, hooks) for one in overwrites)
+    services = [step for step in steps if isinstance(step, Unit) and step.full_name in NODE_SERVICES]
+    inputs = {one: one.list_input_paths(one.definition or "", one.path(context)) for one in services}
+    read = {path for paths in inputs.values() for path in paths}
+    edits = [
+        one
+        for one in overwrites
+        if (one.origin is EditOrigin.HOOK or host.stat(one.path) is not None) and _may_be_hook_edit(one, hooks, read)
+    ]
+    harmful = {path for one in services if _is_crashing(_show(host, one.full_name, context)) for path in inputs[one]}
+    return _decide_after_boot(overwrites, edits, hooks, harmful)
 
-    def assign(one: Overwrite) -> Overwrite:
-        if one.path in own_files:
-            return one
-        may_be_edited = one.origin is not EditOrigin.NODEUP and host.stat(one.path) is not None
-        editors = _find_editors_to_spare(one, hooks, is_usual_target=one.path in targets)
-        if editors and may_be_edited and one.path not in harmful:
-            return replace(
-                one,
-                kept_for=tuple(hook.unit.full_name for hook in editors),
-                is_kept_after_boot=any(
-                    hook.is_active and hook.unit.get_setting_values("WantedBy", "RequiredBy") for hook in editors
-                ),
-            )
-        return replace(one, hooks=tuple(hook.unit.full_name for hook in hooks if _must_run_again(hook, one)))
 
-    assigned = [assign(one) for one in overwrites]
-    if not any(one.hooks for one in assigned):
-        return tuple(assigned)
-    # A hook that runs again may edit any file, so only the files of active hooks can still be kept.
-    hooks = [hook if hook.is_active else replace(hook, is_settled=False) for hook in hooks]
-    return tuple(assign(one) for one in overwrites)
+def record_boot_progress(steps: Iterable[Step], host: Host, context: RunContext, *, complete: bool = False) -> None:
+    """Record whether a run has completed since boot. Call this before a run writes any file, and when it is complete.
+
+    The first call keeps a later attempt from mistaking the traces of this one for those of upstream's nodeup.
+    """
+    if hooks := list_hooks(steps):
+        state = _BOOTING if not complete and _is_booting(hooks, host, context) else _BOOTED
+        if read_bytes_if_exists(host, _BOOT_MARKER) != state:
+            host.write(_BOOT_MARKER, state, mode=0o600)
 
 
 def list_kept_paths(overwrites: Iterable[Overwrite]) -> set[str]:
@@ -157,11 +183,12 @@ def write_files_before_hooks(graph: StepGraph, context: RunContext) -> StepGraph
 
 
 def keep_files(graph: StepGraph, paths: Collection[str], context: RunContext) -> StepGraph:
-    """Return the graph without the writes to these paths, so that their edits stay."""
+    """Return the graph without the writes to these paths. A hook whose unit file is kept is not started either."""
+    held = {hook.id for hook in list_hooks(graph.steps) if hook.path(context) in paths}
     steps = tuple(
         replace(step, definition=None) if isinstance(step, Unit) and step.path(context) in paths else step
         for step in graph.steps
-        if not (isinstance(step, File) and step.path in paths)
+        if step.id not in held and not (isinstance(step, File) and step.path in paths)
     )
     ids = {step.id for step in steps}
     return StepGraph(
@@ -206,74 +233,97 @@ def await_hooks(
     return replace(service, ignored_inputs=tuple(one.path for one in undone if one.is_plan_unchanged))
 
 
-def _iter_inputs_of_crashed_services(steps: Iterable[Step], host: Host, context: RunContext) -> Iterator[str]:
-    """Yield the files that are never kept, because no process depends on their edits and an edit may be the fault."""
-    for step in steps:
-        if isinstance(step, Unit) and step.full_name in NODE_SERVICES:
-            shown = _show(host, step.full_name, context)
-            if shown.get("ActiveState") == "failed" or shown.get("SubState") == "auto-restart":
-                yield from step.list_input_paths(step.definition or "", step.path(context))
+def _is_booting(hooks: Iterable[Unit], host: Host, context: RunContext) -> bool:
+    """Return True if no run has completed since boot. Runs of upstream and of earlier releases leave no marker."""
+    if (state := read_bytes_if_exists(host, _BOOT_MARKER)) is not None:
+        return state == _BOOTING
+    return not any(hook.was_started_by_a_run(host, context) for hook in hooks)
+
+
+def _is_crashing(properties: Mapping[str, str]) -> bool:
+    return properties.get("ActiveState") == "failed" or properties.get("SubState") == "auto-restart"
 
 
 def _show(host: Host, name: str, context: RunContext) -> Mapping[str, str]:
     return none_on_error(AgentError, lambda: context.show_unit(host, name)) or {}
 
 
-def _find_editors_to_spare(
-    edit: Overwrite, hooks: Sequence[_ObservedHook], *, is_usual_target: bool
-) -> list[_ObservedHook]:
-    """Return the hooks that may have made the edit and should not run again. The file is kept if there are any."""
-    settled = [hook for hook in hooks if hook.is_settled]
-    is_suspected = edit.origin is EditOrigin.HOOK or is_usual_target
-    # An active hook without a process has RemainAfterExit=. Upstream runs it once per boot.
-    active = [
-        hook
-        for hook in settled
-        if hook.is_active and (hook.names(edit.path) or (is_suspected and not _has_process(hook.properties)))
-    ]
-    if active:
-        return active
-    if edit.origin is EditOrigin.UNKNOWN and not any(hook.names(edit.path) for hook in hooks if not hook.is_settled):
-        return [hook for hook in settled if not hook.is_active and (is_usual_target or hook.names(edit.path))]
-    # A hook that is about to start needs the planned file.
-    is_current = edit.origin is EditOrigin.HOOK and edit.is_plan_unchanged and len(settled) == len(hooks)
-    return settled if is_current else []
+def _rewrite_at_boot(overwrite: Overwrite, hooks: Sequence[_ObservedHook]) -> Overwrite:
+    is_edit = overwrite.origin is not EditOrigin.NODEUP and all(overwrite.path != hook.path for hook in hooks)
+    return replace(
+        overwrite,
+        hooks=_list_names(
+            hook for hook in hooks if hook.is_restarted_at_boot and (is_edit or hook.names(overwrite.path))
+        ),
+    )
 
 
-def _must_run_again(hook: _ObservedHook, overwrite: Overwrite) -> bool:
-    # A hook that is still starting may have made its edit already. systemd itself repeats one that waits to restart.
-    if hook.is_active or not hook.is_installed or hook.properties.get("SubState") == "auto-restart":
+def _may_be_hook_edit(overwrite: Overwrite, hooks: Sequence[_ObservedHook], service_inputs: Collection[str]) -> bool:
+    installed = [hook for hook in hooks if hook.is_installed]
+    if overwrite.origin is EditOrigin.NODEUP or not installed or any(overwrite.path == hook.path for hook in hooks):
         return False
-    match overwrite.origin:
-        case EditOrigin.NODEUP:
-            return hook.names(overwrite.path) and not hook.is_adopted
-        case EditOrigin.UNKNOWN:
-            # Another version of kops is the usual cause.
-            return hook.names(overwrite.path)
-        case _:
-            return True
+    return (
+        overwrite.origin is EditOrigin.HOOK
+        or overwrite.path in _USUAL_TARGETS
+        or any(hook.names(overwrite.path) for hook in installed)
+        # A slow hook makes its edit after the run has ended.
+        or (overwrite.origin is EditOrigin.PROGRAM and overwrite.path in service_inputs)
+    )
+
+
+def _decide_after_boot(
+    overwrites: Sequence[Overwrite],
+    edits: Sequence[Overwrite],
+    hooks: Sequence[_ObservedHook],
+    harmful: Collection[str],
+) -> tuple[Overwrite, ...]:
+    """Apply the last three rules. Hooks may have made the `edits`, and a crashing service reads the `harmful` paths."""
+    editors = [hook for hook in hooks if hook.is_installed]
+    readers = {
+        one.path: [hook for hook in hooks if hook.depends_on(one.path)] for one in overwrites if one not in edits
+    }
+    due = [hook for hook in hooks if not hook.is_current or any(hook in found for found in readers.values())]
+    has_changed = bool(due) or any(not one.is_plan_unchanged or one.path in harmful for one in edits)
+    is_repeatable = all(one.origin is EditOrigin.HOOK for one in edits) and all(hook.has_exited for hook in editors)
+    is_repeated = has_changed and is_repeatable
+    kept = [] if is_repeated else [one for one in edits if one.path not in harmful]
+    if not kept:
+        again = {one.path: editors for one in edits if is_repeated} | readers
+        return tuple(
+            replace(one, hooks=_list_names(hook for hook in again.get(one.path, ()) if hook.path != one.path))
+            for one in overwrites
+        )
+    # The inputs of a waiting hook are kept too, so that every later run finds the hook due again.
+    kept += (one for one in overwrites if readers.get(one.path))
+    decided = {one.path: one for one in overwrites}
+    decided |= {one.path: replace(one, kept_for=_list_names(editors)) for one in kept}
+    for hook in due:
+        decided[hook.path] = Overwrite(
+            path=hook.path, origin=EditOrigin.NODEUP, kept_for=_list_names(editors), waiting_hook=hook.unit.full_name
+        )
+    return tuple(decided.values())
+
+
+def _list_names(hooks: Iterable[_ObservedHook]) -> tuple[str, ...]:
+    return tuple(hook.unit.full_name for hook in hooks)
 
 
 def _has_process(properties: Mapping[str, str]) -> bool:
     return properties.get("SubState") == "running"
 
 
-def _observe_hook(hook: Unit, overwrites: Iterable[Overwrite], host: Host, context: RunContext) -> _ObservedHook:
+def _observe_hook(hook: Unit, host: Host, context: RunContext) -> _ObservedHook:
     commands = " ".join(hook.get_setting_values("ExecStartPre", "ExecStart", "ExecStartPost"))
     scripts = (_read_script(host, path) for path in set(_ABSOLUTE_PATH.findall(commands)))
     actual = none_on_error(AgentError, lambda: hook.read(host, context))
-    is_adopted = actual is not None and bool(actual.is_adopted)
-    inputs = set(hook.list_input_paths(hook.definition or "", hook.path(context)))
-    if is_adopted:
-        inputs.remove(hook.path(context))
-    is_unchanged = inputs.isdisjoint(one.path for one in overwrites)
     return _ObservedHook(
         unit=hook,
         properties=_show(host, hook.full_name, context),
         text="\n".join((hook.definition or "", *scripts)),
+        path=hook.path(context),
         is_installed=none_on_error(AgentError, lambda: host.stat(hook.path(context))) is not None,
-        is_settled=actual is not None and bool(actual.running) and not actual.stale and is_unchanged,
-        is_adopted=is_adopted,
+        is_current=actual is not None and bool(actual.running) and not actual.stale,
+        is_adopted=actual is not None and bool(actual.is_adopted),
     )
 
 

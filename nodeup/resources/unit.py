@@ -220,6 +220,16 @@ class Unit:
         host.write(self._ran_marker_path, b"", mode=0o600)
         self._write_input_digests(digests | {self.path(context): digests["definition"]}, {}, host)
 
+    def was_started_by_a_run(self, host: Host, context: RunContext) -> bool:
+        """Return True if this nodeup or upstream's has started the hook since boot, and not only systemd."""
+        if host.stat(self._ran_marker_path) is not None or self._was_started_by_upstream(host, context):
+            return True
+        # Unlike the times of files, this evidence does not depend on the clock.
+        is_started_at_boot = bool(self.get_setting_values("WantedBy", "RequiredBy"))
+        if is_started_at_boot or not self._is_unrecorded_hook(host, context):
+            return False
+        return is_running(self._read_properties(host, context) or {})
+
     def _is_unrecorded_hook(self, host: Host, context: RunContext) -> bool:
         if not (self.is_hook and self.running and self.definition) or context.is_pending(self.rerun_journal_key):
             return False

@@ -17,7 +17,7 @@ from nodeup.engine.converge import ConvergeResult, StepStatus, converge
 from nodeup.engine.edits import Overwrite, describe_edits, list_planned_states, record_writes
 from nodeup.engine.graph import StepGraph
 from nodeup.engine.history import KEPT_RUNS, RecordedRun, generate_run_id, prune_history, read_last_run_id, read_runs
-from nodeup.engine.hook_edits import keep_files, list_hooks, write_files_before_hooks
+from nodeup.engine.hook_edits import keep_files, list_hooks, record_boot_progress, write_files_before_hooks
 from nodeup.engine.ownership import read_manifest, update_after_complete_run, write_manifest
 from nodeup.engine.recorder import ChangeRecorder
 from nodeup.resources.kinds import AnyResource
@@ -206,6 +206,7 @@ def finalize_run_records(  # noqa: PLR0913 - the last argument is optional
         recorder.record_end(complete=complete)
         manifest = read_manifest(host)
         if complete:
+            record_boot_progress(graph.steps, host, context, complete=True)
             manifest = update_after_complete_run(manifest, graph.steps, planned, host, context)
         elif manifest.settled == recorder.run.id:
             # This run may continue with another attempt. Do not mark it as merged into the ownership manifest, so that

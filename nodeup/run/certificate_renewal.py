@@ -90,7 +90,7 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
                 ids -= {kubelet.id}
                 after_success.append(partial(record_reloaded_certificates, kubelet, host, session.context))
             # A renewal runs no hooks, so it must not undo a hook's edit to the unit that it restarts.
-            edited = {one.path for one in find_node_overwrites(session) if one.is_edit}
+            edited = {one.path for one in find_node_overwrites(session) if one.is_edit or one.kept_for}
             chosen = keep_files(build_renewal_graph(session.graph, ids, validities), edited, session.context)
             for name in sorted(locally_signed):
                 _invalidate_stored_certificate(host, name, keep_key=renewal.keep_keys)

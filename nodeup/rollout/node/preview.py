@@ -61,12 +61,9 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     current = load_running_spec(session.host, open_config_source(session.host, options))
     change = _observe_change(session, current, options, task)
     upgrades_agents = needs_agents_upgrade(session.host, task)
-    deferred = [edit for edit in find_node_overwrites(session) if edit.is_deferred]
-    change = replace(change, deferred_files=tuple(edit.path for edit in deferred))
-    replace_reasons = (
-        *find_replace_reasons(change),
-        *describe_edits(edit for edit in deferred if edit.is_kept_after_boot),
-    )
+    deferred = tuple(edit.path for edit in find_node_overwrites(session) if edit.is_deferred)
+    change = replace(change, deferred_files=deferred)
+    replace_reasons = find_replace_reasons(change)
     downloads = download and not replace_reasons
     if downloads:
         download_assets(session)

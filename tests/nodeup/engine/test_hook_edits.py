@@ -93,16 +93,25 @@ def test_second_run_keeps_edit_and_runs_nothing(path: str) -> None:
     assert site.loaded == [site.host.read(path)]
 
 
-@pytest.mark.parametrize("is_ordered", [True, False])
-def test_kubelet_restarts_with_new_setting_and_edit(is_ordered: bool) -> None:
-    site = Site(is_ordered=is_ordered)
+def test_kubelet_restarts_with_new_setting_and_edit() -> None:
+    site = Site()
+    site.apply(2)
+
+    site.apply(4)
+
+    assert site.loaded[-1] == b"ARGS=--v=4" + EDIT
+
+
+def test_changed_file_waits_for_reboot_if_its_hook_finished_after_the_run() -> None:
+    site = Site(is_ordered=False)
     site.apply(2)
     while site.hook.looks:
         site.host.run(("systemctl", "show", "--property=", "tune.service"), timeout=None)
 
     site.apply(4)
 
-    assert site.loaded[-1] == b"ARGS=--v=4" + EDIT
+    assert (site.hook.started, site.loaded[-1]) == (1, b"ARGS=--v=2" + EDIT)
+    assert site.machine.plan(*site.resources(4))[0].endswith("the planned content needs a reboot")
 
 
 def test_hook_does_not_run_again_if_no_edit_is_overwritten() -> None:
@@ -127,16 +136,10 @@ def test_changed_file_waits_for_reboot_if_its_hook_remains_active(command: str) 
     assert site.machine.plan(*site.resources(4))[0].endswith("(tune.service); the planned content needs a reboot")
 
     site.hook.active, site.hook.started = "inactive", 0
-    site.host.remove(f"{RAN_MARKER_DIRECTORY}/tune.service")
+    for name in site.host.list(RAN_MARKER_DIRECTORY):
+        site.host.remove(f"{RAN_MARKER_DIRECTORY}/{name}")
     site.apply(4)
     assert site.loaded[-1] == b"ARGS=--v=4" + EDIT
-
-
-def test_changed_file_needs_new_machine_if_systemd_starts_its_hook_before_nodeup() -> None:
-    site = Site(settings="RemainAfterExit=yes\nExecStart=/opt/tune\n[Install]\nWantedBy=multi-user.target\n")
-    site.apply(2)
-
-    assert site.machine.plan(*site.resources(4))[-2].endswith("the planned content needs a new machine")
 
 
 def test_edit_is_not_kept_if_the_service_crashes() -> None:
@@ -214,7 +217,7 @@ def test_retry_does_not_run_hook_again(path: str) -> None:
     assert (site.hook.started, len(site.loaded), site.host.read(path).count(EDIT)) == (1, 1, 1)
 
 
-def test_edit_is_repeated_on_node_that_an_earlier_release_configured() -> None:
+def test_edit_is_kept_on_node_that_an_earlier_release_configured() -> None:
     site = Site()
     site.apply()
     site.host.remove(f"{STATE}/nodeup/written.json")

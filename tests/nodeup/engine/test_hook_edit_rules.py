@@ -1,0 +1,185 @@
+"""Tests of the rules for edited files with several hooks, across migrations and reboots."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+
+import pytest
+
+from agents.host.protocol import CommandResult
+from nodeup.engine.converge import detect_drift
+from nodeup.engine.report import build_plan_report
+from nodeup.planners.hooks import plan_hooks
+from nodeup.resources.kinds import AnyResource
+from nodeup.resources.unit import Unit
+from nodeup.run.stability_check import check_stability
+from tests.fakes.plan_context import plan_context
+from tests.fakes.run_context import run_context
+from tests.support.simulated_machine import STATE, UNITS, Machine, PowerCutError, make_file_resource
+
+FLAGS, TOML, KUBECONFIG = "/etc/sysconfig/kubelet", "/etc/containerd/config.toml", "/var/lib/kubelet/kubeconfig"
+BASE, TABLE = b"version = 2\n", b"[plugins.x]\n"
+SERVICES = tuple(
+    Unit(name=f"{name}.service", definition="[Service]\nRestart=always\n", running=True, restart_on=(path,))
+    for name, path in (("containerd", TOML), ("kubelet", FLAGS))
+)
+Hook = Mapping[str, object]
+FORMAT: Hook = {"name": "format", "manifest": "Type=oneshot\nExecStart=/sbin/mkfs.ext4 -F /dev/nvme1n1"}
+CONTAINER: Hook = {"name": "container", "execContainer": {"image": "busybox", "command": ["true"]}}
+ACTIVE: Hook = {
+    "name": "active",
+    "manifest": "Type=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target",
+}
+
+
+def append_hook(command: str = "/opt/append") -> Hook:
+    return {"name": "append", "before": ["containerd.service"], "manifest": f"Type=oneshot\nExecStart={command}"}
+
+
+class Node:
+    """A machine on which one hook appends a table to containerd's configuration whenever it is started."""
+
+    def __init__(self, *hooks: Hook, editor: str = "append.service") -> None:
+        self.machine, self.hooks, self.flags, self.editor = Machine(), hooks, "--v=2", editor
+        self.host, self.unit = self.machine.host, self.machine.systemd.unit
+        self.started: list[str] = []
+        for name in ("format", "container", "append", "active"):
+            unit = self.unit(f"{name}.service")
+            unit.kind, unit.becomes = "oneshot", "active" if name == "active" else "inactive"
+        self.host.answer(("systemctl",), effect=self._systemctl)
+
+    def _systemctl(self, argv: tuple[str, ...]) -> CommandResult:
+        if argv[1] == "restart":
+            self.started.append(argv[-1].removesuffix(".service"))
+            if argv[-1] == self.editor:
+                self.edit()
+        return self.machine.systemd.answer(argv)
+
+    def edit(self) -> None:
+        self.host.write(TOML, self.host.read(TOML) + TABLE, mode=0o640)
+
+    def resources(self) -> tuple[AnyResource, ...]:
+        hooks = plan_hooks(plan_context(distribution="debian12", config={"Hooks": [list(self.hooks), None]}))
+        return (make_file_resource(TOML, BASE.decode()), make_file_resource(FLAGS, self.flags), *SERVICES, *hooks)
+
+    def apply(self) -> set[str]:
+        """Apply the plan, and return the hooks that were started."""
+        self.started.clear()
+        result, graph = self.machine.apply(*self.resources()), self.machine.graph(self.resources())
+        assert check_stability(result, graph, self.host, run_context(self.host)).is_complete
+        return set(self.started) - {"containerd", "kubelet"}
+
+    def is_verified(self) -> bool:
+        graph = self.machine.graph(self.resources())
+        outcomes = detect_drift(graph, self.host, run_context(self.host))
+        return build_plan_report(graph.steps, outcomes, unit_directory=UNITS).is_empty
+
+    def reboot(self) -> None:
+        """Boot again. Of the hooks, only those with WantedBy= have been started."""
+        self._remove(lambda path: path.startswith("/run/"))
+        for name in ("format.service", "append.service"):
+            self.unit(name).started = 0
+
+    def install_with_upstream(self) -> None:
+        """Leave the machine as an older kops does, with other flags and without nodeup's records."""
+        self.flags = "--older"
+        self.apply()
+        self.flags = "--v=2"
+        self._remove(lambda path: path.startswith(("/run/", STATE)))
+        self.host.write(KUBECONFIG, b"")
+        self.host.touch(KUBECONFIG, run_context(self.host).now() + timedelta(seconds=1))
+
+    def _remove(self, is_chosen: Callable[[str], bool]) -> None:
+        for path in filter(is_chosen, list(self.host.files())):
+            self.host.remove(path)
+
+
+@pytest.mark.parametrize("hook", [FORMAT, CONTAINER, ACTIVE])
+def test_file_of_unknown_origin_runs_no_hook_and_is_reported_until_a_reboot_writes_it(hook: Hook) -> None:
+    node = Node(hook)
+    node.install_with_upstream()
+
+    for flags in ("--v=2", "--v=2", "--v=4", "--v=4"):
+        node.flags = flags
+        assert (node.apply(), node.host.read(FLAGS), node.is_verified()) == (set(), b"--older", False)
+        assert any(line.endswith("needs a reboot") for line in node.machine.plan(*node.resources()))
+
+    node.reboot()
+    node.apply()
+    assert (node.host.read(FLAGS), node.is_verified()) == (b"--v=4", True)
+
+
+@pytest.mark.parametrize("state", ["activating", "inactive"])
+def test_boot_leaves_one_edit_of_a_hook_that_systemd_has_started_first(state: str) -> None:
+    node = Node(CONTAINER, editor="container.service")
+    node.apply()
+    node.reboot()
+    node.unit("container.service").active = state
+    if state == "inactive":
+        node.edit()
+
+    assert (node.apply(), node.host.read(TOML)) == ({"container"}, BASE + TABLE)
+
+
+def test_boot_leaves_one_edit_although_another_hook_is_active() -> None:
+    node = Node(ACTIVE, append_hook())
+    node.apply()
+    node.reboot()
+
+    assert (node.apply(), node.host.read(TOML)) == ({"append"}, BASE + TABLE)
+    assert (node.apply(), node.is_verified()) == (set(), True)
+
+
+@pytest.mark.parametrize("changes", range(12))
+def test_interrupted_boot_is_not_mistaken_for_a_complete_one(changes: int) -> None:
+    node = Node(ACTIVE, append_hook())
+    node.apply()
+    node.reboot()
+    node.flags, node.machine.mortal.lives = "--v=4", changes
+    with suppress(PowerCutError):
+        node.machine.apply(*node.resources())
+    node.machine.mortal.lives = None
+
+    node.apply()
+
+    assert (node.host.read(TOML), node.host.read(FLAGS), node.is_verified()) == (BASE + TABLE, b"--v=4", True)
+
+
+@pytest.mark.parametrize(("changed", "expected"), [((append_hook("/opt/other"),), BASE + TABLE), ((), BASE)])
+@pytest.mark.parametrize("other", [ACTIVE, FORMAT])
+def test_changed_or_removed_hook_takes_effect_now_or_is_reported_until_a_reboot(
+    other: Hook, changed: tuple[Hook, ...], expected: bytes
+) -> None:
+    node = Node(other, append_hook())
+    node.apply()
+    node.hooks = (other, *changed)
+
+    if other is ACTIVE:
+        for _ in range(2):
+            assert (node.apply(), node.host.read(TOML), node.is_verified()) == (set(), BASE + TABLE, False)
+        node.reboot()
+
+    assert ("append" in node.apply()) == bool(changed)
+    assert (node.host.read(TOML), node.is_verified()) == (expected, True)
+
+
+def test_new_hook_waits_for_a_reboot_if_an_edit_cannot_be_repeated() -> None:
+    node = Node(ACTIVE, append_hook())
+    node.apply()
+    node.hooks += (FORMAT,)
+
+    for _ in range(2):
+        assert (node.apply(), node.is_verified()) == (set(), False)
+
+    node.reboot()
+    assert (node.apply(), node.is_verified()) == ({"append", "format"}, True)
+
+
+def test_edit_after_the_run_is_no_reason_to_run_a_hook() -> None:
+    node = Node(FORMAT)
+    node.apply()
+    node.edit()
+
+    assert (node.apply(), node.host.read(TOML)) == (set(), BASE + TABLE)
