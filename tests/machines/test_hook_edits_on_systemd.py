@@ -70,8 +70,12 @@ def test_services_keep_the_edits_of_hooks(executable: Path) -> None:
         pids = _check_edits(machine)
         assert f"{FLAGS} is kept" in worker.nodeup("verify")
 
-        machine.run(f"echo '# nvidia' >>{TOML}; systemctl restart kops-configuration", timeout=200)
+        machine.run("systemctl restart kops-configuration", timeout=200)
         assert _check_edits(machine) == pids
+
+        # containerd restarts to load the edit. The kubelet does not.
+        machine.run(f"echo '# nvidia' >>{TOML}; systemctl restart kops-configuration", timeout=200)
+        assert _check_edits(machine)[0] == pids[0]
         assert f"{TOML} is kept" in machine.run("journalctl -u kops-configuration").stdout
 
         machine.run(f"{NODEUP} rollback --yes", timeout=200)
