@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 
 from agents.clouds.http import request_metadata
 from agents.errors import TransientError
@@ -17,6 +19,17 @@ ENDPOINT_VARIABLE = "AWS_EC2_METADATA_SERVICE_ENDPOINT"
 ENDPOINT = "http://169.254.169.254"
 #: Token lifetime. Six hours is the maximum that the service allows.
 TOKEN_SECONDS = 21600
+#: The files that identify an EC2 instance, and how they start. The first is for Nitro and the second for Xen.
+_EC2_MARKERS = {"/sys/class/dmi/id/sys_vendor": b"Amazon EC2", "/sys/hypervisor/uuid": b"ec2"}
+
+
+def is_ec2_instance() -> bool:
+    """Return whether this machine is an EC2 instance, without a request to the metadata service."""
+    for path, prefix in _EC2_MARKERS.items():
+        with suppress(OSError):
+            if Path(path).read_bytes().startswith(prefix):
+                return True
+    return False
 
 
 class AwsMetadata:

@@ -8,6 +8,7 @@ Source: aws-sdk-go-v2, config/env_config.go, config/shared_config.go and config/
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Mapping
@@ -15,7 +16,9 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from agents.errors import AgentError, SpecError, none_on_error
+from agents.errors import AccessError, SpecError, TransientError
+
+log = logging.getLogger(__name__)
 
 #: The error code for an invalid variable or profile. Stores use the same code for their other settings.
 INVALID_SETTING = "store-invalid-setting"
@@ -26,6 +29,7 @@ READ_SECONDS = 15
 ATTEMPTS = 2
 
 _REGION = re.compile(r"[a-z]{2,4}(-[a-z]+)+-\d+")
+_OVERLOAD_STATUSES = frozenset({429, 500, 502, 503, 504})
 _KEY_PAIR = ("aws_access_key_id", "aws_secret_access_key")
 #: The settings with which a profile provides credentials without a person who logs in.
 _UNATTENDED_SETTINGS = frozenset({"aws_access_key_id", "credential_process", "role_arn"})
@@ -84,14 +88,23 @@ class AwsConfig:
         )
 
     def find_ca_bundle(self) -> str:
-        """Return the path of the CA bundle for AWS, or "" to use the system's. Raise SpecError if it is unreadable."""
-        path = self.get_variable("AWS_CA_BUNDLE") or self.profile.get("ca_bundle", "")
-        path = os.path.expanduser(path)  # noqa: PTH111 - Path("") would be the current directory
-        if path and not (os.access(path, os.R_OK) and Path(path).is_file()):
-            raise SpecError(
-                f"cannot read {path}, which AWS_CA_BUNDLE or the AWS profile's ca_bundle names", code=INVALID_SETTING
-            )
-        return path
+        """Return the path of a file with the valid CAs of the bundle for AWS, or "" to use the system's.
+
+        Raises:
+            SpecError: If the bundle is unreadable or has no valid certificate.
+        """
+        if not (path := self.get_variable("AWS_CA_BUNDLE") or self.profile.get("ca_bundle", "")):
+            return ""
+        from agents.net.tls import copy_valid_certificates
+
+        bundle = f"{path}, which AWS_CA_BUNDLE or the AWS profile's ca_bundle names"
+        try:
+            content = Path(path).expanduser().read_bytes()
+        except (OSError, RuntimeError) as error:
+            raise SpecError(f"cannot read {bundle}", code=INVALID_SETTING) from error
+        if not (copy := copy_valid_certificates(content)):
+            raise SpecError(f"found no valid PEM certificate in {bundle}", code=INVALID_SETTING)
+        return copy
 
 
 def load_aws_config(environment: Mapping[str, str]) -> AwsConfig:
@@ -110,25 +123,52 @@ def load_aws_config(environment: Mapping[str, str]) -> AwsConfig:
     if os.environ.get("HOME") or config.get_variable(*_IDENTITY_VARIABLES) or _has_credentials(config):
         return config
     fallback = _read_config(environment, home)
-    return fallback if _has_credentials(fallback) and not _has_instance_role(config) else config
+    if not (_has_credentials(fallback) and _lacks_instance_role(config)):
+        return config
+    _log_fallback(home)
+    return fallback
 
 
 def _has_credentials(config: AwsConfig) -> bool:
     return not _UNATTENDED_SETTINGS.isdisjoint(config.profile)
 
 
-def _has_instance_role(config: AwsConfig) -> bool:
-    is_disabled = config.get_variable("AWS_EC2_METADATA_DISABLED").lower() == "true"
-    return not is_disabled and bool(_fetch_role_name(config.get_variable("AWS_EC2_METADATA_SERVICE_ENDPOINT")))
+def _lacks_instance_role(config: AwsConfig) -> bool:
+    """Return whether the machine definitely has no role. If that is unknown, the caller waits for the role."""
+    if config.get_variable("AWS_EC2_METADATA_DISABLED").lower() == "true":
+        return True
+    try:
+        return not _fetch_role_name(config.get_variable("AWS_EC2_METADATA_SERVICE_ENDPOINT"))
+    except TransientError:
+        return False
 
 
 @cache
 def _fetch_role_name(endpoint: str) -> str | None:
-    """Request the name of the instance's role once, so that all clients of a process select the same identity."""
-    from agents.clouds.aws import ENDPOINT_VARIABLE, AwsMetadata
+    """Return the name of the instance's role, or None if there is none. Only such a definite result is cached.
+
+    Raises:
+        TransientError: If the metadata service is overloaded, or fails on an EC2 instance.
+    """
+    from agents.clouds.aws import ENDPOINT_VARIABLE, AwsMetadata, is_ec2_instance
+    from agents.net.http import HTTPError
 
     url = endpoint if "://" in endpoint or not endpoint else f"http://{endpoint}"
-    return none_on_error(AgentError, lambda: AwsMetadata({ENDPOINT_VARIABLE: url}).get("iam/security-credentials/"))
+    try:
+        return AwsMetadata({ENDPOINT_VARIABLE: url}).get("iam/security-credentials/")
+    except AccessError:  # EC2 returns HTTP 403 if the metadata service is turned off.
+        return None
+    except TransientError as error:
+        status = error.__cause__.code if isinstance(error.__cause__, HTTPError) else 0
+        if status in _OVERLOAD_STATUSES or is_ec2_instance():
+            raise
+        return None
+
+
+@cache
+def _log_fallback(home: str) -> None:
+    """Log the fallback once per process."""
+    log.warning("this machine has no instance role; using the AWS credentials in %s/.aws", home)
 
 
 def _read_config(environment: Mapping[str, str], home: str) -> AwsConfig:

@@ -6,15 +6,17 @@ CAs of kops 1.18 and older lack.
 
 from __future__ import annotations
 
+import atexit
 import re
 import ssl
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import cache
 from pathlib import Path
 
 from agents.host.memory_file import create_memory_file
 from agents.secret import Secret
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 _MACOS_CA_BUNDLE = Path("/etc/ssl/cert.pem")
 
 
@@ -31,8 +33,8 @@ def create_client_context(authorities: bytes | Path | None = None) -> ssl.SSLCon
         _load_system_authorities(context)
     elif isinstance(authorities, Path):
         context.load_verify_locations(authorities)
-    else:
-        _load_authorities(context, authorities)
+    elif not _load_valid_blocks(context, authorities):
+        raise ssl.SSLError(ssl.SSL_ERROR_SSL, "no valid PEM certificate found")
     return context
 
 
@@ -55,6 +57,19 @@ def load_client_certificate(context: ssl.SSLContext, certificate: bytes, key: Se
         context.load_cert_chain(certificate_path, key_path, password=b"")
 
 
+@cache
+def copy_valid_certificates(bundle: bytes) -> str:
+    """Return the path of a file with the valid certificates of a PEM bundle, or "" if it has none.
+
+    Libraries reject a whole bundle because of one corrupt block. The file lasts until the process exits.
+    """
+    if not (blocks := _load_valid_blocks(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), bundle)):
+        return ""
+    files = ExitStack()
+    atexit.register(files.close)
+    return files.enter_context(create_memory_file("".join(f"{block}\n" for block in blocks).encode()))
+
+
 def _load_system_authorities(context: ssl.SSLContext) -> None:
     context.load_default_certs()
     # The Python that python.org offers for macOS has no CAs until the user runs a separate installer.
@@ -63,10 +78,11 @@ def _load_system_authorities(context: ssl.SSLContext) -> None:
         context.load_verify_locations(_MACOS_CA_BUNDLE)
 
 
-def _load_authorities(context: ssl.SSLContext, bundle: bytes) -> None:
-    """Load the valid certificates of a bundle. As in Go, comments and corrupt certificates are skipped."""
+def _load_valid_blocks(context: ssl.SSLContext, bundle: bytes) -> list[str]:
+    """Load and return the valid certificates of a bundle. As in Go, comments and corrupt certificates are skipped."""
+    loaded = []
     for block in _CERTIFICATE.findall(bundle.decode("ascii", "ignore")):
         with suppress(ssl.SSLError):
             context.load_verify_locations(cadata=block)
-    if not context.cert_store_stats()["x509"]:
-        raise ssl.SSLError(ssl.SSL_ERROR_SSL, "no valid PEM certificate found")
+            loaded.append(block)
+    return loaded

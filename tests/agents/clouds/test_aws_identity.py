@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from agents.clouds.aws_config import load_aws_config
+from agents.clouds.aws_config import _fetch_role_name, load_aws_config
 from agents.clouds.aws_instances import fetch_instance_groups
 from agents.clouds.aws_session import ConfiguredSession
 from agents.clouds.aws_ssm import get_parameter
@@ -36,6 +36,7 @@ PROCESS_FILE = {"keys.json": '{"Version": 1, "AccessKeyId": "PROCESS%", "SecretA
 ENVIRONMENT_KEYS = {"AWS_ACCESS_KEY_ID": "ENV", "AWS_SECRET_ACCESS_KEY": "s"}
 WEB_IDENTITY = {"AWS_WEB_IDENTITY_TOKEN_FILE": "~/token", "AWS_ROLE_ARN": f"{ROLE}/ci"}
 CONTAINER = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": "URL/container", "AWS_CONTAINER_AUTHORIZATION_TOKEN": "token"}
+BEGIN = "-----BEGIN CERTIFICATE-----\n"
 PROD = {"AWS_PROFILE": "prod"}
 
 
@@ -325,15 +326,43 @@ def test_aws_session_token_is_not_sent_to_another_service(set_up: SetUp, server:
     assert "x-amz-security-token" not in server.requests[0].headers
 
 
-def test_all_clients_trust_the_ca_bundle_of_the_profile(set_up: SetUp, aws: AwsLogin, tmp_path: Path) -> None:
+@pytest.mark.parametrize("junk", ["", f"{BEGIN}AAAA\n-----END CERTIFICATE-----\n", f"{BEGIN}cut off\n", "\ufeff# é\n"])
+def test_all_clients_trust_the_ca_bundle_of_the_profile(
+    set_up: SetUp, aws: AwsLogin, tmp_path: Path, junk: str
+) -> None:
     files = TWO_PROFILES | {CONFIG: f"[default]\n{ADMIN}ca_bundle = HOME/ca.pem\n"}
     with http_server(aws.answer, tls=create_tls_context(tmp_path)) as private:
+        (tmp_path / "ca.pem").write_bytes(junk.encode() + (tmp_path / "ca.pem").read_bytes())
         environment = set_up(files, {"AWS_ENDPOINT_URL": private.url})
         open_store("s3://state", environment=environment).read("a")
         get_parameter("eu-west-1", "name", environment)
         fetch_instance_groups("eu-west-1", "demo.example.com", environment)
 
     assert aws.used == ["ADMIN_BY_DEFAULT"] * 3
+
+
+def test_ca_bundle_without_a_valid_certificate_is_named(set_up: SetUp) -> None:
+    environment = set_up(TWO_PROFILES | {"ca.pem": BEGIN}, {"AWS_CA_BUNDLE": "~/ca.pem"})
+
+    with pytest.raises(SpecError, match=r"no valid PEM certificate in .*/ca\.pem"):
+        open_store("s3://state", environment=environment).read("a")
+
+
+def test_expired_session_keys_fail_and_the_next_command_reads_the_rewritten_file(set_up: SetUp, aws: AwsLogin) -> None:
+    expired = FakeResponse(status=400, body=b"<Error><Code>ExpiredToken</Code></Error>")
+    with http_server(
+        lambda request: expired if "=OLD/" in request.headers["authorization"] else aws.answer(request)
+    ) as s3:
+
+        def read_after_login(key: str) -> None:
+            files = {CREDENTIALS: f"[default]\n{keys(key)}aws_session_token = t\n"}
+            open_store("s3://state", environment=set_up(files, {"AWS_ENDPOINT_URL": s3.url})).read("a")
+
+        with pytest.raises(AccessError, match="ExpiredToken"):
+            read_after_login("OLD")
+        read_after_login("NEW")
+
+    assert aws.used == ["NEW"]
 
 
 def test_region_lookup_and_signed_requests_trust_the_ca_bundle(set_up: SetUp, aws: AwsLogin, tmp_path: Path) -> None:
@@ -372,6 +401,14 @@ def test_node_uses_its_role_without_botocore_despite_stray_files(
     assert aws.used == ["INSTANCE"]
 
 
+def become_service(monkeypatch: pytest.MonkeyPatch, home: str, *, is_ec2: bool) -> None:
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr("pwd.getpwuid", lambda uid: pwd.struct_passwd(("root", "x", uid, 0, "", home, "/bin/sh")))
+    Path(home, "vendor").write_text("Amazon EC2\n" if is_ec2 else "QEMU\n")
+    monkeypatch.setattr("agents.clouds.aws._EC2_MARKERS", {f"{home}/vendor": b"Amazon EC2"})
+    _fetch_role_name.cache_clear()
+
+
 @pytest.mark.parametrize(("metadata", "expected"), [("role", "INSTANCE"), ("no role", "DEFAULT"), ("down", "DEFAULT")])
 def test_service_uses_the_files_of_root_only_without_an_instance_role(
     set_up: SetUp, aws: AwsLogin, monkeypatch: pytest.MonkeyPatch, metadata: str, expected: str
@@ -381,13 +418,35 @@ def test_service_uses_the_files_of_root_only_without_an_instance_role(
     ) as bare:
         endpoint = {"role": "URL", "no role": bare.url, "down": "CLOSED"}[metadata]
         home = set_up(TWO_PROFILES, {"AWS_EC2_METADATA_SERVICE_ENDPOINT": endpoint})["HOME"]
-        monkeypatch.delenv("HOME")
-        monkeypatch.setattr("pwd.getpwuid", lambda uid: pwd.struct_passwd(("root", "x", uid, 0, "", home, "/bin/sh")))
+        become_service(monkeypatch, home, is_ec2=metadata != "down")
 
         open_store("s3://state", environment=os.environ).read("a")
         fetch_instance_groups("eu-west-1", "demo.example.com", os.environ)
 
     assert aws.used == [expected] * 2
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_failed_metadata_request_is_not_cached_and_only_a_missing_role_selects_the_files_of_root(
+    set_up: SetUp, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, status: int
+) -> None:
+    responses = [FakeResponse(status=status), FakeResponse(status=200, body=b"token"), FakeResponse(status=404)]
+    with http_server(lambda _: responses.pop(0)) as metadata:
+        home = set_up(TWO_PROFILES, {"AWS_EC2_METADATA_SERVICE_ENDPOINT": metadata.url})["HOME"]
+        become_service(monkeypatch, home, is_ec2=False)
+
+        assert [load_aws_config(os.environ).home for _ in range(3)] == ["", home, home]
+
+    assert caplog.messages == [f"this machine has no instance role; using the AWS credentials in {home}/.aws"]
+
+
+def test_service_on_ec2_waits_for_an_unreachable_metadata_service(
+    set_up: SetUp, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = set_up(TWO_PROFILES, {"AWS_EC2_METADATA_SERVICE_ENDPOINT": "CLOSED"})["HOME"]
+    become_service(monkeypatch, home, is_ec2=True)
+
+    assert load_aws_config(os.environ).home == ""
 
 
 def test_sts_and_metadata_requests_skip_the_proxy_for_loopback(set_up: SetUp, aws: AwsLogin) -> None:
