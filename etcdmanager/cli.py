@@ -16,7 +16,9 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 
 from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
@@ -28,6 +30,7 @@ from agents.cli.core import (
     run_command,
     run_with_error_handling,
 )
+from agents.cli.suggested_commands import completing_commands
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 
@@ -197,6 +200,8 @@ SUBCOMMANDS: tuple[Subcommand, ...] = (
         function="run_unkeep",
     ),
 )
+#: Subcommands whose results contain stored keys and values, which are printed unchanged.
+_DATA_SUBCOMMANDS = frozenset({"browse", "diff", "dump", "extract", "get", "log"})
 #: Options that make the program exit before any subcommand runs.
 _EXITING_OPTIONS = frozenset({"-h", "--help", "--version"})
 #: The only options allowed before a subcommand. A command line that starts with any other option is treated as the
@@ -274,24 +279,27 @@ def build_parser(chosen: str) -> argparse.ArgumentParser:
             module = import_module(f"etcdmanager.commands.{subcommand.module}")
             module.configure(subparser)
             add_common_options(subparser)
-            subparser.set_defaults(run=_with_adapted_hints(getattr(module, subcommand.function)))
+            run = getattr(module, subcommand.function)
+            subparser.set_defaults(run=_with_adapted_hints(run, prints_stored_data=chosen in _DATA_SUBCOMMANDS))
     add_builtin_commands(subparsers, build_parser)
     return parser
 
 
 def _with_adapted_hints(
-    run: Callable[[argparse.Namespace], ExitCode | None],
+    run: Callable[[argparse.Namespace], ExitCode | None], *, prints_stored_data: bool
 ) -> Callable[[argparse.Namespace], ExitCode | None]:
-    """Wrap a subcommand so that its error hints fit this machine and name the selected etcd cluster."""
+    """Wrap a subcommand so that its hints fit this machine, and the commands in them select the same cluster."""
 
     def run_with_hints(arguments: argparse.Namespace) -> ExitCode | None:
-        try:
-            return run(arguments)
-        except AgentError as error:
-            from etcdmanager.commands.common.target import adapt_hint_for_node, selects_non_kops_cluster
-            from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
-            from etcdmanager.status.advice import hint_for_error, insert_cluster_name, strip_kops_hints
+        from etcdmanager.commands.common.target import adapt_hint_for_node, format_selection, selects_non_kops_cluster
+        from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
+        from etcdmanager.status.advice import hint_for_error, insert_cluster_name, insert_selection, strip_kops_hints
 
+        complete = partial(insert_selection, options=format_selection(arguments))
+        try:
+            with nullcontext() if prints_stored_data else completing_commands(complete):
+                return run(arguments)
+        except AgentError as error:
             positionals = (vars(arguments).get("etcd"), *(vars(arguments).get("words") or ()))
             etcd = next((str(argument) for argument in positionals if argument in ETCD_CLUSTER_NAMES), "main")
             error.hint = insert_cluster_name(
@@ -299,6 +307,8 @@ def _with_adapted_hints(
             )
             if (plain := strip_kops_hints(error.hint)) != error.hint and selects_non_kops_cluster(arguments, etcd):
                 error.hint = plain
+            error.hint = complete(error.hint)
+            error.args = tuple(complete(part) if isinstance(part, str) else part for part in error.args)
             raise
 
     return run_with_hints

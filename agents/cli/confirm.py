@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from agents.cli.core import get_common_options, print_result
+from agents.cli.suggested_commands import complete_commands
 from agents.errors import AgentError, RefusedError
 from agents.exit_codes import ExitCode
 
@@ -139,6 +140,6 @@ def show_plan_or_confirm(arguments: argparse.Namespace, cluster: str, plan: Comm
     if plan.refused is not None:
         raise plan.refused
     if mode is ConfirmationMode.ASK:
-        sys.stdout.write(f"{plan.text}\n")
+        sys.stdout.write(f"{complete_commands(plan.text)}\n")
         prompt_for_confirmation(cluster)
     return None

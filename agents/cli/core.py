@@ -31,6 +31,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from agents.cli.suggested_commands import complete_commands, complete_document
 from agents.errors import AccessError, AgentError, SpecError
 from agents.exit_codes import ExitCode, get_exit_code
 
@@ -392,6 +393,7 @@ def _convert_os_error(error: OSError) -> AgentError:
 
 def print_error(error: AgentError, *, as_json: bool) -> None:
     """Write an error to stderr, either as one or two lines of text or as a JSON document of kind Error."""
+    hint = complete_commands(error.hint)
     if as_json:
         from agents.codec.documents import dump_json
 
@@ -400,12 +402,12 @@ def print_error(error: AgentError, *, as_json: bool) -> None:
             "kind": "Error",
             "code": error.code,
             "message": str(error),
-            "hint": error.hint,
+            "hint": hint,
             "exitCode": int(get_exit_code(error)),
         }
         sys.stderr.write(dump_json(document))
         return
-    sys.stderr.write(f"error: {error}\n" + (f"hint: {error.hint}\n" if error.hint else ""))
+    sys.stderr.write(f"error: {error}\n" + (f"hint: {hint}\n" if hint else ""))
 
 
 def print_result(
@@ -421,8 +423,8 @@ def print_result(
         from agents.codec.documents import dump_json
         from agents.codec.encode import encode_value
 
-        text = dump_json(encode_value({"apiVersion": API_VERSION, "kind": kind, **content}))
-    elif text and options.color:
+        text = dump_json(complete_document(encode_value({"apiVersion": API_VERSION, "kind": kind, **content})))
+    elif (text := complete_commands(text)) and options.color:
         from agents.cli.colors import colorize
 
         text = colorize(text, shows_changes=shows_changes)

@@ -67,6 +67,18 @@ _COMMAND = re.compile(
     rf"\betcd-manager ({'|'.join((*POSITIONAL_CLUSTER_SUBCOMMANDS, *OPTION_CLUSTER_SUBCOMMANDS))})(?![\w-])(?! "
     rf"(?:--etcd )?(?:{'|'.join(_CLUSTER_NAMES)})\b)"
 )
+_WORD = r"(?:'[^'\n]*'|[^\s;,`()]*[^\s;,`().:])"
+#: An argument of a command, as opposed to the prose after it: a flag that prose follows in some hint, an option with
+#: its value, an etcd cluster, or a name or placeholder. Stopping too early is harmless, because order does not matter.
+_ARGUMENT = (
+    rf"--(?:fix|all|deleted|live|replace|supersede|clone)(?![\w-])|--[a-z][a-z-]*(?: (?!--){_WORD})?"
+    rf"|(?:{'|'.join(_CLUSTER_NAMES)}|latest)(?![\w/-])|(?=[\w.-]*[A-Z0-9/]|etcd-){_WORD}"
+)
+#: A command with its arguments, unless it has an option that selects a cluster.
+_COMMAND_WITHOUT_SELECTION = re.compile(
+    rf"\betcd-manager (?:{'|'.join((*POSITIONAL_CLUSTER_SUBCOMMANDS, *OPTION_CLUSTER_SUBCOMMANDS))})(?![\w-])"
+    rf"(?!(?:(?!etcd-manager )[^;`\n])* --(?:backup-store|state|name|config) )(?: (?:{_ARGUMENT}))*"
+)
 
 
 #: Hint for a full backup store. It is defined here because the store layer does not know that it holds backups.
@@ -108,3 +120,11 @@ def insert_cluster_name(text: str, etcd: str) -> str:
     return _COMMAND.sub(
         lambda command: f"{command[0]}{' --etcd' if command[1] in OPTION_CLUSTER_SUBCOMMANDS else ''} {etcd}", text
     )
+
+
+def insert_selection(text: str, options: str) -> str:
+    """Insert the options that select a cluster into the etcd-manager commands in the text that have none.
+
+    Without them, a command would act on the cluster of kubectl's context.
+    """
+    return _COMMAND_WITHOUT_SELECTION.sub(lambda command: f"{command[0]} {options}", text) if options else text

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.core import get_common_options, print_result
+from agents.cli.suggested_commands import complete_commands
 from agents.errors import AgentError, DeadlineError, RefusedError
 from agents.exit_codes import ExitCode
 from agents.values.durations import format_go_duration, parse_human_duration
@@ -174,7 +175,7 @@ def send_member_request(
     try:
         response = poll_for_response(lambda: requests.read_response(request.id), within=timeout)
     except KeyboardInterrupt:
-        print(f"{verb.value} {name} {_cancel_request(requests, request, target)}", file=sys.stderr)
+        print(complete_commands(f"{verb.value} {name} {_cancel_request(requests, request, target)}"), file=sys.stderr)
         raise
     if response is None:
         raise DeadlineError(

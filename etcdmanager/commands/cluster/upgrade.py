@@ -22,6 +22,7 @@ from datetime import UTC, datetime, timedelta
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.core import format_table, get_common_options, print_result
+from agents.cli.suggested_commands import complete_commands
 from agents.codec.encode import encode_attributes
 from agents.errors import DeadlineError, NotFoundError, RefusedError
 from agents.exit_codes import ExitCode
@@ -197,7 +198,7 @@ def _wait_for_upgrade(target: Target, desired: Version, timeout: timedelta) -> N
             (p.reason for p in report.problems if p.reason.startswith(("upgrade-", "downgrade-", "members-differ"))), ""
         )
         if told != (told := f"{versions}{'  ! ' + blocker if blocker else ''}"):
-            print(told, file=sys.stderr)
+            print(complete_commands(told), file=sys.stderr)
         return True if rows and all(row.serves and _runs_version(row, desired) for row in rows) else None
 
     if poll_for_response(poll, within=timeout) is None:

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
 from agents.cli.progress import StepReporter
+from agents.cli.suggested_commands import complete_commands
 from agents.errors import AgentError, DeadlineError, TransientError, none_on_error
 from agents.values.durations import format_go_duration
 from etcdmanager.commands.common.target import Target
@@ -86,7 +87,11 @@ class _BackupDelayReporter:
         )
         if blocker is not None and self._reported_code != (code := blocker.reason.partition(":")[0]):
             self._reported_code = code
-            sys.stderr.write(f"still waiting: {blocker.reason}" + (f"; {blocker.hint}" if blocker.hint else "") + "\n")
+            sys.stderr.write(
+                f"still waiting: {blocker.reason}"
+                + (f"; {complete_commands(blocker.hint)}" if blocker.hint else "")
+                + "\n"
+            )
 
     def _show_progress(self, running: RunningBackupStatus | None) -> None:
         self._steps.show(running.describe() if running is not None else "")

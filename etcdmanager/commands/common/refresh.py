@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 
 from agents.cli.core import API_VERSION, CommonOptions, print_error
+from agents.cli.suggested_commands import complete_commands, complete_document
 from agents.codec.encode import encode_value
 from agents.errors import SpecError, TransientError
 from agents.values.durations import parse_human_duration
@@ -67,6 +68,9 @@ def _print_refresh(
     options: CommonOptions, kind: str, document: Mapping[str, object], text: str, *, redraw: bool
 ) -> None:
     if options.json:
-        text = json.dumps(encode_value({"apiVersion": API_VERSION, "kind": kind, **document}), ensure_ascii=False)
+        encoded = encode_value({"apiVersion": API_VERSION, "kind": kind, **document})
+        text = json.dumps(complete_document(encoded), ensure_ascii=False)
+    else:
+        text = complete_commands(text)
     sys.stdout.write(f"{_HOME_AND_CLEAR if redraw and not options.json else ''}{text}\n")
     sys.stdout.flush()

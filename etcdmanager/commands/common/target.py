@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, none_on_error
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
+from agents.stores.url import open_store
 from etcdmanager.commands.common._kops_selection import (
     KopsCluster,
     default_store_url,
@@ -134,7 +135,13 @@ class Target:
     @property
     def options(self) -> str:
         """The command-line options that select this target, for use in commands that hints suggest."""
-        values = {"--backup-store": self.store.url, "--key-file": self.key_file, "--config": self.config_path}
+        is_name_implied = bool(self.wake_socket) or self.kops_cluster == kops_cluster_from_url(self.store.url)
+        values = {
+            "--backup-store": self.store.url,
+            "--name": "" if is_name_implied else self.kops_cluster,
+            "--key-file": self.key_file,
+            "--config": self.config_path,
+        }
         return " ".join(f"{option} {shlex.quote(value)}" for option, value in values.items() if value)
 
 
@@ -211,10 +218,11 @@ def resolve_target(
             raise _other_cluster_error(cluster_source, url, local_cluster)
         _require_unambiguous_state(get_option(arguments, "state"), url, kops_name, variables)
         cluster = cluster or local_cluster
-    elif _is_same_url(url, local_flags.get("backup-store", "")):
-        # --backup-store points to this node's own store, as in the commands that error hints suggest. Infer the cluster
-        # name from the node's configuration, so that the name is the same with and without that option.
-        cluster = cluster or infer_kops_cluster(url, local_flags.get("dns-suffix", ""))
+    else:
+        # Hints suggest --backup-store for this node's own store, so its name must be the same as without that option.
+        is_own = _is_same_url(url, local_flags.get("backup-store", ""))
+        owner = infer_kops_cluster(url, local_flags.get("dns-suffix", "") if is_own else "")
+        cluster = _select_store_owner(arguments, url, kops_name, owner, variables)
     if not url:
         raise _no_target_error(kops_name)
     store = open_backup_store(
@@ -242,6 +250,58 @@ def resolve_target(
         else "",
         config_path=config_path,
     )
+
+
+def _select_store_owner(
+    arguments: argparse.Namespace, url: str, etcd: str, owner: str, variables: Mapping[str, str]
+) -> str:
+    """Return the kops cluster that --backup-store belongs to. `owner` is the name that the store's location implies.
+
+    That name outranks KOPS_CLUSTER_NAME, which may be left from work on another cluster. It does not outrank --name or
+    the cluster's spec, because the path of a custom store may only look like a cluster's.
+
+    Raises:
+        RefusedError: If --name is given and the store is in another cluster's directory.
+    """
+    name = _read_option_or_variable(arguments, "name", "KOPS_CLUSTER_NAME", variables)[0].strip()
+    if not name or owner in {"", name}:
+        return name or owner
+    state = _read_option_or_variable(arguments, "state", "KOPS_STATE_STORE", variables)[0].strip()
+    base = _config_base_from_url(url)
+    parent = base.rpartition("/")[0]
+
+    def is_in_spec(state: str) -> bool:
+        configured = none_on_error(AgentError, lambda: find_backup_store_in_state(state, name, etcd, variables))
+        return _is_same_url(url, configured or "")
+
+    if state and is_in_spec(state):
+        return name
+    if not get_option(arguments, "name"):
+        return owner
+    is_in_state_store = bool(base) and (
+        (bool(state) and _is_same_url(state, parent))
+        or bool(none_on_error(AgentError, lambda: open_store(base, environment=variables).read("config")))
+    )
+    if is_in_state_store and not is_in_spec(parent):
+        raise RefusedError(
+            f"{url} is the backup store of cluster {owner}, but --name selects {name}; nothing was changed",
+            code="another-cluster",
+            hint=f"to act on {owner}, omit --name; to act on {name}, omit --backup-store",
+        )
+    return name
+
+
+def format_selection(arguments: argparse.Namespace) -> str:
+    """Return the options with which another command selects the same cluster, or "" for this node's default.
+
+    Defaults are spelled out, because the variables and kubectl's context may change before that command is run.
+    """
+    values = {name: get_option(arguments, name) for name in ("state", "name", "backup_store", "config", "key_file")}
+    if not values["backup_store"] and (
+        cluster := none_on_error(AgentError, lambda: _select_in_state_store(arguments, os.environ))
+    ):
+        values |= {"state": cluster.state, "name": cluster.name}
+    return " ".join(f"--{name.replace('_', '-')} {shlex.quote(value)}" for name, value in values.items() if value)
 
 
 def _config_base_from_url(url: str) -> str:

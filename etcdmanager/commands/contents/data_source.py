@@ -20,7 +20,7 @@ from agents.values.timestamps import format_second
 from etcdmanager.apiserver.locate import add_api_server_options
 from etcdmanager.backups.selection import LATEST_ALIASES
 from etcdmanager.backups.sources import source_may_exist
-from etcdmanager.commands.common.target import get_option, resolve_target
+from etcdmanager.commands.common.target import format_selection, get_option, resolve_target
 from etcdmanager.commands.contents._api_server import ApiServerFinder
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, is_file_source, open_backup_keyspace
 from etcdmanager.objects.resource_types import BUILT_IN_TYPES
@@ -181,9 +181,9 @@ def format_cluster_options(arguments: argparse.Namespace, *others: str) -> list[
 
     --etcd is omitted, because the CLI adds it to the hints of errors.
     """
-    names = ("state", "name", "backup_store", "config", "key_file", *others)
-    given = {name: get_option(arguments, name) for name in names}
-    return [f"--{name.replace('_', '-')} {shlex.quote(value)}" for name, value in given.items() if value]
+    given = {name: get_option(arguments, name) for name in others}
+    extra = (f"--{name.replace('_', '-')} {shlex.quote(value)}" for name, value in given.items() if value)
+    return list(filter(None, (format_selection(arguments), *extra)))
 
 
 def print_note(arguments: argparse.Namespace, text: str) -> None:

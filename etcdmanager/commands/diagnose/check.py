@@ -10,6 +10,7 @@ import argparse
 from datetime import UTC, datetime, timedelta
 
 from agents.cli.core import get_common_options, print_result
+from agents.cli.suggested_commands import complete_commands
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
@@ -47,7 +48,7 @@ def run(arguments: argparse.Namespace) -> int:
     except AgentError as error:
         if not arguments.nagios:
             raise
-        print(f"ETCD BACKUP UNKNOWN - {format_error_with_hint(error)}")
+        print(complete_commands(f"ETCD BACKUP UNKNOWN - {format_error_with_hint(error)}"))
         return CheckLevel.UNKNOWN
 
 

@@ -44,7 +44,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if not queued:
         require_cluster(target.store)
         raise NotFoundError(
-            f"no queued restore found for {target.etcd}", hint=f"etcd-manager status {target.etcd} {target.options}"
+            f"no queued restore found for {target.etcd} of {target.cluster}",
+            hint=f"etcd-manager status {target.etcd} {target.options}",
         )
     for entry in queued:
         if is_upstream and (entry.is_finished or entry.claim is not None):

@@ -29,6 +29,7 @@ from agents.cli.confirm import (
 )
 from agents.cli.core import CommonOptions, get_common_options, print_result
 from agents.cli.progress import StepReporter
+from agents.cli.suggested_commands import complete_commands
 from agents.codec.encode import encode_attributes
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import NotFoundError, RefusedError, SpecError, VerificationError
@@ -195,7 +196,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         return ExitCode.REFUSED if plan.judgement.refused else ExitCode.OK
     _check_and_confirm(plan.judgement, format_restore_plan(plan, arguments, decided=True), allowed, target)
     if allowed is ConfirmationMode.GIVEN and (warnings := [*format_data_warnings(plan), *format_store_warnings(plan)]):
-        print("\n".join(warnings), file=sys.stderr)
+        print(complete_commands("\n".join(warnings)), file=sys.stderr)
     return _queue_and_watch(plan, control, arguments, options)
 
 
@@ -207,7 +208,7 @@ def _check_and_confirm(checks: RestoreCheckResult, plan: str, allowed: Confirmat
     if allowed is not ConfirmationMode.ASK:
         require_restore_allowed(checks)
         return
-    print(plan)
+    print(complete_commands(plan))
     require_restore_allowed(checks)
     prompt_for_confirmation(target.cluster)
     require_no_concurrent_restore(checks, target)

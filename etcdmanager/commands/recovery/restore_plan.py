@@ -196,7 +196,7 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
                 f"  etcd-manager copy-backups {plan.target.etcd} --backup-store {target_url} --to {plan.own_store} "
                 f"--only {name}"
             ),
-            f"  etcd-manager restore-backup {plan.target.etcd} {name} --clone",
+            f"  etcd-manager restore-backup {plan.target.etcd} {name} --clone --backup-store {plan.own_store}",
         ]
     return lines
 

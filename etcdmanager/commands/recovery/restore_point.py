@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agents.cli.suggested_commands import complete_commands
 from agents.codec.encode import encode, encode_attributes
 from agents.errors import NotFoundError, SpecError
 from agents.values.durations import format_age
@@ -131,7 +132,7 @@ def resolves_to_latest_full_backup(target: Target, at: str | None) -> bool:
         return False
     latest = find_latest_point(target.backups)
     if latest.problem:
-        print(f"warning: {latest.problem}", file=sys.stderr)
+        print(complete_commands(f"warning: {latest.problem}"), file=sys.stderr)
     return latest.point is None
 
 

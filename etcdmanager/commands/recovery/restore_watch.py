@@ -16,6 +16,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 
+from agents.cli.suggested_commands import complete_commands
 from agents.errors import (
     AccessError,
     AgentError,
@@ -272,7 +273,7 @@ class RestoreWatcher:
 
     def _print_line(self, line: str) -> None:
         self._clear_progress_bar()
-        print(line, file=sys.stderr, flush=True)
+        print(complete_commands(line), file=sys.stderr, flush=True)
 
     def _clear_progress_bar(self) -> None:
         if self._style is RestoreProgressStyle.BAR:

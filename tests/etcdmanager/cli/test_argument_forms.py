@@ -91,7 +91,8 @@ def test_restore_without_backup_name_is_usage_error(
 
     assert code == ExitCode.USAGE
     assert (
-        "no backup specified\nhint: specify latest, a name from `etcd-manager list-backups`, "
+        "no backup specified\nhint: specify latest, a name from "
+        f"`etcd-manager list-backups --backup-store {store}`, "
         "or a point in time with --at"
     ) in err
 

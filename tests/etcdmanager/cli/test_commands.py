@@ -86,7 +86,7 @@ def test_error_hint_mentions_the_selected_etcd_cluster(run: Run, control: Contro
     control.write_created_marker(datetime.now(UTC))
     (tmp_path / STORE / "control/etcd-cluster-spec").unlink()
 
-    hint = "hint: to write a cluster spec, run: etcd-manager configure-cluster events\n"
+    hint = "hint: to write a cluster spec, run: etcd-manager configure-cluster events --backup-store "
     assert hint in run("upgrade", "events", "--to", "3.5.16")[2]
 
 
@@ -98,7 +98,7 @@ def test_error_suggests_prune_command_if_backup_store_is_full(
         LocalStore, "create", FaultyStore(MemoryStore(), Fault(method="create", error=full, times=9)).create
     )
 
-    assert "hint: etcd-manager prune events deletes backups" in run("backup-now", "events")[2]
+    assert "hint: etcd-manager prune events --backup-store " in run("backup-now", "events")[2]
 
 
 def test_unknown_subcommand_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:

@@ -417,7 +417,7 @@ def test_restore_warns_if_pre_restore_backup_may_lack_writes(
     with run_fake_leader(BackupStore(LocalStore(tmp_path / STORE))):
         code, out, _ = run("restore-backup", "latest", *YES)
     assert code == ExitCode.OK
-    assert out.endswith(f"That backup {doubt} (run `etcd-manager trash` there).\n")
+    assert f"That backup {doubt} (run `etcd-manager trash --backup-store " in out.splitlines()[-1]
 
 
 def test_recover_from_member_exits_busy_if_restore_is_queued(

@@ -114,7 +114,7 @@ def test_doctor_gives_no_kops_hints_without_kops(
 
     run_command_line(["doctor", "--config", write_manager_config(store, tmp_path), "--json"])
 
-    fixes = [item["fix"] for item in json.loads(capsys.readouterr().out)["items"]]
+    fixes = [item["fix"].replace(str(tmp_path), "") for item in json.loads(capsys.readouterr().out)["items"]]
     assert len(fixes) >= 3
     assert [fix for fix in fixes if KOPS_TERMS.search(fix)] == []
 
