@@ -146,7 +146,12 @@ def _find_az_login(environment: Mapping[str, str]) -> str:
     if environment.get("AZURE_TOKEN_CREDENTIALS", "").lower() in {"dev", "azureclicredential"}:
         return directory
     has_secret = any(environment.get(name) for name in _OPTION_BY_VARIABLE if not name.endswith("_ID"))
-    return "" if has_secret or _is_azure_vm() else directory
+    if has_secret or _is_azure_vm():
+        return ""
+    if environment.get("AZURE_CLIENT_CERTIFICATE_PATH"):
+        # kops would use the certificate, so az's login would be another identity.
+        raise make_setting_error("AZURE_CLIENT_CERTIFICATE_PATH", "is not supported", "a client secret, or az login")
+    return directory
 
 
 def _is_azure_vm() -> bool:

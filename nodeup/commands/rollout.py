@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
+import shlex
 
 from agents.cli.confirm import add_confirmation_options
 from agents.cli.core import add_common_options
-from agents.errors import AccessError, SpecError
+from agents.cli.suggested_commands import completing_commands
+from agents.errors import AccessError, AgentError, SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 
 _DETACH_HELP = "return at once instead of following the rollout"
+_SUGGESTED_COMMAND = re.compile(r"(?m)nodeup rollout( (status|pause|resume|abort)( --force| --watch)?|$)")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -55,18 +59,34 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.what is not None and arguments.plan:
         raise SpecError(f"--plan cannot be used with {arguments.what}", code="usage")
     match arguments.what:
-        case None:
-            from nodeup.commands.rollout_start import plan_and_start
-
-            return plan_and_start(arguments)
         case "coordinate":
             return _coordinate(arguments)
         case "execute":
             return _execute()
         case _:
-            from nodeup.commands.rollout_control import control_rollout
+            return _run_for_operator(arguments)
 
-            return control_rollout(arguments)
+
+def _run_for_operator(arguments: argparse.Namespace) -> ExitCode:
+    """Run a subcommand so that the commands that it suggests select the same cluster, not kubectl's current one."""
+    from nodeup.commands.rollout_control import control_rollout
+
+    given = {name: getattr(arguments, name) for name in ("kubeconfig", "context", "state", "name")}
+    options = "".join(f" --{name} {shlex.quote(value)}" for name, value in given.items() if value)
+
+    def complete(text: str) -> str:
+        return _SUGGESTED_COMMAND.sub(lambda command: command[0] + options, text)
+
+    try:
+        with completing_commands(complete):
+            if arguments.what is not None:
+                return control_rollout(arguments)
+            from nodeup.commands.rollout_start import plan_and_start
+
+            return plan_and_start(arguments)
+    except AgentError as error:
+        error.hint = complete(error.hint)
+        raise
 
 
 def _add_plan_options(parser: argparse.ArgumentParser) -> None:

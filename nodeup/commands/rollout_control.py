@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from agents.cli.core import get_common_options, print_result
 from agents.cli.kops_defaults import announce_context_cluster
+from agents.cli.suggested_commands import complete_commands
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError, RefusedError
 from agents.exit_codes import ExitCode
@@ -129,11 +130,8 @@ def _follow(arguments: argparse.Namespace, clock: Clock, stored: StoredRollout) 
     try:
         rollout, groups = Follower(open_cluster_api(arguments).clone, clock, stored, report).run()
     except KeyboardInterrupt:
-        sys.stderr.write(
-            "\nThe rollout continues without this command.\n"
-            "To follow it:  nodeup rollout status --watch\n"
-            "To pause it:   nodeup rollout pause\n"
-        )
+        commands = "To follow it:  nodeup rollout status --watch\nTo pause it:   nodeup rollout pause\n"
+        sys.stderr.write(f"\nThe rollout continues without this command.\n{complete_commands(commands)}")
         raise
     stream.write("\n")
     _print_status(arguments, clock, rollout, groups, is_coordinated=False)

@@ -91,7 +91,7 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
                 severity=Severity.WARNING,
                 check="backups",
                 message=f"{store.url}/control/etcd-cluster-spec is missing, so no manager acts as etcd's leader",
-                fix="run `kops update cluster --yes`, which writes the file",
+                fix="apply the spec (`kops update cluster --yes`, or Terraform), which writes the file",
             )
     stale = [
         f"{report.name} ({f'{format_age(now - report.newest_backup)} old' if report.newest_backup else 'none'})"

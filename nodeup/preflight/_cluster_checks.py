@@ -21,18 +21,17 @@ from nodeup.spec.section import Section
 KOPS_RANGE, ETCD_RANGE = ((1, 29), (1, 37)), ((3, 4), (3, 7))
 #: The Kubernetes versions with which whole clusters are tested.
 TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
-APPLY_FIRST = "run `kops update cluster --yes` as a step of its own, and replace the machines, before you migrate"
+APPLY_FIRST = "apply the spec (`kops update cluster --yes`, or Terraform) and replace the machines before you migrate"
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
 _GUIDE = "docs/getting-started/migration.md"
 _NEWER_RELEASE = "use a newer release of these agents"
-#: The lists that kops copies unchanged into the completed spec, and the sections in which it only adds defaults.
+#: The lists that kops copies unchanged into the completed spec.
 _COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")
-_COMPLETED_SECTIONS = (
-    *("containerd", "kubeAPIServer", "kubeControllerManager", "kubeProxy", "kubeScheduler", "kubelet"),
-    *("assets", "karpenter"),
+#: The fields that kops rewrites when it completes a spec, and the obsolete ones that it drops.
+_REWRITTEN_FIELD = re.compile(
+    r"[iI]mage|Request$|Limit$|^(kubernetesVersion|awsEBSCSIDriver|containerRuntime|masterInternalName)$"
 )
-_REWRITTEN_FIELD = re.compile(r"[iI]mage|Request$|Limit$")
 
 
 def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> Iterator[Finding]:
@@ -81,19 +80,26 @@ def is_reported_for_cluster(cluster: StoredCluster, error: AgentError) -> bool:
 def _has_unapplied_settings(cluster: StoredCluster) -> bool:
     """Compare the nodes' main settings, because a repeated `kops replace` clears the generation that marks an edit."""
     edited, completed = cluster.edited.section("spec"), cluster.spec
-    if not edited:
+    if not edited or cluster.edited.text("apiVersion") != cluster.completed.text("apiVersion"):
         return False
     versions = {item.text("name"): item.text("version") for item in completed.sections("etcdClusters")}
     etcd = ((item.text("version"), versions.get(item.text("name"))) for item in edited.sections("etcdClusters"))
     lists = ((edited.raw(name) or [], completed.raw(name) or []) for name in _COPIED_LISTS)
-    scalars = (
-        (value, completed.section(name).raw(key))
-        for name in _COMPLETED_SECTIONS
-        for key, value in edited.section(name).fields.items()
-        # kops omits some empty values, and rewrites image names and quantities.
-        if value and isinstance(value, str | int) and not _REWRITTEN_FIELD.search(key)
+    return (
+        any(new != old for new, old in lists)
+        or any(new and new != old for new, old in etcd)
+        or not _is_included(edited.fields, completed.fields)
     )
-    return any(new != old for new, old in (*lists, *scalars)) or any(new and new != old for new, old in etcd)
+
+
+def _is_included(edited: Mapping[str, object], completed: object) -> bool:
+    """Return True if the completed spec has every number, switch and text that the user set outside of lists."""
+    found = completed if isinstance(completed, Mapping) else {}
+    return all(
+        _is_included(value, found.get(key)) if isinstance(value, Mapping) else found.get(key) == value
+        for key, value in edited.items()
+        if isinstance(value, Mapping | str | int) and value != "" and not _REWRITTEN_FIELD.search(str(key))
+    )
 
 
 def check_etcd_members(spec: Section, groups: Collection[str]) -> Iterator[Finding]:
@@ -132,7 +138,7 @@ def _check_kops_version(text: str, configurations: Sequence[bytes]) -> Iterator[
     has_current_format = bool(configurations) and not any(b"\nContainerRuntime:" in item for item in configurations)
     if minor is None:
         severity, message = Severity.UNKNOWN, "kops-version.txt is missing or has no version"
-        fix = "run `kops update cluster --yes`, which writes the file"
+        fix = "apply the spec (`kops update cluster --yes`, or Terraform), which writes the file"
     elif minor < KOPS_RANGE[0] and has_current_format:
         severity = Severity.WARNING
         message = f"kops-version.txt has {text}, but the node configurations were written by kops 1.29 or later"

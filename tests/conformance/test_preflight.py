@@ -26,6 +26,7 @@ TAGS = ("v1.29.2", "v1.30.4", "v1.31.0", "v1.32.4", "v1.33.2", "v1.34.3", "v1.35
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 #: A taint effect, a scheduler API version and a feature gate in the samples that Kubernetes itself rejects.
 _INVALID_VALUES = (b"a=b:c", b"kubescheduler.config.k8s.io/v1beta2", b"ServiceAccountIssuerDiscovery: ")
+_UNKNOWN_FIELDS = {"gceServiceAccount", "serviceOIDCProvider"}
 
 
 def write_store(sample: SampleCluster, state: Path) -> str:
@@ -50,6 +51,8 @@ def write_store(sample: SampleCluster, state: Path) -> str:
         if key.endswith("/control/etcd-cluster-spec"):
             backup = key.replace("control/etcd-cluster-spec", "2026-01-01T00:00:00Z-000001")
             files |= {f"{backup}/_etcd_backup.meta": b"{}", f"{backup}/etcd.backup.gz": b"data"}
+    # kops does not save fields that it does not know.
+    cluster["spec"] = {key: cluster["spec"][key] for key in cluster["spec"].keys() - _UNKNOWN_FIELDS}
     files["config"] = yaml.safe_dump(cluster).encode()
     if cluster["spec"].get("encryptionConfig"):
         files["secrets/encryptionconfig"] = b'{"Data": "a2V5"}'

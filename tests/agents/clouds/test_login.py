@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from agents.clouds.login import RenewedCredential
-from agents.errors import AccessError
+from agents.errors import AccessError, SpecError
 from agents.stores.url import open_store
 from tests.fakes.aws_login import create_tls_context, redirecting_proxy
 from tests.support.http import FakeResponse, http_server
@@ -51,6 +51,14 @@ def open_azure_with_az(home: Path, endpoint: str) -> bytes:
     # The last variable makes the test independent of whether it runs on an Azure VM.
     environment = {"HOME": str(home), "AZURE_STORAGE_ENDPOINT": endpoint, "AZURE_TOKEN_CREDENTIALS": "dev"}
     return open_store("azureblob://account/container", environment=environment).read("a")
+
+
+def test_azure_certificate_is_refused_instead_of_using_the_login_of_az(tmp_path: Path) -> None:
+    (tmp_path / "azureProfile.json").write_text("{}")
+    environment = {"AZURE_CONFIG_DIR": str(tmp_path), "AZURE_CLIENT_CERTIFICATE_PATH": "/client.pem"}
+
+    with pytest.raises(SpecError, match="AZURE_CLIENT_CERTIFICATE_PATH"):
+        open_store("azureblob://account/container", environment=environment)
 
 
 def test_azure_store_uses_the_login_of_az(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

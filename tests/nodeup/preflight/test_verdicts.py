@@ -326,8 +326,9 @@ def test_supported_versions_and_costs_match_the_docs() -> None:
     assert all(f"| ${dollars:.2f} |" in stores for dollars in REQUEST_DOLLARS)
 
 
-def test_edit_is_found_after_kops_replace_has_cleared_the_generation(cluster: Path) -> None:
-    edit(cluster / "config", "spec", sysctlParameters=["vm.swappiness=1"])
+@pytest.mark.parametrize("change", [{"sysctlParameters": ["vm.swappiness=1"]}, {"kubeProxy": {"enabled": False}}])
+def test_edit_is_found_after_kops_replace_has_cleared_the_generation(cluster: Path, change: dict[str, object]) -> None:
+    edit(cluster / "config", "spec", **change)
 
     assert list_problems(check(cluster)) == ["unknown not-applied"]
 

@@ -264,6 +264,7 @@ def test_unfinished_rollout_blocks_another_and_can_be_paused_and_aborted(cluster
     assert (code, ": Running" in output) == (ExitCode.FINDING, True)
     assert cluster.run(*YES)[0] == ExitCode.BUSY
     assert cluster.run("pause", "--cluster", "other.example.com")[0] == ExitCode.REFUSED
+    assert f"nodeup rollout abort --name {CLUSTER}\n" in cluster.run("pause", "--name", CLUSTER)[1]
     assert ": Paused" in cluster.run("pause")[1]
     assert cluster.run(*YES)[0] == ExitCode.BUSY
     assert ": Running" in cluster.run("resume", "--detach")[1]
