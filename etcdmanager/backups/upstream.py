@@ -55,6 +55,20 @@ class UpstreamBackups:
         return self.age(now) > 2 * self.interval + _BACKUP_DURATION
 
 
+def find_upstream_expiry(backup: ListedBackup, listed: Sequence[ListedBackup]) -> datetime | None:
+    """Return the time from which upstream's default retention may delete a backup, or None if it never does.
+
+    Upstream ignores pins and queued restores (pkg/backupcontroller/cleanup.go).
+    """
+    if backup.name is None:
+        return None
+    taken_at = backup.taken_at
+    previous = max((each.taken_at for each in listed if each.name and each.taken_at < taken_at), default=None)
+    if previous is None or previous.date() != taken_at.date():
+        return taken_at + timedelta(days=2 * 365)
+    return taken_at + (timedelta(hours=1) if previous.hour == taken_at.hour else timedelta(days=7))
+
+
 def select_upstream_backups(listed: Sequence[ListedBackup], *, led_until: datetime | None) -> UpstreamBackups | None:
     """Return the backups taken well after `led_until`, or None unless upstream took at least one of them.
 

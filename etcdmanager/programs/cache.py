@@ -9,12 +9,14 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from agents.errors import AccessError, SpecError, TransientError
 from agents.host.local import LocalHost
-from agents.host.os_errors import translate_os_errors
+from agents.host.os_errors import convert_os_error
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
 from etcdmanager.etcd.binaries import PLATFORM
 from etcdmanager.etcd.binary_trust import find_trust_problem, get_current_user
@@ -79,7 +81,7 @@ class ProgramCache:
         from etcdmanager.programs._download import download_release
 
         target = self.directory / f"{release.program}-v{release.version}"
-        with translate_os_errors(f"download {release} into", str(self.directory)):
+        with _translate_cache_errors(release, self.directory):
             # The mode of `mkdir` applies only to the last directory, and a umask such as 002 would make one untrusted.
             for directory in (self.directory.parent.parent, self.directory.parent):
                 directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -92,3 +94,16 @@ class ProgramCache:
                     target.mkdir(mode=0o700, exist_ok=True)
                     binary.replace(target / binary.name)
         return target / release.program
+
+
+@contextmanager
+def _translate_cache_errors(release: Release, directory: Path) -> Iterator[None]:
+    """Convert an OSError to an error that explains how to choose another cache directory."""
+    try:
+        yield
+    except OSError as error:
+        cause = convert_os_error(error, wanted=f"download {release} into", path=str(directory))
+        # Any other error, such as a file in the place of a directory, does not go away on a retry.
+        kind = type(cause) if isinstance(cause, AccessError | TransientError) else SpecError
+        hint = "for --download, set XDG_CACHE_HOME to the absolute path of a writable directory with free space"
+        raise kind(str(cause), code="download-cache", hint=hint) from error

@@ -53,6 +53,8 @@ class UpstreamCluster:
     spec: ClusterSpec | None
     #: The restores that upstream's next leader executes. This includes finished ones, because it ignores receipts.
     queued: tuple[RestoreCommand, ...] = ()
+    #: The commands in `queued` whose backup is missing or incomplete.
+    queued_without_backup: tuple[RestoreCommand, ...] = ()
     #: The last time at which one of this project's managers was the leader, or None if none ever was.
     rolled_back_at: datetime | None = None
 

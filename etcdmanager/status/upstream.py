@@ -23,7 +23,8 @@ from agents.stores.protocol import Store
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.control.backup_request import REASON_UPSTREAM
-from etcdmanager.control.store import LEADER_KEY, LOCK_KEY, ControlStore
+from etcdmanager.control.restore_command import RestoreCommand
+from etcdmanager.control.store import CREATED_KEY, LEADER_KEY, LOCK_KEY, STATUS_KEY, ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.model import ClusterStatus, DesiredClusterSpec, LastBackup
 from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster, build_empty_report, read_report
@@ -32,6 +33,12 @@ from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamClus
 RESTART_STEP = "restart the etcd-manager container on every control-plane node"
 #: The way out of a wrong inference. A leader's first renewal of the lock ends it.
 IF_STILL_MIGRATED = "if the cluster is in fact migrated, its managers are down: start them, and see nodeup doctor there"
+#: Upstream deletes the data before it copies the backup's keys, and the command is its only record that it has not
+#: finished. It does not claim the command, so the store does not show whether it has started.
+CANCEL_WARNING = (
+    "canceling a restore that upstream has started leaves an EMPTY cluster; it has started if the log of any "
+    'control-plane node (with kops: /var/log/etcd*.log) has a recent line "got restore-backup command"'
+)
 _LOG_HINT = "check that the control plane is up, and read upstream's log there (with kops: /var/log/etcd*.log)"
 
 
@@ -49,6 +56,20 @@ def find_upstream_cluster(store: Store, etcd: str) -> UpstreamCluster | None:
     return recognize_upstream(store, report)
 
 
+def has_native_manager_led(store: Store) -> bool:
+    """Return whether one of this project's managers has ever been the leader. If not, either kind may come first."""
+    return any(map(store.child("control").exists, (LOCK_KEY, LEADER_KEY, STATUS_KEY)))
+
+
+def is_created_by_upstream(store: Store) -> bool:
+    """Return whether the cluster was created although none of this project's managers has been the leader.
+
+    Upstream marks a cluster as created before it starts any restore, and takes its first backup only afterward.
+    """
+    # This project's leader takes the lock before it writes the marker, so the marker must be read first.
+    return store.child("control").exists(CREATED_KEY) and not has_native_manager_led(store)
+
+
 def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster | None:
     """Like `find_upstream_cluster`, for a report that was already read. A current report costs no request."""
     now = datetime.now(UTC)
@@ -60,10 +81,11 @@ def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster |
     reader = BackupReader(store)
     renewed_at = report.lock.renewed_at if report.lock else None
     led_until = max(filter(None, (report.told_at, renewed_at)), default=None)
-    backups = select_upstream_backups(none_on_error(AccessError, reader.list) or (), led_until=led_until)
+    listed = none_on_error(AccessError, reader.list) or ()
+    backups = select_upstream_backups(listed, led_until=led_until)
     if backups is None:
         return None
-    if led_until is None and any(map(store.child("control").exists, (LOCK_KEY, LEADER_KEY))):
+    if led_until is None and has_native_manager_led(store):
         return None  # One of this project's managers has been the leader, and it is unknown until when.
     # A manifest is a sign of such a leader too, unless a migrated member wrote it for an upstream leader.
     if native := next((backup for backup in reversed(backups.listed) if backup.has_manifest), None):
@@ -73,10 +95,13 @@ def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster |
     if backups is None:
         return None
     control = ControlStore(store)
+    queued = tuple(entry.command for entry in control.observe().commands)
+    complete = {backup.text for backup in listed if backup.size_bytes}
     return UpstreamCluster(
         backups=backups,
         spec=none_on_error(AccessError, lambda: none_on_error(SpecError, control.read_spec)),
-        queued=tuple(entry.command for entry in control.observe().commands),
+        queued=queued,
+        queued_without_backup=tuple(command for command in queued if command.backup.strip("/") not in complete),
         rolled_back_at=led_until,
     )
 
@@ -90,7 +115,7 @@ def build_upstream_report(etcd: str, upstream: UpstreamCluster, now: datetime) -
         backup_stale=upstream.backups.is_overdue(now),
         backups=len(upstream.backups.listed),
     )
-    problems = (*find_overdue_backups(upstream, now), *find_queued_restores(upstream))
+    problems = (*find_queued_restores(upstream), *find_overdue_backups(upstream, now))
     message = "upstream etcd-manager runs this cluster, and does not publish the members' health"
     return replace(
         build_empty_report(etcd, message, created=True),
@@ -113,12 +138,30 @@ def find_overdue_backups(upstream: UpstreamCluster, now: datetime) -> list[Repor
 def find_queued_restores(upstream: UpstreamCluster) -> list[ReportedProblem]:
     """Return a problem for each restore command, because any restart of upstream's leader executes it."""
     return [
-        ReportedProblem(
-            reason=(
-                f"upstream-restore-queued: upstream's next election replaces all data with backup {command.backup} "
-                f"(queued at {format_timestamp(command.queued_at.replace(microsecond=0))})"
-            ),
-            hint=f"to cancel the restore: etcd-manager cancel-restore; to start it, {RESTART_STEP}",
-        )
+        describe_missing_backup(command, cancel="etcd-manager cancel-restore")
+        if command in upstream.queued_without_backup
+        else _describe_queued_restore(command, may_restart=not upstream.queued_without_backup)
         for command in upstream.queued
     ]
+
+
+def describe_missing_backup(command: RestoreCommand, *, cancel: str) -> ReportedProblem:
+    """Describe a queued restore whose backup is gone. `cancel` is the command line that cancels it."""
+    return ReportedProblem(
+        reason=(
+            f"upstream-backup-missing: do NOT restart etcd-manager or a control-plane node: backup {command.backup} is "
+            "queued for a restore but is missing, so upstream's next election deletes all data and restores nothing"
+        ),
+        hint=f"cancel the restore now: {cancel}; then restore another backup if you need one, or if etcd is empty",
+    )
+
+
+def _describe_queued_restore(command: RestoreCommand, *, may_restart: bool) -> ReportedProblem:
+    start = f"to start the restore, {RESTART_STEP}; " if may_restart else ""
+    return ReportedProblem(
+        reason=(
+            f"upstream-restore-queued: upstream's next election replaces all data with backup {command.backup} "
+            f"(queued at {format_timestamp(command.queued_at.replace(microsecond=0))})"
+        ),
+        hint=f"{start}to cancel it: etcd-manager cancel-restore; {CANCEL_WARNING}",
+    )

@@ -284,6 +284,12 @@ def test_restore_waits_for_upstream_to_be_restarted_and_reports_its_result(clust
         print(output := restore.communicate(timeout=400)[0])
 
     assert restore.returncode == ExitCode.OK, output
+    assert read_restored_keys(cluster) == [False, True]
+
+
+def read_restored_keys(cluster: Cluster) -> list[bool]:
+    """Return whether a key from after the backup exists, and whether one from before it does."""
+    group = cluster.mixed.group
     asyncio.run(group.until_healthy(within=120))
 
     async def read_keys() -> list[bool]:
@@ -291,4 +297,18 @@ def test_restore_waits_for_upstream_to_be_restarted_and_reports_its_result(clust
             keys = (b"later", b"/registry/namespaces/blog")
             return [await client.get(key, deadline=timedelta(seconds=5)) is not None for key in keys]
 
-    assert asyncio.run(read_keys()) == [False, True]
+    return asyncio.run(read_keys())
+
+
+def test_restore_that_timed_out_is_still_finished_by_upstream(cluster: Cluster) -> None:
+    group, backup = cluster.mixed.group, cluster.wait_for_backup()
+    words = ("restore-backup", backup, *CONFIRM, "--discard-newer", "--timeout", "1s")
+    asyncio.run(group.until_written(MEMBER, b"later", b"value"))
+
+    with cluster.start(*words, may_write=True) as restore:
+        output = restore.communicate(timeout=120)[0]
+
+    assert (restore.returncode, "still queued, and may be running" in output) == (ExitCode.TIMEOUT, True), output
+    cluster.restart_manager()
+    wait_until(lambda: not group.control.observe().commands)
+    assert read_restored_keys(cluster) == [False, True]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +21,7 @@ from agents.stores.protocol import Store
 from agents.stores.url import open_store
 from etcdmanager.backups.store import BackupStore
 from etcdmanager.cli import run_command_line
+from etcdmanager.commands.recovery import _upstream_restore
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.pause import LeaderPause, PauseFile
 from etcdmanager.control.store import ControlStore
@@ -244,13 +247,27 @@ def test_configure_cluster_writes_the_spec_and_asks_for_a_restart(upstream: Loca
     assert "restart the etcd-manager container" in output
 
 
+def test_version_change_needs_anyway_because_upstream_may_lack_the_version(upstream: LocalStore, run: Run) -> None:
+    code, output = run(f"configure-cluster --etcd-version 3.5.99 {CONFIRM}")
+
+    assert (code, ControlStore(upstream).read_spec()) == (ExitCode.REFUSED, SPEC)
+    assert "unknown etcd version" in output
+
+    code, output = run(f"configure-cluster --etcd-version 3.5.99 --anyway {CONFIRM}")
+
+    assert (code, ControlStore(upstream).read_spec()) == (ExitCode.OK, replace(SPEC, etcd_version="3.5.99"))
+    assert "restart the etcd-manager container" in output
+
+
 def test_unattended_restore_is_reported_until_it_is_canceled(store: LocalStore, run: Run) -> None:
-    add_upstream_backups(store, 4)
+    (name,) = add_upstream_backups(store, 4)
 
     assert "never lets the command expire" in run(f"restore-backup latest --no-wait {CONFIRM}")[1]
     assert "upstream-restore-queued" in run("status")[1]
     assert "!! EM019" in run("doctor")[1]
-    assert "may still run it" in run("cancel-restore")[1]
+    output = run("cancel-restore")[1]
+    assert [text for text in ("EMPTY cluster", "got restore-backup command", name) if text not in output] == []
+    assert "before any manager" not in run("history")[1]
     assert run("doctor")[0] == ExitCode.OK
 
 
@@ -296,11 +313,109 @@ def test_restore_succeeds_only_if_upstream_executed_the_deleted_command(
     assert actual == code, output
 
 
-def test_restore_that_times_out_leaves_no_command(store: LocalStore, run: Run) -> None:
+def test_restore_that_times_out_stays_queued(store: LocalStore, run: Run) -> None:
     add_upstream_backups(store, 4)
 
-    assert run(f"restore-backup latest --timeout 100ms {CONFIRM}")[0] == ExitCode.TIMEOUT
-    assert ControlStore(store).observe().commands == ()
+    code, output = run(f"restore-backup latest --timeout 100ms {CONFIRM}")
+
+    assert (code, len(ControlStore(store).observe().open_commands)) == (ExitCode.TIMEOUT, 1)
+    assert "still queued, and may be running" in output
+
+
+def test_interrupted_restore_stays_queued(store: LocalStore, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    add_upstream_backups(store, 4)
+    monkeypatch.setattr(_upstream_restore, "poll_for_response", interrupt)
+
+    code, output = run(f"restore-backup latest {CONFIRM}")
+
+    assert (code, len(ControlStore(store).observe().open_commands)) == (ExitCode.INTERRUPTED, 1)
+    assert "still queued, and may be running" in output
+
+
+@pytest.mark.parametrize("is_created", [True, False])
+def test_killed_command_has_already_printed_how_to_cancel(store: LocalStore, is_created: bool) -> None:
+    add_upstream_backups(store, 4)
+    if not is_created:
+        store.delete("control/etcd-cluster-created")
+    words = f"-m etcdmanager.cli restore-backup latest --timeout 20s {CONFIRM} --backup-store {store.url}".split()
+
+    with subprocess.Popen([sys.executable, *words], stderr=subprocess.PIPE, text=True) as process:
+        assert process.stderr is not None
+        assert any("never lets the command expire, and runs it" in line for line in process.stderr)
+        process.terminate()
+        assert f"cancel-restore main --backup-store {store.url}" in process.stderr.read()
+
+    assert len(ControlStore(store).observe().open_commands) == 1
+
+
+@pytest.mark.parametrize("file", ["etcd.backup.gz", "_etcd_backup.meta"])
+def test_restart_is_discouraged_if_the_queued_backup_is_deleted(store: LocalStore, run: Run, file: str) -> None:
+    name, _ = add_upstream_backups(store, 19, 4)
+
+    with when_queued(store, lambda _: store.delete(f"{name}/{file}")):
+        code, output = run(f"restore-backup {name} --discard-newer --timeout 20s {CONFIRM}")
+
+    assert (code, len(ControlStore(store).observe().open_commands)) == (ExitCode.NOT_FOUND, 1)
+    for text in (output.partition("error:")[2], run("status")[1], run("doctor")[1]):
+        assert ("do NOT restart" in text, "cancel-restore" in text, "restart the" in text) == (True, True, False)
+
+
+def test_queued_backup_from_before_a_rollback_is_not_missing(upstream: LocalStore, run: Run) -> None:
+    oldest = BackupStore(upstream).list()[0].text
+    ControlStore(upstream).queue_restore(backup=oldest, spec=SPEC, queued_at=ago(1))
+
+    assert "upstream-restore-queued" in run("status")[1]
+
+
+@pytest.mark.parametrize(
+    ("days_ago", "expected"), [(2, [False, False, True]), (7, [False, True, True]), (730, [True, True, True])]
+)
+def test_plan_warns_if_upstream_may_soon_delete_the_backup(
+    store: LocalStore, run: Run, days_ago: int, expected: list[bool]
+) -> None:
+    midnight = ago(days_ago * DAY).replace(hour=0, minute=0, second=0)
+    names = write_upstream_store(store, [midnight + timedelta(minutes=minutes) for minutes in (5, 65, 80)])
+
+    assert ["cleanup can delete" in run(f"restore-backup {name}")[1] for name in names] == expected
+
+
+def test_both_outcomes_are_stated_until_a_migrated_manager_has_led(store: LocalStore, run: Run) -> None:
+    add_upstream_backups(store, 4)
+    store.delete("control/etcd-cluster-created")
+
+    assert "does NOT back up the old data" in run("restore-backup latest")[1]
+    code, output = run(f"restore-backup latest --no-wait {CONFIRM}")
+    assert (code, "expires if" in output, "even months from now" in output) == (ExitCode.OK, True, True)
+    assert "nothing was changed" in run("cancel-restore")[1]
+
+    add_native_leader(store, 0)
+
+    assert "pstream etcd-manager" not in run("restore-backup latest")[1]
+
+
+@pytest.mark.parametrize(
+    ("progress", "code", "queued"),
+    [("none", ExitCode.TIMEOUT, 0), ("created", ExitCode.TIMEOUT, 1), ("restored", ExitCode.OK, 0)],
+)
+def test_restore_into_a_new_store_is_canceled_only_if_upstream_has_not_appeared(
+    store: LocalStore, run: Run, progress: str, code: int, queued: int
+) -> None:
+    add_upstream_backups(store, 4)
+    store.delete("control/etcd-cluster-created")
+
+    def act_as_upstream(key: str) -> None:
+        if progress != "none":
+            write_upstream_store(store, ())
+        if progress == "restored":
+            store.delete(key)
+
+    with when_queued(store, act_as_upstream):
+        actual, output = run(f"restore-backup latest --timeout 1500ms {CONFIRM}")
+
+    assert (actual, len(ControlStore(store).observe().commands)) == (code, queued), output
 
 
 def test_corrupt_backup_is_not_queued_although_its_manifest_says_verified(store: LocalStore, run: Run) -> None:

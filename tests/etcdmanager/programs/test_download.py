@@ -193,6 +193,17 @@ def test_invalid_mirror_is_rejected_without_being_shown(url: str) -> None:
     assert url not in str(raised.value)
 
 
+@pytest.mark.parametrize("path", ["file", "file/cache", "dangling"])
+def test_cache_that_cannot_be_created_is_a_permanent_failure_with_a_hint(tmp_path: Path, path: str) -> None:
+    (tmp_path / "file").touch()
+    (tmp_path / "dangling").symlink_to("missing")
+
+    with pytest.raises(SpecError, match=str(tmp_path / path)) as raised:
+        download(SERVER, XDG_CACHE_HOME=str(tmp_path / path))
+
+    assert "--download, set XDG_CACHE_HOME" in raised.value.hint
+
+
 def test_proxy_variable_is_used(mirror: HttpServer) -> None:
     download(SERVER, **{MIRROR: "http://mirror.invalid", "HTTP_PROXY": mirror.url, "NO_PROXY": "other.invalid"})
 
