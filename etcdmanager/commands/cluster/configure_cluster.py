@@ -50,7 +50,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--anyway",
         action="store_true",
         help=(
-            "write the cluster spec even if the managers ignore it (--static-config) or some members lack the "
+            "write the cluster spec even if the managers ignore it (--static-config) or some members may lack the "
             "requested etcd version"
         ),
     )
@@ -71,14 +71,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     after = _build_desired_spec(before, arguments.member_count, version)
     current_report = None if report is None or report.is_stale(datetime.now(UTC)) else report
+    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
     refused = check_spec_is_not_static(report)
     if before is None or before.etcd_version != after.etcd_version:
         refused = (
             refused
             or check_version_has_no_known_defect(after.etcd_version)
+            or (_refuse_version_for_upstream(after.etcd_version) if is_upstream else None)
             or check_version_is_installed(current_report, after.etcd_version)
         )
-    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
     steps = describe_spec_change_steps(
         before, after, current_report, with_kops=bool(target.kops_cluster), is_upstream=is_upstream
     )
@@ -108,10 +109,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     outcome = (
         f"the spec was written despite the failed check {code}"
         if code
-        else f"to apply the change, {RESTART_STEP}"
+        else "the spec was written"
         if is_upstream
         else "the leader will apply the change (to follow its progress: etcd-manager status)"
     )
+    if is_upstream:
+        outcome += f"; to apply the change, {RESTART_STEP}"
     print_result(
         get_common_options(arguments),
         plan.kind,
@@ -170,6 +173,15 @@ def describe_spec_change_steps(
             "spec"
         )
     return tuple(descriptions)
+
+
+def _refuse_version_for_upstream(version: str) -> RefusedError:
+    return RefusedError(
+        f"refused, nothing was changed: the store does not show whether upstream etcd-manager has etcd {version}; "
+        'without it, the leader stops with "unknown etcd version", and no longer repairs or restores the cluster',
+        code="upstream-version-unknown",
+        hint=f"check that /opt/etcd-v{version} exists in every etcd-manager container, then pass --anyway",
+    )
 
 
 def _build_desired_spec(before: ClusterSpec | None, count: int, version: str) -> ClusterSpec:

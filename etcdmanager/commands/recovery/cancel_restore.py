@@ -18,10 +18,7 @@ from etcdmanager.control.receipt import RestoreFailure
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
 from etcdmanager.status.read import require_cluster
-from etcdmanager.status.upstream import find_upstream_cluster
-
-#: Upstream's leader keeps the commands in memory, and does not claim the one that it executes.
-UPSTREAM_CANCEL_CAVEAT = "an upstream manager that was elected since the restore was queued may still run it"
+from etcdmanager.status.upstream import CANCEL_WARNING, find_upstream_cluster, is_created_by_upstream
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -47,28 +44,44 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"no queued restore found for {target.etcd} of {target.cluster}",
             hint=f"etcd-manager status {target.etcd} {target.options}",
         )
+    may_have_started = is_upstream or is_created_by_upstream(target.store)
     for entry in queued:
         if is_upstream and (entry.is_finished or entry.claim is not None):
             # The command is left from before a rollback. Upstream ignores its claim and its result, and would run it.
             control.delete_command(entry.command.name)
-        elif not cancel_queued_restore(target, control, entry.command, reason=arguments.reason):
+        elif not cancel_queued_restore(
+            target, control, entry.command, reason=arguments.reason, may_have_started=may_have_started
+        ):
             raise restore_in_progress_error(target, control, entry.command)
-    outcome = UPSTREAM_CANCEL_CAVEAT if is_upstream else "nothing was changed"
     names = [entry.command.backup for entry in queued]
+    warning = _describe_upstream_risk(target, names[0]) if may_have_started else ""
     print_result(
         get_common_options(arguments),
         "RestoresWithdrawn",
-        {"etcd": target.etcd, "backups": names},
-        f"canceled the restore of {', '.join(names)}; {outcome}",
+        {"etcd": target.etcd, "backups": names, **({"warning": warning} if warning else {})},
+        f"canceled the restore of {', '.join(names)}"
+        + (f"\nWarning: {warning}" if warning else "; nothing was changed"),
     )
     return ExitCode.OK
 
 
-def cancel_queued_restore(target: Target, control: ControlStore, command: RestoreCommand, *, reason: str = "") -> bool:
+def _describe_upstream_risk(target: Target, backup: str) -> str:
+    # Upstream's leader keeps the commands in memory. `latest` may soon be a backup of the empty cluster.
+    return (
+        f"{CANCEL_WARNING}\nan upstream manager that was elected since the restore was queued may still run it\n"
+        f"if it has started, restore a backup by name, never latest: "
+        f"etcd-manager restore-backup {target.etcd} {backup} {target.options}"
+    )
+
+
+def cancel_queued_restore(
+    target: Target, control: ControlStore, command: RestoreCommand, *, reason: str = "", may_have_started: bool = False
+) -> bool:
     """Cancel a queued restore and record that in the history. Return False if a leader has already started it.
 
     Canceling a restore and starting it both create the same claim file in the store, and only the first writer
-    succeeds. A leader that tries to start the restore afterwards finds that it was canceled.
+    succeeds. A leader that tries to start the restore afterwards finds that it was canceled. Upstream writes no
+    claim, so pass `may_have_started` if it may be the leader.
     """
     now = datetime.now(UTC)
     failure = RestoreFailure(
@@ -82,7 +95,8 @@ def cancel_queued_restore(target: Target, control: ControlStore, command: Restor
         control.reject_restore(failure, by=current_user())
     except ConflictError:
         return False
-    text = f"canceled {command.name} (restore of {command.backup}) before any manager started it"
+    state = "although upstream may have started it" if may_have_started else "before any manager started it"
+    text = f"canceled {command.name} (restore of {command.backup}) {state}"
     target.record_event("cancel-restore", text, reason)
     return True
 
@@ -94,11 +108,10 @@ def restore_in_progress_error(target: Target, control: ControlStore, command: Re
     if stored_claim is None:
         queued = format_timestamp(command.queued_at)
         message = f"a restore of {command.backup} has been queued since {queued} (command {command.name})"
-        return BusyError(
-            message,
-            code="restore-under-way",
-            hint=f"to cancel it: etcd-manager cancel-restore {target.etcd}; to check on it: {status}",
-        )
+        hint = f"to cancel it: etcd-manager cancel-restore {target.etcd}; to check on it: {status}"
+        if is_created_by_upstream(target.store) or find_upstream_cluster(target.store, target.etcd) is not None:
+            hint += f"; {CANCEL_WARNING}"
+        return BusyError(message, code="restore-under-way", hint=hint)
     claim = stored_claim.document
     progress = f"{claim.holder} has been restoring {claim.backup} since {format_timestamp(claim.claimed_at)}"
     if claim.committing_at is None:

@@ -37,6 +37,7 @@ from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.backups.preflight import RestoreCandidate, build_restore_candidate
 from etcdmanager.backups.store import BackupStore, ListedBackup
+from etcdmanager.backups.upstream import find_upstream_expiry
 from etcdmanager.backups.verify import (
     VerifiedBackup,
     load_verified_from_manifest,
@@ -54,7 +55,8 @@ from etcdmanager.commands.common.node_config import is_config_for_target, load_n
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
 from etcdmanager.commands.recovery._upstream_restore import (
     Executor,
-    describe_unattended_restore,
+    describe_queued_restore,
+    identify_first_leader,
     read_spec_write_time,
     wait_for_executor,
 )
@@ -95,7 +97,7 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import read_report
-from etcdmanager.status.upstream import find_upstream_cluster
+from etcdmanager.status.upstream import find_upstream_cluster, has_native_manager_led
 
 if TYPE_CHECKING:
     from etcdmanager.deltas.point_in_time import RestorableWindow
@@ -242,6 +244,8 @@ def _restore_to_point(
     backup = create_backup_for_plan(plan, target.backups, arguments)
     restore_plan = _build_plan(target, control, backup, arguments, verify=not arguments.wait, point=plan)
     require_restore_allowed(restore_plan.judgement)
+    if warnings := format_data_warnings(restore_plan):
+        print(complete_commands("\n".join(warnings)), file=sys.stderr)
     return _queue_and_watch(restore_plan, control, arguments, options)
 
 
@@ -313,6 +317,8 @@ def _build_plan(
         beyond=_find_later_deltas(backups, listed, stored, chosen) if verify and point is None else None,
         told=None if is_upstream else value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
         is_upstream=is_upstream,
+        is_executor_unknown=not is_upstream and not has_native_manager_led(target.store),
+        expires_at=find_upstream_expiry(listed, stored) if is_upstream else None,
     )
 
 
@@ -391,7 +397,7 @@ def _queue_and_watch(
         supersedes=plan.judgement.supersedes,
     )
     spec = plan.judgement.found.spec
-    spec_written_at = read_spec_write_time(control) if plan.is_upstream else None
+    spec_written_at = read_spec_write_time(control) if plan.is_upstream or plan.is_executor_unknown else None
     command = control.queue_restore(backup=plan.listed.text, spec=spec, queued_at=request.requested_at, request=request)
     plan.target.wake_leader()
     plan.target.record_event("restore-backup", f"queued {command.name} to restore {command.backup}", request.reason)
@@ -404,16 +410,10 @@ def _queue_and_watch(
         )
         text += f"\nto follow its progress: etcd-manager status {plan.target.etcd}"
         if plan.is_upstream:
-            text = describe_unattended_restore(plan.target, command)
+            text = describe_queued_restore(plan.target, command)
+        elif plan.is_executor_unknown:
+            text += f"\n{describe_queued_restore(plan.target, command, is_upstream=False)}"
         print_result(options, "RestoreCommand", document, text)
-        return ExitCode.OK
-    if plan.is_upstream and (
-        wait_for_executor(plan.target, command, spec_written_at=spec_written_at, within=timeout) is Executor.UPSTREAM
-    ):
-        text = (
-            f"Upstream etcd-manager restored {command.backup}, and is about to let clients in. Restart the API servers."
-        )
-        print_result(options, "RestoreResult", {**document, "upstream": True}, text)
         return ExitCode.OK
     style = (
         RestoreProgressStyle.JSON
@@ -423,6 +423,20 @@ def _queue_and_watch(
         else RestoreProgressStyle.LINES
     )
     follower = RestoreWatcher(plan.target, control, command, style=style)
+    is_upstream = plan.is_upstream
+    if plan.is_executor_unknown:
+        if style is not RestoreProgressStyle.JSON:
+            print(describe_queued_restore(plan.target, command, is_upstream=False), file=sys.stderr, flush=True)
+        first_leader = follower.wait_for(lambda: identify_first_leader(plan.target, command), timeout)
+        is_upstream = first_leader is Executor.UPSTREAM
+    if is_upstream and (
+        wait_for_executor(plan.target, command, spec_written_at=spec_written_at, within=timeout) is Executor.UPSTREAM
+    ):
+        text = (
+            f"Upstream etcd-manager restored {command.backup}, and is about to let clients in. Restart the API servers."
+        )
+        print_result(options, "RestoreResult", {**document, "upstream": True}, text)
+        return ExitCode.OK
     receipt = follower.wait_until_finished(timeout)
     pre_restore = follower.wait_for_pre_restore_backup(receipt, timeout)
     undo = _format_undo_command(plan.target, pre_restore)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Collection
 from dataclasses import dataclass
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from agents.codec.encode import encode_attributes
@@ -16,7 +17,7 @@ from etcdmanager.backups.store import ListedBackup
 from etcdmanager.backups.survey import build_restore_warnings
 from etcdmanager.backups.verify import VerifiedBackup
 from etcdmanager.commands.common.target import Target
-from etcdmanager.commands.recovery._upstream_restore import UPSTREAM_STEPS
+from etcdmanager.commands.recovery._upstream_restore import UNKNOWN_EXECUTOR_WARNING, UPSTREAM_STEPS, describe_expiry
 from etcdmanager.commands.recovery.restore_checks import (
     RestoreCheckResult,
     build_refusal_documents,
@@ -59,6 +60,10 @@ class RestorePlan:
     told: ClusterReport | None = None
     #: True if upstream etcd-manager is the leader, and therefore executes the restore.
     is_upstream: bool = False
+    #: True if upstream is not known to be the leader, but none of this project's managers has ever been.
+    is_executor_unknown: bool = False
+    #: The time from which upstream's retention may delete the backup. None if upstream is not the leader.
+    expires_at: datetime | None = None
 
     @property
     def is_leaderless(self) -> bool:
@@ -149,9 +154,13 @@ def format_restore_plan(plan: RestorePlan, arguments: argparse.Namespace, *, dec
 
 
 def format_data_warnings(plan: RestorePlan) -> list[str]:
-    """Return warnings about disk space, and about backup contents that may block clients or will be changed."""
+    """Return warnings about disk space, about upstream, and about backup contents that may block clients or change."""
     survey, target = plan.verified.survey, plan.target
     warnings = _find_space_shortages(plan)
+    if plan.is_executor_unknown:
+        warnings.append(UNKNOWN_EXECUTOR_WARNING)
+    if expiry := describe_expiry(plan.listed.text, plan.expires_at, plan.judgement.found.now):
+        warnings.append(expiry)
     if survey is not None:
         expects_kubernetes = bool(target.kops_cluster) and target.etcd == "main" and not plan.judgement.chosen.cluster
         warnings += build_restore_warnings(survey, expects_kubernetes=expects_kubernetes)

@@ -12,9 +12,11 @@ import shutil
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from enum import Enum
+from typing import TypeVar
 
 from agents.cli.suggested_commands import complete_commands
 from agents.errors import (
@@ -40,6 +42,8 @@ from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
 from etcdmanager.status.formatting import format_progress_bar
 from etcdmanager.status.read import read_report
+
+_Result = TypeVar("_Result")
 
 _POLL_SECONDS = 0.4
 #: Stop watching after the store has been unreachable for this long. The restore does not depend on this process.
@@ -94,9 +98,16 @@ class RestoreWatcher:
             DeadlineError: If the restore makes no progress for the time `timeout`.
             AgentError: If the restore was aborted. The subclass depends on the failure's code.
         """
+        outcome = self.wait_for(self._poll_once, timeout)
+        if isinstance(outcome, RestoreFailure):
+            raise error_from_restore_failure(outcome)
+        return outcome
+
+    def wait_for(self, poll: Callable[[], _Result | None], timeout: timedelta) -> _Result:
+        """Wait until `poll` returns a result. A timeout or Ctrl-C cancels the restore if no manager has claimed it."""
         self._advanced_at = time.monotonic()
         try:
-            return self._poll_until_finished(timeout)
+            return self._poll_until_result(poll, timeout)
         except KeyboardInterrupt:
             self._handle_interrupt()
             raise
@@ -132,12 +143,12 @@ class RestoreWatcher:
             self._print_finished_phase("save", time.monotonic() - started)
         return response
 
-    def _poll_until_finished(self, timeout: timedelta) -> RestoreReceipt:
+    def _poll_until_result(self, poll: Callable[[], _Result | None], timeout: timedelta) -> _Result:
         unreachable_since: float | None = None
         while time.monotonic() - self._advanced_at < timeout.total_seconds():
-            outcome: RestoreReceipt | RestoreFailure | None = None
+            outcome: _Result | None = None
             try:
-                outcome = self._poll_once()
+                outcome = poll()
                 if outcome is None:
                     self._report_stall(stalled_for=time.monotonic() - self._advanced_at)
                 unreachable_since = None
@@ -147,8 +158,6 @@ class RestoreWatcher:
                     raise type(error)(
                         f"{error}; {self._still_active_warning}", code=error.code, hint=self._next_steps_hint
                     ) from error
-            if isinstance(outcome, RestoreFailure):
-                raise error_from_restore_failure(outcome)
             if outcome is not None:
                 return outcome
             time.sleep(_POLL_SECONDS)
