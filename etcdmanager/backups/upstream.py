@@ -16,7 +16,7 @@ from itertools import pairwise
 from statistics import median_low
 
 from etcdmanager.backups.listing import ListedBackup
-from etcdmanager.control.backup_name import IMPORTED_SUFFIX
+from etcdmanager.control.backup_name import IMPORTED_SUFFIX, BackupName
 
 #: kops' default for `backupInterval`.
 _DEFAULT_INTERVAL = timedelta(minutes=15)
@@ -60,10 +60,11 @@ def find_upstream_expiry(backup: ListedBackup, listed: Sequence[ListedBackup]) -
 
     Upstream ignores pins and queued restores (pkg/backupcontroller/cleanup.go).
     """
-    if backup.name is None:
+    # Upstream trusts the time in a name, so the times that are corrected for a wrong clock do not apply.
+    if (name := BackupName.parse(backup.text)) is None:
         return None
-    taken_at = backup.taken_at
-    previous = max((each.taken_at for each in listed if each.name and each.taken_at < taken_at), default=None)
+    taken_at, names = name.taken_at, filter(None, (BackupName.parse(each.text) for each in listed))
+    previous = max((each.taken_at for each in names if each.taken_at < taken_at), default=None)
     if previous is None or previous.date() != taken_at.date():
         return taken_at + timedelta(days=2 * 365)
     return taken_at + (timedelta(hours=1) if previous.hour == taken_at.hour else timedelta(days=7))

@@ -20,13 +20,7 @@ from etcdmanager.commands.common.leader_requests import poll_for_response
 from etcdmanager.commands.common.target import Target
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import SPEC_KEY, ControlStore
-from etcdmanager.status.upstream import (
-    CANCEL_WARNING,
-    RESTART_STEP,
-    describe_missing_backup,
-    has_native_manager_led,
-    is_created_by_upstream,
-)
+from etcdmanager.status.upstream import CANCEL_WARNING, RESTART_STEP, describe_missing_backup
 
 #: The steps of the plan that follow the verification of the backup.
 UPSTREAM_STEPS = (
@@ -81,18 +75,6 @@ def _format_cancel_command(target: Target) -> str:
 
 def _format_cancel_advice(target: Target) -> str:
     return f"to cancel it: {_format_cancel_command(target)}\n{CANCEL_WARNING}"
-
-
-def identify_first_leader(target: Target, command: RestoreCommand) -> Executor | None:
-    """Return the kind of manager that leads a new store, or None while it is certain that none has started the restore.
-
-    A command that was canceled or deleted counts as native, because `RestoreWatcher` reports that outcome.
-    """
-    control = target.control
-    is_taken = control.read_command(command.name) is None or control.read_claim(command.name) is not None
-    if is_created_by_upstream(target.store):
-        return Executor.UPSTREAM
-    return Executor.NATIVE if is_taken or has_native_manager_led(target.store) else None
 
 
 def read_spec_write_time(control: ControlStore) -> datetime | None:

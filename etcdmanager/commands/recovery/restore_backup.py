@@ -56,7 +56,6 @@ from etcdmanager.commands.common.target import Target, add_target_options, curre
 from etcdmanager.commands.recovery._upstream_restore import (
     Executor,
     describe_queued_restore,
-    identify_first_leader,
     read_spec_write_time,
     wait_for_executor,
 )
@@ -97,7 +96,7 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import read_report
-from etcdmanager.status.upstream import find_upstream_cluster, has_native_manager_led
+from etcdmanager.status.upstream import find_upstream_cluster, has_native_manager_led, is_created_by_upstream
 
 if TYPE_CHECKING:
     from etcdmanager.deltas.point_in_time import RestorableWindow
@@ -423,12 +422,12 @@ def _queue_and_watch(
         else RestoreProgressStyle.LINES
     )
     follower = RestoreWatcher(plan.target, control, command, style=style)
-    is_upstream = plan.is_upstream
+    receipt, is_upstream = None, plan.is_upstream
     if plan.is_executor_unknown:
         if style is not RestoreProgressStyle.JSON:
             print(describe_queued_restore(plan.target, command, is_upstream=False), file=sys.stderr, flush=True)
-        first_leader = follower.wait_for(lambda: identify_first_leader(plan.target, command), timeout)
-        is_upstream = first_leader is Executor.UPSTREAM
+        receipt = follower.wait_unless(lambda: is_created_by_upstream(plan.target.store), timeout)
+        is_upstream = receipt is None
     if is_upstream and (
         wait_for_executor(plan.target, command, spec_written_at=spec_written_at, within=timeout) is Executor.UPSTREAM
     ):
@@ -437,7 +436,7 @@ def _queue_and_watch(
         )
         print_result(options, "RestoreResult", {**document, "upstream": True}, text)
         return ExitCode.OK
-    receipt = follower.wait_until_finished(timeout)
+    receipt = receipt or follower.wait_until_finished(timeout)
     pre_restore = follower.wait_for_pre_restore_backup(receipt, timeout)
     undo = _format_undo_command(plan.target, pre_restore)
     print_result(

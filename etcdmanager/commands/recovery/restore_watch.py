@@ -98,13 +98,18 @@ class RestoreWatcher:
             DeadlineError: If the restore makes no progress for the time `timeout`.
             AgentError: If the restore was aborted. The subclass depends on the failure's code.
         """
-        outcome = self.wait_for(self._poll_once, timeout)
-        if isinstance(outcome, RestoreFailure):
-            raise error_from_restore_failure(outcome)
-        return outcome
+        return self._watch(self._poll_once, timeout)
 
-    def wait_for(self, poll: Callable[[], _Result | None], timeout: timedelta) -> _Result:
-        """Wait until `poll` returns a result. A timeout or Ctrl-C cancels the restore if no manager has claimed it."""
+    def wait_unless(self, should_stop: Callable[[], bool], timeout: timedelta) -> RestoreReceipt | None:
+        """Like `wait_until_finished`, but return None and cancel nothing as soon as `should_stop` returns true."""
+
+        def poll() -> RestoreReceipt | RestoreFailure | bool | None:
+            return should_stop() or self._poll_once()
+
+        outcome = self._watch(poll, timeout)
+        return outcome if isinstance(outcome, RestoreReceipt) else None
+
+    def _watch(self, poll: Callable[[], _Result | RestoreFailure | None], timeout: timedelta) -> _Result:
         self._advanced_at = time.monotonic()
         try:
             return self._poll_until_result(poll, timeout)
@@ -143,10 +148,10 @@ class RestoreWatcher:
             self._print_finished_phase("save", time.monotonic() - started)
         return response
 
-    def _poll_until_result(self, poll: Callable[[], _Result | None], timeout: timedelta) -> _Result:
+    def _poll_until_result(self, poll: Callable[[], _Result | RestoreFailure | None], timeout: timedelta) -> _Result:
         unreachable_since: float | None = None
         while time.monotonic() - self._advanced_at < timeout.total_seconds():
-            outcome: _Result | None = None
+            outcome: _Result | RestoreFailure | None = None
             try:
                 outcome = poll()
                 if outcome is None:
@@ -158,6 +163,8 @@ class RestoreWatcher:
                     raise type(error)(
                         f"{error}; {self._still_active_warning}", code=error.code, hint=self._next_steps_hint
                     ) from error
+            if isinstance(outcome, RestoreFailure):
+                raise error_from_restore_failure(outcome)
             if outcome is not None:
                 return outcome
             time.sleep(_POLL_SECONDS)

@@ -410,10 +410,13 @@ def test_restore_into_a_new_store_is_canceled_only_if_upstream_has_not_appeared(
         if progress != "none":
             write_upstream_store(store, ())
         if progress == "restored":
+            time.sleep(0.2)  # Upstream needs tens of seconds for a restore.
             store.delete(key)
 
     with when_queued(store, act_as_upstream):
-        actual, output = run(f"restore-backup latest --timeout 1500ms {CONFIRM}")
+        actual, output = run(
+            f"restore-backup latest --timeout {'20s' if progress == 'restored' else '1500ms'} {CONFIRM}"
+        )
 
     assert (actual, len(ControlStore(store).observe().commands)) == (code, queued), output
 
