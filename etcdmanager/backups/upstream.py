@@ -16,7 +16,7 @@ from itertools import pairwise
 from statistics import median_low
 
 from etcdmanager.backups.listing import ListedBackup
-from etcdmanager.control.backup_name import IMPORTED_SUFFIX
+from etcdmanager.control.backup_name import IMPORTED_SUFFIX, BackupName
 
 #: kops' default for `backupInterval`.
 _DEFAULT_INTERVAL = timedelta(minutes=15)
@@ -53,6 +53,21 @@ class UpstreamBackups:
     def is_overdue(self, now: datetime) -> bool:
         """Return whether two backups in a row are missing."""
         return self.age(now) > 2 * self.interval + _BACKUP_DURATION
+
+
+def find_upstream_expiry(backup: ListedBackup, listed: Sequence[ListedBackup]) -> datetime | None:
+    """Return the time from which upstream's default retention may delete a backup, or None if it never does.
+
+    Upstream ignores pins and queued restores (pkg/backupcontroller/cleanup.go).
+    """
+    # Upstream trusts the time in a name, so the times that are corrected for a wrong clock do not apply.
+    if (name := BackupName.parse(backup.text)) is None:
+        return None
+    taken_at, names = name.taken_at, filter(None, (BackupName.parse(each.text) for each in listed))
+    previous = max((each.taken_at for each in names if each.taken_at < taken_at), default=None)
+    if previous is None or previous.date() != taken_at.date():
+        return taken_at + timedelta(days=2 * 365)
+    return taken_at + (timedelta(hours=1) if previous.hour == taken_at.hour else timedelta(days=7))
 
 
 def select_upstream_backups(listed: Sequence[ListedBackup], *, led_until: datetime | None) -> UpstreamBackups | None:
