@@ -99,7 +99,8 @@ def test_unsupported_etcd_is_a_blocker(cluster: Path, version: str) -> None:
 @pytest.mark.parametrize(("dns", "problems"), [("None", []), ("Public", ["blocker gossip-dns"])])
 def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, problems: list[str]) -> None:
     cluster = write_cluster(tmp_path, "demo.k8s.local")
-    edit(cluster / "cluster-completed.spec", "spec", topology={"dns": {"type": dns}})
+    for name in ("config", "cluster-completed.spec"):
+        edit(cluster / name, "spec", topology={"dns": {"type": dns}})
     for path in cluster.glob("igconfig/*/*/nodeupconfig.yaml"):
         edit(path, usesNoneDNS=dns == "None")
 
