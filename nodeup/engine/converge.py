@@ -117,6 +117,11 @@ class ConvergeResult:
         return list_kept_paths(outcome.overwrite for outcome in self.outcomes if outcome.overwrite is not None)
 
     @property
+    def deferred_paths(self) -> list[str]:
+        """The files whose change waits for the next boot, sorted."""
+        return sorted(one.overwrite.path for one in self.outcomes if one.overwrite and one.overwrite.is_deferred)
+
+    @property
     def is_complete(self) -> bool:
         """True if no step failed or was skipped."""
         return not self.with_status(StepStatus.FAILED) and not self.with_status(StepStatus.SKIPPED)

@@ -64,6 +64,8 @@ class Overwrite:
     kept_for: tuple[str, ...] = ()
     #: The name of a hook that is due but waits for the next boot, if this is its unit file.
     waiting_hook: str = ""
+    #: The deferred files for whose sake this one is kept too, although no hook has edited it.
+    deferred_with: tuple[str, ...] = ()
 
     @property
     def is_deferred(self) -> bool:
@@ -199,6 +201,8 @@ def describe_edits(overwrites: Iterable[Overwrite]) -> Iterator[str]:
 def _describe_kept_file(kept: Overwrite) -> str:
     if kept.waiting_hook:
         return f"{kept.waiting_hook} is not started, because it could repeat an edit to a kept file; it needs a reboot"
+    if kept.deferred_with:
+        return f"{kept.path} changes only together with {', '.join(kept.deferred_with)}; it needs a reboot"
     if kept.origin is EditOrigin.NODEUP:
         return f"{kept.path} is kept until the hook that uses it can run; the planned content needs a reboot"
     note = (

@@ -10,7 +10,8 @@ the files that hooks may have edited, because a hook that runs can edit any of t
     every edit was made by hooks, and every hook has exited   rewritten   all run
     anything else                                             kept        none runs; reported until the next boot
 
-A service that is crashing gets its planned files in any case. If files are rewritten, the order is:
+A service that is crashing gets its planned files in any case. Otherwise, a change that waits for the next boot holds
+back the changes that depend on it (see `_deferred_changes`). If files are rewritten, the order is:
 
     rewrite the files ──► start the hooks ──► wait for them ──► restart a service if its files now differ
 """
@@ -27,12 +28,16 @@ from itertools import product
 from agents.errors import AgentError, none_on_error
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import read_bytes_if_exists
+from nodeup.engine._deferred_changes import defer_dependent_changes
 from nodeup.engine.edits import EditOrigin, Overwrite
 from nodeup.engine.graph import Step, StepDependency, StepGraph
+from nodeup.engine.ownership import may_come_from_archive
+from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import MAX_DIFF_BYTES, File
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.readiness import CONTAINERD_CONFIG
+from nodeup.resources.revert import FileRevert
 from nodeup.resources.systemctl import START_DEADLINE
 from nodeup.resources.unit import RAN_MARKER_DIRECTORY, Unit, has_job, is_starting
 
@@ -112,8 +117,16 @@ def assign_hooks(
         for one in overwrites
         if (one.origin is EditOrigin.HOOK or host.stat(one.path) is not None) and _may_be_hook_edit(one, hooks, read)
     ]
-    harmful = {path for one in services if _is_crashing(_show(host, one.full_name, context)) for path in inputs[one]}
-    return _decide_after_boot(overwrites, edits, hooks, harmful)
+    crashing = [one for one in services if _is_crashing(_show(host, one.full_name, context))]
+    decided = _decide_after_boot(overwrites, edits, hooks, {path for one in crashing for path in inputs[one]})
+    # An obsolete drop-in may be the cause of a crash.
+    drop_ins = tuple(f"{one.full_name}.d" for one in crashing)
+    steps = [
+        one for one in steps if not (isinstance(one, FileRevert) and posixpath.dirname(one.path).endswith(drop_ins))
+    ]
+    return defer_dependent_changes(
+        decided, (inputs[one] for one in services if one not in crashing), steps, host, context
+    )
 
 
 def record_boot_progress(steps: Iterable[Step], host: Host, context: RunContext, *, complete: bool = False) -> None:
@@ -185,10 +198,17 @@ def write_files_before_hooks(graph: StepGraph, context: RunContext) -> StepGraph
 def keep_files(graph: StepGraph, paths: Collection[str], context: RunContext) -> StepGraph:
     """Return the graph without the writes to these paths. A hook whose unit file is kept is not started either."""
     held = {hook.id for hook in list_hooks(graph.steps) if hook.path(context) in paths}
+    held |= {step.id for step in graph.steps if isinstance(step, File | FileRevert) and step.path in paths}
+    unplanned = set(paths) - {step.path for step in graph.steps if isinstance(step, File | FileRevert)}
+    held |= {
+        step.id
+        for step in graph.steps
+        if isinstance(step, ArchiveMembers) and any(may_come_from_archive(path, (step,)) for path in unplanned)
+    }
     steps = tuple(
         replace(step, definition=None) if isinstance(step, Unit) and step.path(context) in paths else step
         for step in graph.steps
-        if step.id not in held and not (isinstance(step, File) and step.path in paths)
+        if step.id not in held
     )
     ids = {step.id for step in steps}
     return StepGraph(

@@ -149,7 +149,7 @@ def plan_obsolete_reverts(
     planned_keys = {canonical_path(key) for key in iter_planned_keys(planned, unit_directory)}
     archives = [step for step in planned if isinstance(step, ArchiveMembers)]
     unplanned = [owned for key, owned in sorted(manifest.things.items()) if canonical_path(key) not in planned_keys]
-    return tuple(_build_revert_step(owned) for owned in unplanned if not _may_come_from_archive(owned.path, archives))
+    return tuple(_build_revert_step(owned) for owned in unplanned if not may_come_from_archive(owned.path, archives))
 
 
 def split_externally_modified(
@@ -256,7 +256,7 @@ def _build_revert_step(owned: ManagedItem) -> FileRevert | UnitRevert:
     return FileRevert(path=owned.path, version=owned.former, ours=owned.signatures, on_change=owned.on_change)
 
 
-def _may_come_from_archive(path: str, archives: Iterable[ArchiveMembers]) -> bool:
+def may_come_from_archive(path: str, archives: Iterable[ArchiveMembers]) -> bool:
     """Return True if one of the archives could extract to this path. Archive members are not known at planning time."""
     directory, _, name = path.rpartition("/")
     candidates = (name, f"./{name}", f"bin/{name}")

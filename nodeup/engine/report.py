@@ -127,7 +127,7 @@ def format_result_lines(result: ConvergeResult) -> Iterator[str]:
 
 
 def format_result_summary(result: ConvergeResult) -> str:
-    """Return one line with the step counts and the duration. It starts with "0 changes" if nothing changed."""
+    """Return one line with the step counts, the duration and any need for a reboot. It starts with "N changes"."""
     counts = Counter(outcome.status for outcome in result.outcomes)
     changes = f"{counts[StepStatus.CHANGED]} change{'' if counts[StepStatus.CHANGED] == 1 else 's'}"
     others = [
@@ -135,7 +135,8 @@ def format_result_summary(result: ConvergeResult) -> str:
         for status in StepStatus
         if counts[status] and status is not StepStatus.CHANGED
     ]
-    return f"{', '.join([changes, *others])} in {result.duration.total_seconds():.1f} s"
+    summary = f"{', '.join([changes, *others])} in {result.duration.total_seconds():.1f} s"
+    return f"{summary}; reboot required for {', '.join(result.deferred_paths)}" if result.deferred_paths else summary
 
 
 def build_result_document(result: ConvergeResult) -> dict[str, object]:
@@ -144,6 +145,7 @@ def build_result_document(result: ConvergeResult) -> dict[str, object]:
         "apiVersion": "node-agents/v1",
         "kind": "NodeRun",
         "complete": result.is_complete,
+        "rebootRequiredFor": result.deferred_paths,
         "durationSeconds": round(result.duration.total_seconds(), 3),
         "items": [
             _build_outcome_document(outcome)

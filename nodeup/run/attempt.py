@@ -148,7 +148,13 @@ def select_writes(
     planned = list_planned_states(graph.steps, context)
     written = {path for path, state in planned.items() if recorder.written.get(path) == state}
     kept = written.intersection(one.path for one in overwrites) if list_hooks(graph.steps) else set()
-    return keep_files(graph, kept, context), tuple(one for one in overwrites if one.path in planned.keys() - kept)
+    # A file that an earlier attempt has written is not deferred, so no other change waits for it.
+    released = (
+        replace(one, kept_for=(), deferred_with=()) if one.deferred_with and kept.issuperset(one.deferred_with) else one
+        for one in overwrites
+        if one.path not in kept
+    )
+    return keep_files(graph, kept, context), tuple(one for one in released if one.path in planned or one.is_deferred)
 
 
 def remember_writes(graph: StepGraph, result: ConvergeResult, recorder: ChangeRecorder, context: RunContext) -> None:
@@ -207,7 +213,10 @@ def finalize_run_records(  # noqa: PLR0913 - the last argument is optional
         manifest = read_manifest(host)
         if complete:
             record_boot_progress(graph.steps, host, context, complete=True)
+            # An obsolete file that was kept stays on record, so that a later run removes it.
+            retained = {path: manifest.things[path] for path in kept if path in manifest.things}
             manifest = update_after_complete_run(manifest, graph.steps, planned, host, context)
+            manifest = replace(manifest, things={**retained, **manifest.things})
         elif manifest.settled == recorder.run.id:
             # This run may continue with another attempt. Do not mark it as merged into the ownership manifest, so that
             # its later changes are still read from the history.

@@ -116,7 +116,7 @@ class ProgressReporter:
         message = f"done: {format_result_summary(result)}"
         self._finished_outcomes = list(result.outcomes)
         self._write_to_consoles(f"{message}; {_format_timing_summary(self._phases, build_timeline(result))}")
-        self._write_status("done", message, is_end=True)
+        self._write_status("done", message, extra={"rebootRequiredFor": result.deferred_paths}, is_end=True)
 
     def report_retry(self, error: AgentError, until: datetime) -> None:
         """Report that an attempt failed and that the next attempt starts at `until`."""

@@ -61,7 +61,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     current = load_running_spec(session.host, open_config_source(session.host, options))
     change = _observe_change(session, current, options, task)
     upgrades_agents = needs_agents_upgrade(session.host, task)
-    deferred = tuple(edit.path for edit in find_node_overwrites(session) if edit.is_deferred)
+    deferred = tuple(edit.path for edit in find_node_overwrites(session) if edit.is_deferred and not edit.deferred_with)
     change = replace(change, deferred_files=deferred)
     replace_reasons = find_replace_reasons(change)
     downloads = download and not replace_reasons

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
 from agents.host.protocol import CommandResult
 from nodeup.engine.converge import detect_drift
-from nodeup.engine.report import build_plan_report
+from nodeup.engine.edits import EditOrigin, Overwrite, list_planned_states
+from nodeup.engine.graph import StepGraph
+from nodeup.engine.hook_edits import assign_hooks, keep_files
+from nodeup.engine.report import build_plan_report, build_result_document, format_result_summary
 from nodeup.planners.hooks import plan_hooks
+from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.unit import Unit
+from nodeup.run.attempt import create_recorder, select_writes
 from nodeup.run.stability_check import check_stability
+from tests.fakes.clock import FakeClock
 from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import run_context
 from tests.support.simulated_machine import STATE, UNITS, Machine, PowerCutError, make_file_resource
@@ -183,3 +190,73 @@ def test_edit_after_the_run_is_no_reason_to_run_a_hook() -> None:
     node.edit()
 
     assert (node.apply(), node.host.read(TOML)) == (set(), BASE + TABLE)
+
+
+BINARY, CA, DROP_IN = "/usr/local/bin/kubelet", "/srv/kubernetes/ca.crt", "/etc/systemd/system/kubelet.service.d/a.conf"
+
+
+def _plan_version(node: Node, version: str, *paths: str) -> list[AnyResource]:
+    """Return the node's plan with more files, all of which kubelet reads."""
+    kubelet = replace(SERVICES[1], restart_on=(FLAGS, *paths))
+    others = (one for one in node.resources() if one != SERVICES[1])
+    return [*others, kubelet, *(make_file_resource(path, version) for path in paths)]
+
+
+def test_upgrade_with_deferred_flags_changes_only_certificates_until_a_reboot() -> None:
+    node = Node(ACTIVE)
+    node.machine.apply(*_plan_version(node, "old", BINARY, CA))
+    node.host.write(FLAGS, b"--removed-flag")
+    node.flags = "--v=4"
+    upgrade = _plan_version(node, "new", BINARY, CA, DROP_IN)
+
+    for _ in range(2):
+        result = node.machine.apply(*upgrade)
+        assert [node.host.read(path) for path in (FLAGS, BINARY, CA)] == [b"--removed-flag", b"old", b"new"]
+        assert (result.is_complete, node.host.stat(DROP_IN)) == (True, None)
+        assert format_result_summary(result).endswith(f"; reboot required for {FLAGS}, {DROP_IN}, {BINARY}")
+        assert build_result_document(result)["rebootRequiredFor"] == [FLAGS, DROP_IN, BINARY]
+
+    node.reboot()
+    assert "reboot" not in format_result_summary(node.machine.apply(*upgrade))
+    assert [node.host.read(path) for path in (FLAGS, BINARY, DROP_IN)] == [b"--v=4", b"new", b"new"]
+
+
+def test_deferred_change_keeps_obsolete_files_until_a_reboot_except_those_that_block_a_service() -> None:
+    named, pod = "/srv/kubernetes/oidc-ca.crt", "/etc/kubernetes/manifests/etcd-main.manifest"
+    paths = (named, pod, "/etc/systemd/system/kubelet.service.d/nodeup-warm-pool.conf")
+    node = Node(ACTIVE, append_hook())
+    node.machine.apply(*node.resources(), *map(make_file_resource, paths))
+    node.hooks = (ACTIVE,)
+
+    for _ in range(2):
+        node.apply()
+        assert [path for path in paths if node.host.stat(path)] == [named]
+
+    node.reboot()
+    node.apply()
+    assert (node.host.stat(named), node.is_verified()) == (None, True)
+
+
+def test_archive_with_the_binary_waits_for_a_deferred_configuration() -> None:
+    node = Node(ACTIVE)
+    node.apply()
+    node.host.write("/usr/bin/containerd", b"old")
+    archive = ArchiveMembers(key="containerd", url="https://example.com/c.tgz", pattern="^bin/", directory="/usr/bin")
+    service = replace(SERVICES[0], definition="[Service]\nExecStart=/usr/bin/containerd\n")
+    steps, context = (archive, service, node.resources()[-1]), run_context(node.host)
+
+    overwrites = assign_hooks([Overwrite(path=TOML, origin=EditOrigin.UNKNOWN)], steps, node.host, context)
+
+    graph = StepGraph(steps=steps, dependencies={step.id: () for step in steps})
+    assert archive not in keep_files(graph, [one.path for one in overwrites if one.is_deferred], context).steps
+
+
+def test_retry_installs_the_binary_if_an_earlier_attempt_has_written_the_flags() -> None:
+    node = Node(ACTIVE)
+    graph, context = node.machine.graph(_plan_version(node, "new", BINARY)), run_context(node.host)
+    recorder = create_recorder(node.host, FakeClock(), "apply")
+    recorder.written[FLAGS] = list_planned_states(graph.steps, context)[FLAGS]
+    flags = Overwrite(path=FLAGS, origin=EditOrigin.PROGRAM, kept_for=("active.service",))
+    binary = replace(flags, path=BINARY, deferred_with=(FLAGS,))
+
+    assert select_writes(graph, (flags, binary), recorder, context)[1] == (Overwrite(path=BINARY, origin=flags.origin),)
