@@ -2,6 +2,7 @@
 PYTHON := .venv/bin/python
 VENV   := .venv/.complete
 ETCD   := .cache/etcd/default/etcd
+MKDOCS := .cache/mkdocs
 # The etcd version that upgrade tests start from. They are skipped if it cannot be downloaded.
 OLDER  := 3.4.23
 MINUTES ?= 10
@@ -118,7 +119,12 @@ bench: $(VENV) $(ETCD)  ## measure the figures in docs/benchmarks.md (needs root
 	$(PYTHON) benchmarks/all.py
 
 ##@ Build
-.PHONY: build release packages proto lock lock-parts clean
+.PHONY: docs build release packages proto lock lock-parts clean
+docs: $(MKDOCS)  ## build the searchable site in build/site, and fail on a broken link
+	rm -rf build/docs && mkdir -p build/docs
+	git ls-files -z '*.md' packaging/monitoring etcdmanager/status/model.py ':!tests' | xargs -0 cp --parents -t build/docs
+	PYTHONPATH=$(MKDOCS) $(PYTHON) -m mkdocs build --config-file packaging/mkdocs.yml
+
 build: $(VENV)  ## build the wheel and the single-file executable in dist/
 	$(PYTHON) packaging/bundle.py --out dist
 
@@ -145,6 +151,9 @@ clean:  ## remove all build output, caches and downloads
 $(VENV): packaging/requirements.txt pyproject.toml packaging/make-venv
 	packaging/make-venv
 	@touch $@
+
+$(MKDOCS): packaging/docs-requirements.txt | $(VENV)
+	rm -rf $@ && $(PYTHON) -m pip install --quiet --no-deps --target $@ --requirement $<
 
 $(ETCD):
 	packaging/fetch-etcd default

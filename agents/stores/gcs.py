@@ -126,6 +126,7 @@ def _make_client(settings: _GcsSettings, timeout: timedelta, retries: int) -> Ob
     elif settings.credentials:
         options["application_credentials"] = settings.credentials
     try:
+        # obstore also reads its own variables, and prefers GOOGLE_SERVICE_ACCOUNT to these options.
         # The type check is skipped, because obstore validates the option names at run time.
         return GCSStore(settings.bucket, **options)  # type: ignore[arg-type]
     except BaseError as error:

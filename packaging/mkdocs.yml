@@ -1,0 +1,77 @@
+# `make docs` copies the pages into build/docs with the repository's layout, so that the same links work on GitHub.
+site_name: node-agents
+docs_dir: ../build/docs
+site_dir: ../build/site
+theme:
+  name: readthedocs
+  # The theme would load the highlighter from another host.
+  highlightjs: false
+strict: true
+validation:
+  anchors: warn
+  unrecognized_links: warn
+  omitted_files: warn
+nav:
+  - Overview: README.md
+  - Incidents: docs/incidents.md
+  - All pages: docs/README.md
+  - Getting started:
+      - docs/getting-started/preflight.md
+      - docs/getting-started/undelete.md
+      - docs/getting-started/aws.md
+      - docs/getting-started/installing.md
+      - docs/getting-started/migration.md
+      - docs/getting-started/plain-etcd.md
+  - How-to guides:
+      - docs/how-to/workstation.md
+      - docs/how-to/backups.md
+      - docs/how-to/restores.md
+      - docs/how-to/object-history.md
+      - docs/how-to/workstation-programs.md
+      - docs/how-to/members.md
+      - docs/how-to/maintenance.md
+      - docs/how-to/configure-nodes.md
+      - docs/how-to/inspect-nodes.md
+      - docs/how-to/rollouts.md
+      - docs/how-to/remove-nodes.md
+      - docs/how-to/offline-nodes.md
+  - Reference:
+      - docs/reference/nodeup.md
+      - docs/reference/protokube.md
+      - docs/reference/etcd-manager.md
+      - docs/reference/undelete.md
+      - docs/reference/kubeconfig.md
+      - docs/reference/codes.md
+      - docs/reference/metrics.md
+      - docs/reference/stores.md
+      - docs/reference/clouds.md
+      - docs/reference/contracts.md
+      - docs/benchmarks.md
+      - docs/reference/glossary.md
+  - Design:
+      - docs/design/architecture.md
+      - docs/design/bootstrap.md
+      - docs/design/rollouts.md
+      - docs/design/upstream.md
+      - docs/design/failure-scenarios.md
+      - docs/design/testing.md
+      - docs/design/restore-walkthrough.md
+      - Decisions:
+          - docs/design/decisions/0001-record-decisions.md
+          - docs/design/decisions/0002-dependencies.md
+          - docs/design/decisions/0003-single-file.md
+          - docs/design/decisions/0004-leadership-by-a-lock-in-the-store.md
+          - docs/design/decisions/0005-repair-without-the-store.md
+          - docs/design/decisions/0006-deltas-by-watch.md
+          - docs/design/decisions/0007-backups-that-survive-the-store.md
+          - docs/design/decisions/0008-lock-timing.md
+          - docs/design/decisions/0009-text-for-pipes.md
+          - docs/design/decisions/0010-key-sizes-match-the-ca.md
+          - docs/design/decisions/0011-how-a-restore-ends.md
+          - docs/design/decisions/0012-back-up-replaced-data-after-a-restore.md
+          - docs/design/decisions/0013-a-manager-for-each-etcd-cluster.md
+          - docs/design/decisions/0014-approve-rollouts-through-the-kubernetes-api.md
+  - Project:
+      - CONTRIBUTING.md
+      - SECURITY.md
+      - examples/README.md
