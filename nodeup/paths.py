@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-#: Directory for the state that nodeup keeps between runs. It has mode 0700.
+#: Directory for the state that nodeup keeps between runs. It has mode 0700. Besides the files that
+#: docs/reference/nodeup.md lists, it has caches: digests.json (hashes of large files, which `verify` ignores),
+#: network-facts.json (instance metadata and DNS results) and cache-uses.json (the assets of the last two runs).
 STATE_DIRECTORY = "/var/lib/node-agents/nodeup"
 #: Directory from which kubelet reads static pod manifests.
 MANIFESTS = "/etc/kubernetes/manifests"

@@ -3,6 +3,18 @@
 For a multi-step action (such as writing a file and then running a command), a marker file is written durably before the
 first step and removed after the last. A resource that still has a marker file counts as out of date, so the next run
 completes the action.
+
+The next run derives all remaining work from the machine:
+
+    time of the crash                           recovery
+    while writing a file                        none, because writes are atomic
+    before a file's follow-up command           the marker file causes the command to run
+    before a unit's restart                     the outdated inputs in units/ cause the restart
+    between a key and its certificate           both are replaced
+    while waiting for a unit to become ready    the wait is repeated, without a restart
+    during a download, or while unpacking       the download resumes, or the archive is unpacked again
+    while formatting an extra volume            the marker file has the disk's serial number, so it is formatted again
+    inside dpkg                                 `dpkg --configure -a`, and `apt-get install --fix-broken` if needed
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Track the files, symlinks and units that nodeup manages, and find those that are no longer in the plan.
 
 The ownership manifest is written at the end of each run. If a run was killed, its changes are recovered from the run
-history, which is written before each change. nodeup therefore never loses track of a file that it wrote.
+history, which is written before each change. nodeup therefore never loses track of a file that it wrote. Entries are
+dropped only after a run that completed every step.
 """
 
 from __future__ import annotations
