@@ -23,8 +23,8 @@ from etcdmanager.status.advice import CONFIGURE_CLUSTER_COMMAND, STORE_FULL_HINT
 
 #: Object stores report times in whole seconds, so smaller clock differences cannot be measured.
 _MAX_CLOCK_SKEW = timedelta(seconds=2)
-#: A restore or request that is pending for longer than this is reported. Even a restore of 8 GiB completes or is
-#: abandoned within ten minutes.
+#: A restore or request that is pending for longer than this is reported. The report aborts nothing, and a slow
+#: restore that is making progress may take longer.
 _MAX_PENDING_TIME = timedelta(minutes=10)
 #: Number of leader changes per hour that triggers a warning. Replacing machines causes fewer changes, so this many
 #: suggest that a manager loses its connection intermittently.
