@@ -24,7 +24,7 @@ def _named_tests(page: str) -> Iterator[tuple[Path, str, bool]]:
                 yield path, name, bool(is_shortened)
 
 
-@pytest.mark.parametrize("page", ["docs/reference/codes.md", "docs/design/failure-scenarios.md"])
+@pytest.mark.parametrize("page", ["docs/design/invariants.md", "docs/design/failure-scenarios.md"])
 def test_every_test_cited_in_the_docs_exists(page: str) -> None:
     named = list(_named_tests(page))
     missing = [
