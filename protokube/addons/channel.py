@@ -4,6 +4,9 @@ A channel lists addons, each with its manifest URL, its Kubernetes versions and 
 format is upstream's (channels/pkg/api), a document of kind Addons. kops before 1.36 did not check the kind, so any
 document with a list of addons is accepted. Any other content is treated as the manifest of a single addon, as in kops
 1.36 and later.
+
+HTTP URLs keep their query and percent escapes. As in kops, a relative manifest URL does not inherit the channel's
+query.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Install one addon.
 
 This applies its objects, creates its CA, marks the nodes that need a rolling update, and records the installed version.
+
+Upstream does not mark control-plane nodes, because it selects them by an obsolete label.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Set the labels on the local node that kubelet is not allowed to set itself.
 
 kops-controller labels all other nodes, but it runs only on nodes that already have these labels.
+
+The labels come from the configuration: `node-role.kubernetes.io/control-plane`, `kops.k8s.io/kops-controller-pki` and
+`node.kubernetes.io/exclude-from-external-load-balancers`.
 """
 
 from __future__ import annotations

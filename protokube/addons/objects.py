@@ -1,4 +1,7 @@
-"""Parse the objects of a manifest, order them for applying, and find the objects to prune. No I/O."""
+"""Parse the objects of a manifest, order them for applying, and find the objects to prune. No I/O.
+
+The order is namespaces, CRDs, RBAC and configuration objects, workloads, and finally webhooks.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 The next run can recover from a power loss between any two operations. A format in progress is recorded in the device's
 first sector. A leftover read-only inspection mount is removed by the next inspection. All other state is read from the
 machine.
+
+Check accepts fsck's exit code 1, refuses the volume after 4, and retries after 8 or higher. An interrupted format is
+not repeated if the device has another file system than the one in the record, or if the new one has been mounted.
+Unpublish stops etcd-manager but not etcd. Release kills both, because their disk is gone.
 """
 
 from __future__ import annotations
