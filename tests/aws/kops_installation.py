@@ -2,6 +2,10 @@
 
 kops-controller and kops-channels are real, too. docs/design/testing.md describes the environment variables that locate
 the binaries.
+
+KOPS is the kops binary. KOPS_PROGRAMS is a directory with statically linked `kops-controller`, `channels`,
+`kube-apiserver-healthcheck`, `dns-controller` and `kops-utils-cp`. The tests run a copy of kops without its built-in
+hashes of Kubernetes and `ecr-credential-provider`, because they serve other builds at the official URLs.
 """
 
 from __future__ import annotations

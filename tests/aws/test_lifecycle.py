@@ -4,6 +4,14 @@ The tests are steps that build on each other. A client writes to the API through
 everything goes through the AWS APIs and the state store. Assertions may read a machine's journal and status. The first
 four steps run without kops. If the KOPS environment variable is set, all eight run with the real kops
 (docs/design/testing.md).
+
+After each step, all nodes must be Ready, both etcd clusters must be healthy, and IAM must not have denied any request.
+With kops, `kops validate cluster` must pass. No acknowledged write may be lost, except in the last seconds before all
+volumes are deleted.
+
+In the mock region, encrypted volumes contain random bytes, and appear as NVMe devices two seconds after EC2 reports
+them as attached. The volumes of a terminated instance stay in use for ten seconds after shutdown. The state bucket is
+versioned and is not in us-east-1. The Network Load Balancer forwards TCP and checks the health of its targets.
 """
 
 from __future__ import annotations

@@ -3,6 +3,18 @@
 Each agent is crashed at each of its durable steps and then run again. The final state must equal that of a run without
 a crash. If several crash points leave the same state for the next run, only one of them is tested. An interrupted
 matrix run resumes from its saved progress.
+
+    make crash-matrix PLAYS="rollback restore"                       # select scenarios by name
+    .venv/bin/python -m tests.crashes rollback --sample 50 --seed 7  # test a random sample
+    .venv/bin/python -m tests.crashes protokube --at etc/hosts       # select crash points by description
+
+Durable steps are file operations, started programs and mutating requests. There are three kinds of crash: the process
+is killed, the power fails and unflushed data is partly lost, or unflushed directory changes are lost too. The modules
+in this folder list the allowed differences in the final state.
+
+`--seed` selects other points from each group, and CRASH_SEED does so for the sample in the regular tests. Progress is
+saved in .cache/crashes.json. Some steps depend on timing. If a run never reaches the step at which it should crash, the
+step is reported as not reached.
 """
 
 from __future__ import annotations

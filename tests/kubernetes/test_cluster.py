@@ -1,8 +1,23 @@
-"""Tests of a real Kubernetes cluster on two machines that nodeup configured. Run with `make test-kubernetes`.
+r"""Tests of a real Kubernetes cluster on two machines that nodeup configured. Run with `make test-kubernetes`.
 
 The machines start with only their user data. The kubelet, API server, controller manager, scheduler, kube-proxy,
 containerd, runc, CNI plugins and etcd are real. The pause image, the API server's health check and kops-controller are
 stubs.
+
+Kubernetes is downloaded into .cache/kubernetes. containerd 2, runc, the CNI plugins and iptables come from Debian. The
+tests check that:
+
+- Both nodes are Ready, both can reach a DaemonSet through its Service, and pod logs are readable.
+- Every addon is healthy, the diagnostic commands find no problems or drift, and `apply` changes nothing.
+- These checks still pass after a reboot and after a power failure, and no certificate is reissued.
+- A killed scheduler is restarted, and a deleted manifest is restored.
+- No key, credential or Secret appears in a journal, status, plan or support archive. Only its owner can read each key.
+
+You can run Kubernetes' conformance tests against the two machines while they are up. They need a DNS service, and the
+`agnhost` and `busybox` images on each node:
+
+    e2e.test --provider=skeleton --kubeconfig=FILE --ginkgo.focus='\[Conformance\]' \
+      --ginkgo.skip='\[Serial\]|\[Disruptive\]'
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Each scenario is generated from its seed, so the seed is enough to reproduce it. A scenario that violates an invariant
 is shrunk, printed and recorded in the progress file, and the exit status is 1.
+
+To save time, the simulated leader reconciles only after a change or after four minutes without one, and the election's
+clock is paused while nothing disturbs it. `--elections` runs the election alone, without pauses and with finer faults,
+such as late lock writes. `test_elections.py` removes each safety rule in turn and expects two leaders.
 """
 
 from __future__ import annotations

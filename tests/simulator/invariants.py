@@ -5,6 +5,14 @@ Each invariant is checked at the moment when it could be violated, and violation
 The checks do not use the leader's rules. They use the actual state: which machine has which data, which leader each
 machine has accepted, and when each backup was stored. For a few seconds after a fault, the leader cannot know about it,
 so actions in that window do not count as violations.
+
+For example, a scenario fails in these cases:
+
+- An acknowledged write is lost without an operator's consent, or two clusters accept writes.
+- A manager causes a loss of quorum, or disrupts one member while another is down.
+- A partly applied restore is reported as completed or aborted, or an incomplete pre-restore backup has no warning.
+- One of the three newest verified backups is deleted, or members or versions change without a recent backup.
+- A leader acts after its lock has expired, or two managers have a valid lease at once.
 """
 
 from __future__ import annotations

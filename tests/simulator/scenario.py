@@ -3,6 +3,17 @@
 A scenario is a list of events, each some seconds after the previous one. After the last event, all faults end. The
 cluster must then heal by itself, or its leader must report what an operator has to do. A scenario that violates an
 invariant is shrunk until no event can be removed, and is then printed.
+
+Scenarios are generated from these events:
+
+- Machines crash, lose disks, lose power together, or are duplicated.
+- Requests are lost, repeated or delayed, and operations keep running after the leader that started them is gone.
+- The store fails, is slow, fills up, is emptied, or returns data that is ten seconds old. Clocks jump.
+- Operators run and interrupt commands, often during the leader's operations.
+
+Some scenarios have a store without conditional writes, or a manager that uses only the short-lived lock, as released
+managers do. A recovered cluster must have a backup taken since it was created or last restored, and a pre-restore
+backup for each restore. One in four recovered clusters is observed for twenty more simulated minutes.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Booting is slow under emulation, so the tests share one VM and run in order. Use `make test-vm`, which stops at the
 first failure.
+
+A power cut kills qemu, and each disk has a volatile write cache, so only flushed writes survive. A client on the host
+records the writes that etcd acknowledges. None of them may be lost by an OOM kill or a power cut, and the pre-restore
+backup must have them all. A backup must succeed with the manager and its etcd limited to 256 MiB and 128 tasks.
 """
 
 from __future__ import annotations

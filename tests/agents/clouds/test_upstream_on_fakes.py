@@ -2,6 +2,10 @@
 
 Our clients and the fakes were written from the same documents, so they could share a mistake. Upstream uses each
 cloud's official SDK and runs in the real clouds. The tests are skipped unless GO_ETCD_MANAGER points to its binary.
+
+Upstream runs unprivileged in its own network and mount namespaces, where the fake serves the cloud's real metadata
+address and API host name. It must attach the volume that protokube chooses, or use the one that our client has
+attached, and use a mount point that protokube adopts.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Boot a GCE worker with SELinux enforcing. It proves its identity through the kernel's /dev/tpmrm0.
 
 Booting is slow under emulation, so the tests share one VM and run in order.
+
+Debian's policy denies systemd-modules-load access to the module list that nodeup writes. The modules are therefore
+loaded later in the boot, when nodeup runs `modprobe`. Both VM tests check that `br_netfilter` is loaded.
 """
 
 from __future__ import annotations
