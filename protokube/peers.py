@@ -2,6 +2,14 @@
 
 etcd-manager reads the result from /run/node-agents/peers/<etcd>.json (schema in docs/reference/contracts.md). It uses
 the addresses only as hints and authenticates each peer with TLS, so an outdated entry costs only a failed connection.
+
+Upstream finds peers in the same way. It uses all of an instance's addresses on AWS, GCE and Azure, and only the first
+on Hetzner, Linode, OpenStack and Scaleway. A volume can be attached to only one instance, which keeps two etcd
+processes from sharing a disk. Tags differ between clouds:
+
+- In GCE labels, kops escapes unsupported bytes as a hyphen and two hex digits. For example, `/` becomes `-2f`.
+- A Linode tag is a single string. kops writes `name:value`, and upstream also accepts `name=value`.
+- Old AWS clusters use the tags `k8s.io/role/master` and `KubernetesCluster`.
 """
 
 from __future__ import annotations
