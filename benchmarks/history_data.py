@@ -2,6 +2,9 @@
 
 A real API server stores one object of each type. All other objects are copies of those stored values, in which
 placeholders are replaced by text of the same length, so that they remain valid protobuf.
+
+The database holds Pods, Deployments, ConfigMaps and Secrets. The changes are 70% Leases, 25% Pods and 5% ConfigMaps.
+All deltas except those of the last 15 minutes are merged, as the leader merges them.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ so one backup is then requested, counted, and added once per interval. Only a wi
 hourly work, which starts after five minutes. Prices are those of S3 Standard in us-east-1, without storage.
 
 Prints a table and exits non-zero if a target is missed.
+
+With the default window, one write more or less changes the result by $0.10.
 """
 
 from __future__ import annotations
