@@ -122,7 +122,7 @@ bench: $(VENV) $(ETCD)  ## measure the figures in docs/benchmarks.md (needs root
 .PHONY: docs build release packages proto lock lock-parts clean
 docs: $(MKDOCS)  ## build the searchable site in build/site, and fail on a broken link
 	rm -rf build/docs && mkdir -p build/docs
-	git ls-files -z '*.md' packaging/monitoring etcdmanager/status/model.py ':!tests' | xargs -0 cp --parents -t build/docs
+	git ls-files -z '*.md' '*.py' packaging/monitoring ':!tests/*.md' | xargs -0 cp --parents -t build/docs
 	PYTHONPATH=$(MKDOCS) $(PYTHON) -m mkdocs build --config-file packaging/mkdocs.yml
 
 build: $(VENV)  ## build the wheel and the single-file executable in dist/

@@ -1,4 +1,5 @@
-# `make docs` copies the pages into build/docs with the repository's layout, so that the same links work on GitHub.
+# `make docs` copies the pages and the files that they link to into build/docs,
+# with the repository's layout, so that the same links work on GitHub.
 site_name: node-agents
 docs_dir: ../build/docs
 site_dir: ../build/site
@@ -55,6 +56,7 @@ nav:
       - docs/design/upstream.md
       - docs/design/failure-scenarios.md
       - docs/design/testing.md
+      - docs/design/invariants.md
       - docs/design/restore-walkthrough.md
       - Decisions:
           - docs/design/decisions/0001-record-decisions.md
@@ -72,6 +74,7 @@ nav:
           - docs/design/decisions/0013-a-manager-for-each-etcd-cluster.md
           - docs/design/decisions/0014-approve-rollouts-through-the-kubernetes-api.md
   - Project:
+      - CHANGELOG.md
       - CONTRIBUTING.md
       - SECURITY.md
       - examples/README.md

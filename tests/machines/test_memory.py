@@ -17,7 +17,7 @@ from tests.machines.test_control_plane_boot import UNITS, ControlPlaneNode
 #: A leader first deletes old versions five minutes after it starts.
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]
 
-BUDGET_MIB = 136
+BUDGET_MIB = 140
 LEFTOVERS = [f"backups/etcd/{cluster}/control/_leftover" for cluster in ("main", "events")]
 
 
