@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
+from enum import Enum
 
 from agents.errors import AccessError, NotFoundError, SpecError, TransientError, none_on_error
 from agents.stores.protocol import Store
@@ -42,10 +43,27 @@ CANCEL_WARNING = (
 _LOG_HINT = "check that the control plane is up, and read upstream's log there (with kops: /var/log/etcd*.log)"
 
 
+class RollbackEvidence(Enum):
+    """The signs that upstream has taken over again, if they are too weak for `find_upstream_cluster`."""
+
+    #: One of this project's managers holds the lock, or upstream has never taken a backup.
+    NONE = "none"
+    #: The lock is free, and upstream took backups earlier. After a rollback, it may be unable to take another.
+    POSSIBLE = "possible"
+    #: The lock is free, and upstream took a backup after its last renewal.
+    LIKELY = "likely"
+
+
 def find_upstream_cluster(store: Store, etcd: str) -> UpstreamCluster | None:
     """Return the cluster if upstream etcd-manager is its leader, or else None."""
+    report = _read_report_if_needed(store, etcd)
+    return None if report is None else recognize_upstream(store, report)
+
+
+def _read_report_if_needed(store: Store, etcd: str) -> ClusterReport | None:
+    """Return the report, or None if it cannot be read and nothing else points to upstream."""
     try:
-        report = read_report(store, etcd)
+        return read_report(store, etcd)
     except (NotFoundError, AccessError):  # A command that needs the control store reports these errors itself.
         return None
     except TransientError:
@@ -53,7 +71,6 @@ def find_upstream_cluster(store: Store, etcd: str) -> UpstreamCluster | None:
         if recognize_upstream(store, build_empty_report(etcd, "", created=True)) is None:
             return None
         raise
-    return recognize_upstream(store, report)
 
 
 def has_native_manager_led(store: Store) -> bool:
@@ -68,6 +85,22 @@ def is_created_by_upstream(store: Store) -> bool:
     """
     # This project's leader takes the lock before it writes the marker, so the marker must be read first.
     return store.child("control").exists(CREATED_KEY) and not has_native_manager_led(store)
+
+
+def find_rollback_evidence(store: Store, etcd: str) -> RollbackEvidence:
+    """Return the signs of a rollback. Here doubt counts for upstream, because canceling its restore loses data."""
+    report, now = _read_report_if_needed(store, etcd), datetime.now(UTC)
+    if report is None or not (report.is_leaderless(now) if report.lock else report.is_stale(now)):
+        return RollbackEvidence.NONE
+    from etcdmanager.backups.reader import BackupReader
+    from etcdmanager.backups.upstream import select_upstream_backups
+
+    backups = select_upstream_backups(none_on_error(AccessError, BackupReader(store).list) or (), led_until=None)
+    if backups is None or not has_native_manager_led(store):
+        return RollbackEvidence.NONE
+    led_until = report.lock.renewed_at if report.lock else report.told_at
+    newest = max(backup.taken_at for backup in backups.listed if not backup.has_manifest)
+    return RollbackEvidence.LIKELY if led_until is not None and newest > led_until else RollbackEvidence.POSSIBLE
 
 
 def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import sys
 import tempfile
 import time
 from collections.abc import Sequence
@@ -24,6 +25,7 @@ from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backups.store import BackupStore, ListedBackup
 from etcdmanager.backups.verify import VerifiedBackup, record_verification, verify_light
 from etcdmanager.backups.verify_deep import BootedEtcdStats, explain_incomparable_hash, verify_deep
+from etcdmanager.commands.backup.metadata_only import describe_newer_without_data, find_newer_without_data
 from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
 from etcdmanager.commands.common.etcd_programs import prepare_etcd_for_backup, require_etcd_for_backup
@@ -78,12 +80,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     etcd, backup_name = parse_etcd_and_backup(arguments, default="latest")
     target = resolve_target(arguments, etcd)
     backups = target.backups
-    newest = backups.resolve(backup_name)  # This raises for an empty store, so that --all cannot report success.
+    stored = backups.list()
+    chosen = backups.resolve(backup_name, stored)  # This raises for an empty store, so --all cannot report success.
+    if not arguments.all and (skipped := find_newer_without_data(chosen, stored)):
+        print(describe_newer_without_data(skipped), file=sys.stderr)
     directories = etcd_binary_directories(arguments, target.etcd) if arguments.deep else ()
     steps, should_record = StepReporter(), find_upstream_cluster(target.store, target.etcd) is None
     outcomes = [
         _verify_backup(backups, listed, arguments, directories, steps, should_record=should_record)
-        for listed in (backups.list() if arguments.all else (newest,))
+        for listed in (stored if arguments.all else (chosen,))
     ]
     rows = [_format_row(outcome) for outcome in outcomes]
     text = format_table(

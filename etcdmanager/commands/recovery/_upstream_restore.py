@@ -9,17 +9,23 @@ cluster into service, so nothing here cancels a restore.
 from __future__ import annotations
 
 import sys
+import time
+from collections import deque
 from datetime import datetime, timedelta
 from enum import Enum
 
-from agents.errors import ConflictError, DeadlineError, NotFoundError
+from agents.errors import ConflictError, DeadlineError, NotFoundError, SpecError, none_on_error
 from agents.values.durations import format_go_duration
 from agents.values.timestamps import format_timestamp
+from agents.values.versions import Version
 from etcdmanager.backups.meta import META, SNAPSHOT
+from etcdmanager.backups.preflight import RestoreRefusal
 from etcdmanager.commands.common.leader_requests import poll_for_response
 from etcdmanager.commands.common.target import Target
+from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import SPEC_KEY, ControlStore
+from etcdmanager.etcd.features import get_major_minor
 from etcdmanager.status.upstream import CANCEL_WARNING, RESTART_STEP, describe_missing_backup
 
 #: The steps of the plan that follow the verification of the backup.
@@ -28,12 +34,25 @@ UPSTREAM_STEPS = (
     ("restart", f"YOU {RESTART_STEP} (on a migrated node, start its manager instead)"),
     ("restore", "upstream creates an empty cluster and copies the keys into it; the old data is NOT backed up"),
 )
-#: Qualifies the plan for a store that does not show which kind of manager will execute the restore.
-UNKNOWN_EXECUTOR_WARNING = (
-    "no migrated manager has led this store, so either kind may run the restore. A migrated manager follows the plan. "
+_BOTH_OUTCOMES = (
+    "so either kind may run the restore. A migrated manager follows the plan. "
     "Upstream etcd-manager does NOT back up the old data, never lets the command expire, and deletes the data even if "
     "the backup is encrypted or corrupt."
 )
+#: These qualify the plan for a store that does not show which kind of manager will execute the restore.
+UNKNOWN_EXECUTOR_WARNING = f"no migrated manager has led this store, {_BOTH_OUTCOMES}"
+LIKELY_ROLLBACK_WARNING = (
+    f"upstream etcd-manager took a backup after the last migrated leader stopped, {_BOTH_OUTCOMES}"
+)
+POSSIBLE_ROLLBACK_WARNING = (
+    "if this cluster was rolled back to upstream etcd-manager, use --no-wait: upstream does NOT back up the old data, "
+    "and a timeout or Ctrl-C would cancel its restore and leave an EMPTY cluster"
+)
+#: Upstream deletes the command right after it writes the spec. A write that this many polls have seen while the command
+#: was still queued is another program's.
+_SPEC_WRITE_POLLS = 3
+#: If those polls took longer than this, as in a store outage, they do not show when the spec was written.
+_SPEC_WRITE_SECONDS = 30.0
 #: An operator is expected to restart upstream within this time. After that, status and doctor report a missing backup.
 _EXPIRY_HORIZON = timedelta(days=1)
 
@@ -43,6 +62,24 @@ class Executor(Enum):
 
     UPSTREAM = "upstream"
     NATIVE = "native"
+
+
+def check_upstream_version(backup_version: str, spec: ClusterSpec) -> RestoreRefusal | None:
+    """Refuse a backup for which upstream's image may have no etcd. `backup_version` is from the backup's metadata.
+
+    Upstream opens a backup with an etcd of the backup's minor version (`EtcdVersionForRestore`), and looks for that
+    etcd only after it has deleted the data. The spec's minor version is the only one that the image is known to have.
+    """
+    if get_major_minor(Version.parse(backup_version)) == get_major_minor(spec.version):
+        return None
+    return RestoreRefusal(
+        code="upstream-version-unknown",
+        reason=(
+            f"the backup is of etcd {backup_version}, but the cluster is configured for {spec.etcd_version}; if "
+            "upstream's image lacks the backup's minor version, upstream deletes all data and restores nothing"
+        ),
+        override="--anyway",
+    )
 
 
 def describe_expiry(backup: str, expires_at: datetime | None, now: datetime) -> str:
@@ -82,21 +119,57 @@ def read_spec_write_time(control: ControlStore) -> datetime | None:
     return next((entry.modified for entry in control.observe().single if entry.key == SPEC_KEY), None)
 
 
+def _require_executed(
+    control: ControlStore,
+    command: RestoreCommand,
+    *,
+    spec_written_at: datetime | None,
+    earlier_poll: tuple[float, datetime | None],
+) -> None:
+    """Raise ConflictError unless the deleted command's spec was written just before the deletion.
+
+    `earlier_poll` is the monotonic time of a poll shortly before the deletion, and the spec's write time that it saw.
+    """
+    written_at, (polled_at, earlier_written_at) = read_spec_write_time(control), earlier_poll
+    if written_at == spec_written_at:
+        raise ConflictError(
+            f"restore command {command.name} was deleted from the store before upstream finished it",
+            code="command-deleted",
+            hint=CANCEL_WARNING,
+        )
+    is_just_written = written_at != earlier_written_at and time.monotonic() - polled_at < _SPEC_WRITE_SECONDS
+    if not is_just_written or none_on_error(SpecError, control.read_spec) != command.spec:
+        raise ConflictError(
+            f"the outcome of the restore is unknown: command {command.name} was deleted from the store, "
+            "but the cluster spec may have been rewritten by a program other than upstream etcd-manager",
+            code="command-deleted",
+            hint=f"check the cluster's data; {CANCEL_WARNING}",
+        )
+
+
 def wait_for_executor(
-    target: Target, command: RestoreCommand, *, spec_written_at: datetime | None, within: timedelta
+    target: Target,
+    command: RestoreCommand,
+    *,
+    spec_written_at: datetime | None,
+    within: timedelta,
+    is_upstream: bool = True,
 ) -> Executor:
     """Wait until upstream has finished the restore, or until one of this project's programs has claimed it.
 
     `spec_written_at` must have been read before the command was queued. Every failure leaves the command as it is.
+    If `is_upstream` is false, either kind of manager may be the leader, and the messages state both outcomes.
 
     Raises:
-        ConflictError: If the command was deleted without being executed.
+        ConflictError: If the command was deleted, and the store does not show that it was executed.
         NotFoundError: If the backup was deleted while the command is queued.
         DeadlineError: If the command is still queued after `within`.
     """
     control = target.control
+    recent_polls = deque([(time.monotonic(), spec_written_at)], maxlen=_SPEC_WRITE_POLLS)
 
     def poll() -> Executor | None:
+        this_poll = (time.monotonic(), read_spec_write_time(control))
         # The backup may be deleted once the command is, so the backup must be read first.
         has_backup = all(target.store.exists(f"{command.backup}/{file}") for file in (META, SNAPSHOT))
         # This project's programs claim a command before they delete it, so the claim must be read second.
@@ -108,25 +181,24 @@ def wait_for_executor(
             code, _, message = problem.reason.partition(": ")
             raise NotFoundError(message, code=code, hint=problem.hint)
         if is_queued:
+            recent_polls.append(this_poll)
             return None
-        if read_spec_write_time(control) == spec_written_at:
-            raise ConflictError(
-                f"restore command {command.name} was deleted from the store before upstream finished it",
-                code="command-deleted",
-                hint=CANCEL_WARNING,
-            )
+        _require_executed(control, command, spec_written_at=spec_written_at, earlier_poll=recent_polls[0])
         return Executor.UPSTREAM
 
-    print(describe_queued_restore(target, command), file=sys.stderr, flush=True)
+    print(describe_queued_restore(target, command, is_upstream=is_upstream), file=sys.stderr, flush=True)
     state = f"the restore ({command.name}) is still queued, and may be running"
+    if not is_upstream:
+        state += f"; a migrated manager lets it expire, but if upstream runs this cluster, start it: {RESTART_STEP}"
     try:
         executor = poll_for_response(poll, within=within)
     except KeyboardInterrupt:
         print(f"{state}\n{_format_cancel_advice(target)}", file=sys.stderr)
         raise
     if executor is None:
+        subject = "upstream etcd-manager" if is_upstream else "the managers"
         raise DeadlineError(
-            f"upstream etcd-manager did not finish within {format_go_duration(within)}; {state}",
+            f"{subject} did not finish within {format_go_duration(within)}; {state}",
             code="restore-timeout",
             hint=_format_cancel_advice(target),
         )

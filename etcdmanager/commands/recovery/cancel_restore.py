@@ -18,7 +18,13 @@ from etcdmanager.control.receipt import RestoreFailure
 from etcdmanager.control.restore_command import RestoreCommand
 from etcdmanager.control.store import ControlStore
 from etcdmanager.status.read import require_cluster
-from etcdmanager.status.upstream import CANCEL_WARNING, find_upstream_cluster, is_created_by_upstream
+from etcdmanager.status.upstream import (
+    CANCEL_WARNING,
+    RollbackEvidence,
+    find_rollback_evidence,
+    find_upstream_cluster,
+    is_created_by_upstream,
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -44,7 +50,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"no queued restore found for {target.etcd} of {target.cluster}",
             hint=f"etcd-manager status {target.etcd} {target.options}",
         )
-    may_have_started = is_upstream or is_created_by_upstream(target.store)
+    may_have_started = is_upstream or _may_upstream_lead(target)
     for entry in queued:
         if is_upstream and (entry.is_finished or entry.claim is not None):
             # The command is left from before a rollback. Upstream ignores its claim and its result, and would run it.
@@ -63,6 +69,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         + (f"\nWarning: {warning}" if warning else "; nothing was changed"),
     )
     return ExitCode.OK
+
+
+def _may_upstream_lead(target: Target) -> bool:
+    store = target.store
+    return is_created_by_upstream(store) or find_rollback_evidence(store, target.etcd) is RollbackEvidence.LIKELY
 
 
 def _describe_upstream_risk(target: Target, backup: str) -> str:
@@ -109,7 +120,7 @@ def restore_in_progress_error(target: Target, control: ControlStore, command: Re
         queued = format_timestamp(command.queued_at)
         message = f"a restore of {command.backup} has been queued since {queued} (command {command.name})"
         hint = f"to cancel it: etcd-manager cancel-restore {target.etcd}; to check on it: {status}"
-        if is_created_by_upstream(target.store) or find_upstream_cluster(target.store, target.etcd) is not None:
+        if _may_upstream_lead(target) or find_upstream_cluster(target.store, target.etcd) is not None:
             hint += f"; {CANCEL_WARNING}"
         return BusyError(message, code="restore-under-way", hint=hint)
     claim = stored_claim.document

@@ -44,6 +44,7 @@ from etcdmanager.backups.verify import (
     record_verification,
     verify_for_restore,
 )
+from etcdmanager.commands.backup.metadata_only import find_newer_without_data
 from etcdmanager.commands.backup.step_progress import show_backup_progress
 from etcdmanager.commands.common.backup_argument import (
     AUTO,
@@ -55,6 +56,7 @@ from etcdmanager.commands.common.node_config import is_config_for_target, load_n
 from etcdmanager.commands.common.target import Target, add_target_options, current_user, resolve_target
 from etcdmanager.commands.recovery._upstream_restore import (
     Executor,
+    check_upstream_version,
     describe_queued_restore,
     read_spec_write_time,
     wait_for_executor,
@@ -96,7 +98,13 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.formatting import format_count
 from etcdmanager.status.read import read_report
-from etcdmanager.status.upstream import find_upstream_cluster, has_native_manager_led, is_created_by_upstream
+from etcdmanager.status.upstream import (
+    RollbackEvidence,
+    find_rollback_evidence,
+    find_upstream_cluster,
+    has_native_manager_led,
+    is_created_by_upstream,
+)
 
 if TYPE_CHECKING:
     from etcdmanager.deltas.point_in_time import RestorableWindow
@@ -126,6 +134,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     rules.add_argument(
         "--clone", action="store_true", help="restore even if the backup belongs to another cluster (rule S8)"
+    )
+    rules.add_argument(
+        "--anyway", action="store_true", help="restore even if upstream's image may lack the backup's etcd version"
     )
     rules.add_argument(
         "--supersede",
@@ -281,11 +292,13 @@ def _build_plan(
         RefusedError: If upstream etcd-manager is the leader and cannot read the backup.
     """
     backups, is_upstream = target.backups, find_upstream_cluster(target.store, target.etcd) is not None
+    rollback = RollbackEvidence.NONE if is_upstream else find_rollback_evidence(target.store, target.etcd)
+    may_be_upstream = is_upstream or rollback is RollbackEvidence.LIKELY
     stored = backups.list()
     listed = _resolve_backup(backups, backup_name, stored)
     started = time.monotonic()
     # Upstream discards the live data before it opens the backup, so this is the only verification.
-    from_manifest = None if verify or is_upstream else load_verified_from_manifest(backups, listed)
+    from_manifest = None if verify or may_be_upstream else load_verified_from_manifest(backups, listed)
     if from_manifest is not None and from_manifest.manifest is not None and not from_manifest.manifest.etcd_cluster:
         # No manager took this backup, so its manifest does not show which cluster it came from or whether clients can
         # use it. Download and verify the backup instead.
@@ -304,6 +317,9 @@ def _build_plan(
         point.judgement.chosen if point is not None else _with_listed_time(listed, build_restore_candidate(verified))
     )
     checks = check_restore(target, control, chosen, arguments, own_spec=verified.meta.spec)
+    if may_be_upstream and not getattr(arguments, "anyway", False):
+        refusal = check_upstream_version(verified.meta.etcd_version, checks.found.spec)
+        checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
     return RestorePlan(
         target=target,
         listed=listed,
@@ -311,12 +327,13 @@ def _build_plan(
         judgement=checks,
         proof_seconds=verify_seconds,
         dated_ahead=tuple(backup for backup in stored if backup.dated_ahead),
-        without_data=tuple(backup for backup in stored if not backup.size_bytes and backup.taken_at > listed.taken_at),
+        without_data=find_newer_without_data(listed, stored),
         own_store=_differing_local_store(target, arguments.config),
         beyond=_find_later_deltas(backups, listed, stored, chosen) if verify and point is None else None,
         told=None if is_upstream else value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
         is_upstream=is_upstream,
         is_executor_unknown=not is_upstream and not has_native_manager_led(target.store),
+        rollback=rollback,
         expires_at=find_upstream_expiry(listed, stored) if is_upstream else None,
     )
 
@@ -396,7 +413,9 @@ def _queue_and_watch(
         supersedes=plan.judgement.supersedes,
     )
     spec = plan.judgement.found.spec
-    spec_written_at = read_spec_write_time(control) if plan.is_upstream or plan.is_executor_unknown else None
+    is_likely_rollback = plan.rollback is RollbackEvidence.LIKELY
+    may_be_either = plan.is_executor_unknown or is_likely_rollback
+    spec_written_at = read_spec_write_time(control) if plan.is_upstream or may_be_either else None
     command = control.queue_restore(backup=plan.listed.text, spec=spec, queued_at=request.requested_at, request=request)
     plan.target.wake_leader()
     plan.target.record_event("restore-backup", f"queued {command.name} to restore {command.backup}", request.reason)
@@ -410,7 +429,7 @@ def _queue_and_watch(
         text += f"\nto follow its progress: etcd-manager status {plan.target.etcd}"
         if plan.is_upstream:
             text = describe_queued_restore(plan.target, command)
-        elif plan.is_executor_unknown:
+        elif may_be_either:
             text += f"\n{describe_queued_restore(plan.target, command, is_upstream=False)}"
         print_result(options, "RestoreCommand", document, text)
         return ExitCode.OK
@@ -428,8 +447,11 @@ def _queue_and_watch(
             print(describe_queued_restore(plan.target, command, is_upstream=False), file=sys.stderr, flush=True)
         receipt = follower.wait_unless(lambda: is_created_by_upstream(plan.target.store), timeout)
         is_upstream = receipt is None
-    if is_upstream and (
-        wait_for_executor(plan.target, command, spec_written_at=spec_written_at, within=timeout) is Executor.UPSTREAM
+    if (is_upstream or is_likely_rollback) and (
+        wait_for_executor(
+            plan.target, command, spec_written_at=spec_written_at, within=timeout, is_upstream=is_upstream
+        )
+        is Executor.UPSTREAM
     ):
         text = (
             f"Upstream etcd-manager restored {command.backup}, and is about to let clients in. Restart the API servers."

@@ -197,6 +197,7 @@ def format_confirm_options(judgement: RestoreCheckResult, target: Target, argume
     """Return the options for a command that confirms the plan, including any overrides that are still needed."""
     flags = ("discard_newer", "again", "clone", "supersede")
     given = [f"--{flag.replace('_', '-')}" for flag in flags if getattr(arguments, flag)]
+    given += ["--anyway"] if getattr(arguments, "anyway", False) else []
     given += [f"--binaries {directory}" for directory in arguments.binaries]
     missing = [refusal.override for refusal in judgement.refused if refusal.override]
     gone = [f"--gone {name}" for name in arguments.gone]

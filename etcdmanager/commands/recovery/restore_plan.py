@@ -16,8 +16,15 @@ from etcdmanager.backups.restore_space import describe_space_shortage
 from etcdmanager.backups.store import ListedBackup
 from etcdmanager.backups.survey import build_restore_warnings
 from etcdmanager.backups.verify import VerifiedBackup
+from etcdmanager.commands.backup.metadata_only import describe_newer_without_data
 from etcdmanager.commands.common.target import Target
-from etcdmanager.commands.recovery._upstream_restore import UNKNOWN_EXECUTOR_WARNING, UPSTREAM_STEPS, describe_expiry
+from etcdmanager.commands.recovery._upstream_restore import (
+    LIKELY_ROLLBACK_WARNING,
+    POSSIBLE_ROLLBACK_WARNING,
+    UNKNOWN_EXECUTOR_WARNING,
+    UPSTREAM_STEPS,
+    describe_expiry,
+)
 from etcdmanager.commands.recovery.restore_checks import (
     RestoreCheckResult,
     build_refusal_documents,
@@ -28,6 +35,7 @@ from etcdmanager.control.leader_report import LeaderReport
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.read import ClusterReport
+from etcdmanager.status.upstream import RollbackEvidence
 
 if TYPE_CHECKING:
     from etcdmanager.deltas.point_in_time import RestorableWindow
@@ -62,6 +70,8 @@ class RestorePlan:
     is_upstream: bool = False
     #: True if upstream is not known to be the leader, but none of this project's managers has ever been.
     is_executor_unknown: bool = False
+    #: The signs that upstream has taken over again, although it is not known to be the leader.
+    rollback: RollbackEvidence = RollbackEvidence.NONE
     #: The time from which upstream's retention may delete the backup. None if upstream is not the leader.
     expires_at: datetime | None = None
 
@@ -159,6 +169,10 @@ def format_data_warnings(plan: RestorePlan) -> list[str]:
     warnings = _find_space_shortages(plan)
     if plan.is_executor_unknown:
         warnings.append(UNKNOWN_EXECUTOR_WARNING)
+    elif plan.rollback is RollbackEvidence.LIKELY:
+        warnings.append(LIKELY_ROLLBACK_WARNING)
+    elif plan.rollback is RollbackEvidence.POSSIBLE:
+        warnings.append(POSSIBLE_ROLLBACK_WARNING)
     if expiry := describe_expiry(plan.listed.text, plan.expires_at, plan.judgement.found.now):
         warnings.append(expiry)
     if survey is not None:
@@ -187,12 +201,8 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
     The warnings cover newer backups without data, backups dated by a wrong clock, and a store that no leader uses.
     """
     lines = _format_clock_warnings(plan)
-    if metadata_only := plan.without_data:
-        more = f" and {len(metadata_only) - 1} more" if len(metadata_only) > 1 else ""
-        lines.append(
-            f"Newer backups exist but have only metadata: {metadata_only[-1].text}{more}. "
-            "The store may have been copied incompletely."
-        )
+    if plan.without_data:
+        lines.append(describe_newer_without_data(plan.without_data))
     live = plan.judgement.found.live
     if plan.own_store and (live is None or not is_leader_report_fresh(live, plan.judgement.found.now)):
         name, target_url = plan.listed.text, plan.target.store.url

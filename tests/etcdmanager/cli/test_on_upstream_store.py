@@ -421,6 +421,79 @@ def test_restore_into_a_new_store_is_canceled_only_if_upstream_has_not_appeared(
     assert (actual, len(ControlStore(store).observe().commands)) == (code, queued), output
 
 
+@pytest.mark.parametrize(("version", "code"), [("3.4.13", ExitCode.REFUSED), ("3.5.9", ExitCode.OK)])
+def test_backup_of_another_minor_version_needs_anyway(upstream: LocalStore, run: Run, version: str, code: int) -> None:
+    key = f"{BackupStore(upstream).resolve('latest').text}/_etcd_backup.meta"
+    upstream.write(key, upstream.read(key).replace(b"3.5.16", version.encode()))
+    PauseFile(upstream.child("control")).write(LeaderPause(until=ago(1), by="me", since=ago(2)))
+    command = f"restore-backup latest --no-wait --clone --discard-newer {CONFIRM}"
+
+    assert ("override with --anyway" in run("restore-backup latest")[1]) is (code == ExitCode.REFUSED)
+    assert run(command)[0] == code
+    if code == ExitCode.REFUSED:
+        assert ControlStore(upstream).observe().commands == ()
+        assert run(f"{command} --anyway")[0] == ExitCode.OK
+
+
+@pytest.mark.parametrize("code", [ExitCode.TIMEOUT, ExitCode.INTERRUPTED])
+def test_restore_stays_queued_just_after_a_rollback(
+    store: LocalStore, run: Run, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    add_native_leader(store, 10)
+    add_upstream_backups(store, 9)
+    if code == ExitCode.INTERRUPTED:
+        monkeypatch.setattr(_upstream_restore, "poll_for_response", interrupt)
+
+    actual, output = run(f"restore-backup latest --timeout 100ms {CONFIRM}")
+
+    assert (actual, len(ControlStore(store).observe().open_commands)) == (code, 1), output
+    assert [text for text in ("either kind", "a migrated manager lets it expire") if text not in output] == []
+    assert "nothing was changed" not in output + run("cancel-restore")[1]
+
+
+@pytest.mark.parametrize(("has_upstream_run", "led_minutes_ago"), [(True, 10), (True, 0), (False, 10)])
+def test_plan_mentions_rollbacks_only_if_the_lock_is_free_and_upstream_once_ran(
+    store: LocalStore, run: Run, has_upstream_run: bool, led_minutes_ago: int
+) -> None:
+    add_upstream_backups(store, *[60] * has_upstream_run)
+    add_native_backup(store, 20)
+    add_native_leader(store, led_minutes_ago)
+
+    output = run(f"restore-backup latest --clone --discard-newer --timeout 100ms {CONFIRM}")[1]
+
+    assert ("rolled back to upstream" in output) is (has_upstream_run and led_minutes_ago > 0)
+    assert "the restore was canceled" in output
+
+
+@pytest.mark.parametrize(("members", "seconds_before_deletion"), [(5, 0), (3, 2.5)])
+def test_outcome_is_unknown_if_another_program_rewrote_the_spec(
+    store: LocalStore, run: Run, members: int, seconds_before_deletion: float
+) -> None:
+    add_upstream_backups(store, 4)
+
+    def rewrite_and_delete(key: str) -> None:
+        write_upstream_store(store, (), members=members)
+        time.sleep(seconds_before_deletion)
+        store.delete(key)
+
+    with when_queued(store, rewrite_and_delete):
+        code, output = run(f"restore-backup latest {CONFIRM}")
+
+    assert (code, "outcome of the restore is unknown" in output) == (ExitCode.TEMPORARY, True), output
+
+
+def test_verifying_latest_warns_about_a_newer_empty_snapshot(store: LocalStore, run: Run) -> None:
+    older, newest = add_upstream_backups(store, 19, 4)
+    store.write(f"{newest}/etcd.backup.gz", b"")
+
+    code, output = run("verify-backup latest")
+
+    assert (code, older in output, f"have only metadata: {newest}." in output) == (ExitCode.OK, True, True)
+
+
 def test_corrupt_backup_is_not_queued_although_its_manifest_says_verified(store: LocalStore, run: Run) -> None:
     name = add_native_backup(store, 60)
     store.write(f"{name}/etcd.backup.gz", snapshot(7)[:-40] + bytes(40))
