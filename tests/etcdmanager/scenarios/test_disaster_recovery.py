@@ -167,7 +167,7 @@ def test_recovery_from_surviving_member_works_even_if_that_member_also_lost_powe
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
         await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
         await wait_for_recommended_source(group, "etcd-a")
-        assert "recover-from-member compares" in (await run_etcd_manager(group, "status")).stdout
+        assert "etcd-manager recover-from-member" in (await run_etcd_manager(group, "status")).stdout
 
         recovered = await run_etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
 
