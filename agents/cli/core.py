@@ -377,6 +377,16 @@ def _explain_output_errors() -> Iterator[None]:
         raise OSError(error.errno, f"the command completed, but writing its output failed: {error.strerror}") from error
 
 
+@contextmanager
+def ignore_closed_pipe() -> Iterator[None]:
+    """Continue if the reader of stdout has exited, so that the command can still return its own exit code."""
+    try:
+        yield
+        sys.stdout.flush()
+    except BrokenPipeError:
+        _silence_stdout()
+
+
 def _silence_stdout() -> None:
     """Redirect stdout to /dev/null, so that the interpreter does not report a failed flush at exit."""
     with Path(os.devnull).open("wb") as devnull:

@@ -69,7 +69,7 @@ class WorkerBootstrap:
         except (NotFoundError, VerificationError) as error:
             if self.means is None:
                 raise SpecError(
-                    f"{error}, and planning does not contact kops-controller to fetch the configuration",
+                    f"{error}, and this command does not contact kops-controller to fetch the configuration",
                     code=error.code,
                     hint=f"run `nodeup apply` on the machine once, or {format_node_config_hint(self.boot)}",
                 ) from error

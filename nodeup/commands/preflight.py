@@ -7,7 +7,7 @@ import os
 import re
 from datetime import UTC, datetime
 
-from agents.cli.core import get_common_options, print_result
+from agents.cli.core import get_common_options, ignore_closed_pipe, print_result
 from agents.cli.kops_defaults import current_context_cluster, default_state_store
 from agents.codec.encode import encode
 from agents.errors import SpecError
@@ -69,12 +69,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     reports = (preflight.check_cluster(name),) if name else preflight.check_all()
     worst = min((report.verdict for report in reports), key=list(Verdict).index)
     items = [{"verdict": report.verdict, **encode(report)} for report in reports]
-    print_result(
-        get_common_options(arguments),
-        "Preflight",
-        {"verdict": worst, "clusters": items},
-        format_report(reports[0], preflight.now) if name else format_summary(reports),
-    )
+    with ignore_closed_pipe():
+        print_result(
+            get_common_options(arguments),
+            "Preflight",
+            {"verdict": worst, "clusters": items},
+            format_report(reports[0], preflight.now) if name else format_summary(reports),
+        )
     return _EXIT_CODES[worst]
 
 

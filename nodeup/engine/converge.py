@@ -96,7 +96,7 @@ class StepOutcome:
     reason: str = ""
     started: timedelta = timedelta()
     duration: timedelta = timedelta()
-    #: Why the step's file differed from the plan. None if the step overwrites no file.
+    #: The reason why the step's file differed from the plan. None if the step overwrites no file.
     overwrite: Overwrite | None = None
 
 

@@ -150,7 +150,7 @@ def read_cached_network_facts(host: Host, cloud: str) -> NetworkFacts:
             raise
     if cloud != "metal":
         raise SpecError(
-            f"no cached {cloud} instance metadata on this machine, and planning does not query the metadata service",
+            f"no cached {cloud} instance metadata on this machine, and this command does not query it",
             code="no-facts",
             hint="pass --facts FILE with the metadata, or run `nodeup apply` on the machine once",
         )

@@ -66,7 +66,7 @@ def _list_package_names(context: PlanContext) -> tuple[str, ...]:
 def _iter_former_packages(context: PlanContext) -> Iterator[str]:
     distribution = context.facts.distribution
     for minor, debs, rpms in _FORMER_PACKAGES:
-        # Those kops releases did not support the distributions that have only nftables.
+        # The older kops releases did not support distributions that have only nftables.
         if context.follows_kops_up_to(minor) and not distribution.forces_nftables:
             yield from debs if distribution.family is DistributionFamily.DEB else rpms
 

@@ -71,7 +71,7 @@ def compare_with_upstream(spec: NodeSpec, facts: Facts) -> Differences:
 
     Some of upstream's builders reject the configuration of an old Kubernetes version. They are left out on both sides.
     """
-    # What nodeup keeps from an older kops is no change for that cluster's nodes.
+    # Do not report behavior that nodeup preserves from an older kops, because the nodes already have it.
     spec = replace(spec, newest_kops_minor=CURRENT_KOPS_MINOR)
     native, upstream = (build_plan_context(spec, facts, profile) for profile in (Profile.NATIVE, Profile.KOPS))
     planners = [planner for planner in PLANNERS if _can_plan(planner, upstream)]

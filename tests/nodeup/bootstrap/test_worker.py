@@ -311,7 +311,7 @@ def test_config_with_hash_mismatch_is_not_saved(node: Node) -> None:
 
 def test_plan_does_not_contact_kops_controller(node: Node) -> None:
     silent = replace(node.worker(), means=None)
-    with pytest.raises(SpecError, match="planning does not contact kops-controller"):
+    with pytest.raises(SpecError, match="this command does not contact kops-controller"):
         silent.get_node_config()
     node.join()
     asked = len(node.controller.statuses)

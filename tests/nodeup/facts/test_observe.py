@@ -176,7 +176,7 @@ def test_bare_metal_network_discovery_succeeds_without_dns_resolver(monkeypatch:
 
 
 def test_plan_fails_without_cached_cloud_metadata() -> None:
-    with pytest.raises(SpecError, match="planning does not query the metadata service") as caught:
+    with pytest.raises(SpecError, match="this command does not query it") as caught:
         read_cached_network_facts(FakeHost(FILES), "aws")
 
     assert "--facts" in caught.value.hint

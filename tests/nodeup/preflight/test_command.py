@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -97,3 +99,15 @@ def test_restore_test_blocks_if_the_newest_backup_is_corrupt_and_records_nothing
     assert code == ExitCode.REFUSED
     assert "the newest backup of etcd main cannot be restored" in output
     assert {path: path.read_bytes() for path in backups.rglob("*") if path.is_file()} == before
+
+
+def test_exit_code_is_the_verdict_even_if_the_pipe_is_closed(tmp_path: Path) -> None:
+    (write_cluster(tmp_path) / "kops-version.txt").write_text("1.99.0")
+    reader, writer = os.pipe()
+    os.close(reader)
+
+    argv = [sys.executable, "-m", "nodeup.cli", "preflight", CLUSTER, f"--state={tmp_path}", "--json"]
+    done = subprocess.run(argv, stdout=writer, stderr=subprocess.PIPE, check=False, timeout=60)
+    os.close(writer)
+
+    assert (done.returncode, done.stderr) == (ExitCode.REFUSED, b"")
