@@ -91,7 +91,11 @@ def type_command(cluster: Cluster, kops: KopsInstallation, line: str) -> None:
 
 
 def wait_for_output(cluster: Cluster, line: str, text: str) -> None:
-    eventually(lambda: text in run_etcd_manager(cluster, *line.split())[1], within=600, what=text, every=3)
+    try:
+        eventually(lambda: text in run_etcd_manager(cluster, *line.split())[1], within=400, what=text, every=3)
+    except HarnessError:
+        print(run_etcd_manager(cluster, *line.split())[1], cluster.diagnostics(), sep="\n")
+        raise
     print(f"`etcd-manager {line}` shows {text}", flush=True)
 
 
