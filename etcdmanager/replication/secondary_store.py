@@ -23,6 +23,7 @@ from etcdmanager.backups.formats.encryption import NOT_ENCRYPTED
 from etcdmanager.backups.storage.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.storage.retention import RetentionPolicy, find_expired_backups
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
+from etcdmanager.control.recorder import RECORDER_KEY
 from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan
 from etcdmanager.deltas.compaction import compact_deltas
@@ -177,12 +178,12 @@ class SecondaryStore:
         if self._is_claimed:
             return
         # Retention would delete the backups of that cluster.
-        created = f"{CONTROL}/{CREATED_KEY}"
-        if not self._target.store.exists(COPY_OF) and self._target.store.exists(created):
+        markers = (f"{CONTROL}/{CREATED_KEY}", f"{CONTROL}/{RECORDER_KEY}")
+        if not self._target.store.exists(COPY_OF) and (found := next(filter(self._target.store.exists, markers), "")):
             raise RefusedError(
                 f"cannot copy backups to {self.url}: it is the primary backup store of a cluster",
                 code="copy-store-of-another",
-                hint=f"use a separate location, or delete {self.url}/{created} if no cluster uses that store any more",
+                hint=f"use a separate location, or delete {self.url}/{found} if no cluster uses that store any more",
             )
         marker = {"etcdCluster": self._etcd_cluster, "copyOf": self._source.url}
         try:

@@ -122,8 +122,11 @@ def test_replication_is_refused_if_secondary_store_belongs_to_another_cluster(
         SecondaryStore(source, target, etcd_cluster="etcd", keep=KEEP).replicate(NOW, keep_going=never_interrupt)
 
 
-def test_replication_is_refused_if_secondary_store_is_a_primary_store(source: BackupStore, target: BackupStore) -> None:
-    target.store.write("control/etcd-cluster-created", b"{}")
+@pytest.mark.parametrize("marker", ["etcd-cluster-created", "_recorder.json"])
+def test_replication_is_refused_if_secondary_store_is_a_primary_store(
+    source: BackupStore, target: BackupStore, marker: str
+) -> None:
+    target.store.write(f"control/{marker}", b"{}")
 
     with pytest.raises(RefusedError, match="primary backup store"):
         SecondaryStore(source, target, etcd_cluster="etcd", keep=KEEP).replicate(NOW, keep_going=never_interrupt)
