@@ -17,3 +17,13 @@ scrape_configs:
   # IPv4, then IPv6.
   - {source_labels: [__meta_kubernetes_pod_ip, __tmp_port], regex: "([0-9.]+);(.+)", target_label: __address__, replacement: "$1:$2"}
   - {source_labels: [__meta_kubernetes_pod_ip, __tmp_port], regex: "(.*:.*);(.+)", target_label: __address__, replacement: "[$1]:$2"}
+# The recorders of packaging/kubernetes/etcd-manager-record.yaml, with ETCD_MANAGER_METRICS_PORT=4015 in their Secret.
+- job_name: etcd-manager-record
+  kubernetes_sd_configs:
+  - role: pod
+    namespaces: {names: [kube-system]}
+  relabel_configs:
+  - {source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name], regex: etcd-manager-record, action: keep}
+  - {source_labels: [__meta_kubernetes_pod_node_name], target_label: instance}
+  - {source_labels: [__meta_kubernetes_pod_ip], regex: "([0-9.]+)", target_label: __address__, replacement: "$1:4015"}
+  - {source_labels: [__meta_kubernetes_pod_ip], regex: "(.*:.*)", target_label: __address__, replacement: "[$1]:4015"}

@@ -7,13 +7,18 @@ import os
 import re
 import shutil
 import subprocess
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 
 from etcdmanager.config.metrics import METRICS_PORTS
 from etcdmanager.config.spec import KOPS_CLUSTERS
+from etcdmanager.recording._metrics import render_metrics
+from etcdmanager.recording._state import RecorderState
 from etcdmanager.status.gauges import all_metric_names
 from tests.support.command_lines import find_parse_error
 
@@ -63,7 +68,7 @@ def test_alerts_and_dashboard_use_only_existing_metrics() -> None:
 
 
 def test_scrape_configuration_uses_the_default_ports() -> None:
-    [job] = yaml.safe_load(SCRAPE.read_text())["scrape_configs"]
+    job, _ = yaml.safe_load(SCRAPE.read_text())["scrape_configs"]
     ports = {
         rule["regex"]: int(rule["replacement"])
         for rule in job["relabel_configs"]
@@ -72,23 +77,66 @@ def test_scrape_configuration_uses_the_default_ports() -> None:
     assert ports == {f"etcd-manager-{row.kops_name}": METRICS_PORTS[row.cluster_name] for row in KOPS_CLUSTERS}
 
 
-@needs_promtool
-def test_scrape_configuration_maps_manager_pods_to_metrics_addresses(tmp_path: Path) -> None:
+def discover_targets(directory: Path, name: str, label: str, pods: dict[str, str]) -> dict[str, str]:
     """Static targets supply the `pod` role's labels, because Debian's Prometheus lacks Kubernetes discovery."""
     scrape = yaml.safe_load(SCRAPE.read_text())
-    [job] = scrape["scrape_configs"]
+    [job] = scrape["scrape_configs"] = [job for job in scrape["scrape_configs"] if job["job_name"] == name]
     del job["kubernetes_sd_configs"]
-    pods = {"etcd-manager-main": "10.0.0.1", "etcd-manager-events": "fd00::1", "kube-proxy": "10.0.0.2"}
     job["static_configs"] = [
-        {"targets": ["pod"], "labels": {"__meta_kubernetes_pod_label_k8s_app": app, "__meta_kubernetes_pod_ip": ip}}
+        {"targets": ["pod"], "labels": {f"__meta_kubernetes_pod_label_{label}": app, "__meta_kubernetes_pod_ip": ip}}
         for app, ip in pods.items()
     ]
-    (tmp_path / "scrape.yaml").write_text(yaml.safe_dump(scrape))
+    (directory / "scrape.yaml").write_text(yaml.safe_dump(scrape))
     output = subprocess.check_output(
-        [PROMTOOL, "check", "service-discovery", "--timeout=3s", tmp_path / "scrape.yaml", job["job_name"]]
+        [PROMTOOL, "check", "service-discovery", "--timeout=3s", directory / "scrape.yaml", name]
     )
-    targets = {labels["job"]: labels["__address__"] for target in json.loads(output) if (labels := target["labels"])}
+    return {labels["job"]: labels["__address__"] for target in json.loads(output) if (labels := target["labels"])}
+
+
+@needs_promtool
+def test_scrape_configuration_maps_manager_pods_to_metrics_addresses(tmp_path: Path) -> None:
+    pods = {"etcd-manager-main": "10.0.0.1", "etcd-manager-events": "fd00::1", "kube-proxy": "10.0.0.2"}
+    targets = discover_targets(tmp_path, "etcd-manager", "k8s_app", pods)
     assert targets == {"etcd-manager-main": "10.0.0.1:4011", "etcd-manager-events": "[fd00::1]:4012"}
+
+
+@needs_promtool
+def test_scrape_configuration_finds_the_pods_of_the_recorder_manifest(tmp_path: Path) -> None:
+    manifest = yaml.safe_load((MONITORING.parent / "kubernetes/etcd-manager-record.yaml").read_text())
+    pods = {manifest["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/name"]: "10.0.0.1", "x": "10.0.0.2"}
+    targets = discover_targets(tmp_path, "etcd-manager-record", "app_kubernetes_io_name", pods)
+    assert targets == {"etcd-manager-record": "10.0.0.1:4015"}
+
+
+@needs_promtool
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, []),
+        ({"etcd": None}, ["EtcdManagerNoLeader"]),
+        ({"drill": None}, ["EtcdNoDrill"]),
+        ({"backup": None}, ["EtcdBackupOld", "EtcdRecoveryPointOld"]),
+    ],
+)
+def test_alerts_fire_on_the_metrics_of_a_recorder(tmp_path: Path, changes: dict, expected: list[str]) -> None:
+    now = datetime.fromtimestamp(31 * 86400, UTC)
+    healthy = RecorderState(
+        name="a",
+        backup_interval=timedelta(minutes=15),
+        etcd=SimpleNamespace(has_leader=True, errors=(), db_size_bytes=1, db_in_use_bytes=1, db_quota_bytes=0),
+        backup=SimpleNamespace(taken_at=now, revision=1),
+        drill=SimpleNamespace(at=now, problem=""),
+    )
+    samples = [line.split() for line in render_metrics(replace(healthy, **changes)).splitlines() if line[0] != "#"]
+    # promtool's clock starts at 0. The series begin two hours before `now`, which is longer than any alert waits.
+    series = [{"series": f'{name}{{job="r"}}', "values": f"_x742 {value}x2"} for name, value in samples]
+    firing = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in expected]
+    query = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "31d", "exp_samples": firing}
+    case = {"interval": "1h", "input_series": series, "promql_expr_test": [query]}
+    (tmp_path / "case.yaml").write_text(
+        yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": "1h", "tests": [case]})
+    )
+    subprocess.run([PROMTOOL, "test", "rules", tmp_path / "case.yaml"], check=True)
 
 
 def test_every_alert_suggests_valid_command() -> None:
