@@ -15,9 +15,11 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode, encode_attributes
+from agents.errors import NotFoundError
 from agents.exit_codes import ExitCode
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
+from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.refresh import add_refresh_options, refresh_output
 from etcdmanager.commands.common.target import (
     add_target_options,
@@ -76,7 +78,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     find_cluster = partial(resolve_target, arguments, patience=STATUS_REQUEST_TIMEOUT)
 
     def build() -> tuple[dict[str, object], str, bool]:
-        cluster, reports = collect_cluster_reports(parse_selection(arguments), arguments.etcd, find_cluster)
+        try:
+            cluster, reports = collect_cluster_reports(parse_selection(arguments), arguments.etcd, find_cluster)
+        except NotFoundError:
+            with explaining_deletion(find_cluster(arguments.etcd or "main")):
+                raise
         document, text, is_healthy = _build_status(cluster, reports)
         if (plain := strip_kops_hints(text)) != text and selects_non_kops_cluster(arguments, reports[0].etcd):
             text = plain

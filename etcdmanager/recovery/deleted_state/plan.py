@@ -12,6 +12,7 @@ from agents.stores.protocol import Store
 from agents.values.object_versions import Availability, ObjectVersion
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.formats.meta import META, SNAPSHOT
+from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.recovery.deleted_state._deletions import (
     Deletion,
     History,
@@ -215,7 +216,7 @@ def _check_backup_stores(request: StateRequest, spec: Mapping[str, Any], keys: C
         if etcd in backups:
             continue
         if not url or _is_inside(url, request.store.url, spec):
-            yield f"etcd {etcd} has no backup; copy-backups can bring backups from a secondary store"
+            yield from _describe_missing_backup(etcd, keys)
             continue
         # kops does not delete a backup store outside the cluster's directory.
         try:
@@ -223,6 +224,16 @@ def _check_backup_stores(request: StateRequest, spec: Mapping[str, Any], keys: C
                 yield f"etcd {etcd} has no backup in {url}; run recover-state with --backup-store {url}"
         except AgentError as error:
             yield f"cannot check the backups of etcd {etcd}: {error}"
+
+
+def _describe_missing_backup(etcd: str, keys: Collection[str]) -> Iterator[str]:
+    """Yield the problem of an etcd cluster without a backup. Only `main` has data that Kubernetes cannot rebuild."""
+    problem = f"etcd {etcd} has no backup; copy-backups can bring backups from a secondary store"
+    marker = f"{BACKUPS}etcd/{etcd}/{CONTROL}/{CREATED_KEY}"
+    if etcd == "main":
+        yield problem
+    elif marker in keys:
+        yield f"{problem}, or to start it empty, delete {marker} if it exists and add --exclude {marker}"
 
 
 def _refuse(

@@ -47,7 +47,7 @@ def run(capsys: pytest.CaptureFixture[str]) -> Run:
 
 def create(bucket: VersionedBucket, life: str = "first", *, backup: str = NEW, **spec: object) -> dict[str, bytes]:
     """Write a cluster in kops' order, and return the objects that a recovery must bring back."""
-    spec["etcdClusters"] = [{"name": "main", "etcdMembers": [{"instanceGroup": "control-plane"}]}]
+    spec.setdefault("etcdClusters", [{"name": "main", "etcdMembers": [{"instanceGroup": "control-plane"}]}])
     document = json.dumps({"metadata": {"creationTimestamp": life}, "spec": spec}).encode()
     keys = (
         "instancegroup/control-plane", f"instancegroup/{life}", CA, "pki/private/service-account/keyset.yaml",
@@ -85,8 +85,8 @@ def test_state_comes_back_as_it_was_just_before_the_deletion(bucket: VersionedBu
     bucket.delete(f"{NAME}.au/config")
     delete(bucket)
 
-    for command in (["list-backups"], ["doctor"], ["restore-backup", "latest"], ["restore-backup", "--at", "latest"]):
-        code, output = run(*command)
+    for command in ("status", "list-backups", "doctor", "restore-backup latest", "restore-backup --at latest"):
+        code, output = run(*command.split())
         assert code == 5
         assert f"etcd-manager recover-state --state {bucket.url} --name {NAME}" in output
     code, plan = run("recover-state")
@@ -186,6 +186,21 @@ def test_pages_of_lock_versions_hide_no_other_object(bucket: VersionedBucket, ru
     delete(bucket)
 
     assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
+
+
+@on_gcs
+def test_events_cluster_without_a_backup_can_start_empty(bucket: VersionedBucket, run: Run) -> None:
+    marker = "backups/etcd/events/control/etcd-cluster-created"
+    bucket.put(f"{NAME}/{marker}", b"{}")
+    expected = create(bucket, etcdClusters=[{"name": "main"}, {"name": "events"}])
+    delete(bucket)
+
+    code, output = run("recover-state", "--yes")
+    assert (code, f"--exclude {marker}" in output) == (2, True)
+    bucket.wait(MOMENT)
+    bucket.delete(f"{NAME}/{marker}")
+
+    assert (run("recover-state", "--yes", "--exclude", marker)[0], bucket.read_all()) == (0, expected)
 
 
 @on_gcs
