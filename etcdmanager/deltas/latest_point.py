@@ -20,6 +20,8 @@ class LatestPoint:
     point: RestorePoint | None = None
     #: The reason that later deltas cannot be used, or "" if none is unreadable or missing.
     problem: str = ""
+    #: How to fix the problem, or "" if no fix is known.
+    hint: str = ""
 
 
 def is_latest_alias(at: str | None) -> bool:
@@ -40,7 +42,7 @@ def find_latest_point(backups: BackupStore) -> LatestPoint:
     chain, base = next((pair for pair in bases if pair[1] is not None), (None, None))
     if chain is None or base is None:
         return LatestPoint()
-    spans, revision, problem = chains[chain], base.revision, ""
+    spans, revision, problem, hint = chains[chain], base.revision, "", ""
     try:
         for segment in deltas.read_consecutive(
             chain,
@@ -48,16 +50,16 @@ def find_latest_point(backups: BackupStore) -> LatestPoint:
         ):
             revision = segment.last
     except (AccessError, VerificationError) as error:
-        problem = f"changes after revision {revision} cannot be restored: {error}"
+        problem, hint = f"changes after revision {revision} cannot be restored: {error}", error.hint
     if not problem and (last := max((span.last for span in spans), default=0)) > revision:
         first = revision + 1
         problem = f"revisions {first} to {last} cannot be restored: the delta with revision {first} is missing"
     if revision == base.revision:
-        return LatestPoint(problem=problem)
+        return LatestPoint(problem=problem, hint=hint)
     point = RestorePointFinder(backups).find_by_revision(revision, in_chain=chain)
     if _has_newer_backup(backups, point, may_be_rolled_back=is_superseded(chain, chains)):
         return LatestPoint()
-    return LatestPoint(point=point, problem=problem)
+    return LatestPoint(point=point, problem=problem, hint=hint)
 
 
 def _has_newer_backup(backups: BackupStore, point: RestorePoint, *, may_be_rolled_back: bool) -> bool:

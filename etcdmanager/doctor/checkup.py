@@ -40,7 +40,15 @@ def run_checkup(target: Target, config: Observed[ManagerConfig | None], *, may_p
         _require_nonempty_store(target)
 
     def collect(*, probe: bool) -> DoctorView:
-        return collect_doctor_view(target.store, target.etcd, host=LocalHost(), config=config, now=_now, probe=probe)
+        return collect_doctor_view(
+            target.store,
+            target.etcd,
+            host=LocalHost(),
+            config=config,
+            now=_now,
+            probe=probe,
+            backups=target.backups_for_checks,
+        )
 
     view, diagnosis = run_diagnosis(lambda: collect(probe=may_probe), with_kops=bool(target.kops_cluster))
     fixed, not_fixed = _apply_fixes(target, view, diagnosis) if may_fix else ([], [])

@@ -13,6 +13,7 @@ from datetime import datetime
 from agents.diagnostics.diagnosis import DiagnosedProblem, Diagnosis, Unknown, diagnose
 from agents.host.protocol import Host
 from agents.stores.protocol import Store
+from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.doctor.collectors.node import collect_node_view
 from etcdmanager.doctor.collectors.store import collect_store_view, to_store_time
@@ -21,7 +22,7 @@ from etcdmanager.doctor.view import DoctorNodeView, DoctorView
 from etcdmanager.status.advice import insert_cluster_name, strip_kops_hints
 
 
-def collect_doctor_view(
+def collect_doctor_view(  # noqa: PLR0913 - a released signature
     store: Store,
     etcd: str,
     *,
@@ -29,14 +30,15 @@ def collect_doctor_view(
     config: ManagerConfig | Unknown | None,
     now: Callable[[], datetime],
     probe: bool,
+    backups: BackupStore | None = None,
 ) -> DoctorView:
     """Collect the state of the backup store and of this node concurrently.
 
     `config` is this node's manager configuration. It is None if this machine is not a control-plane node, and `Unknown`
-    if the configuration cannot be read.
+    if the configuration cannot be read. Pass `backups` to count only the backups that its keys accept.
     """
     with ThreadPoolExecutor(max_workers=2) as pool:
-        store_future = pool.submit(collect_store_view, store, etcd, now=now, probe=probe)
+        store_future = pool.submit(collect_store_view, store, etcd, now=now, probe=probe, backups=backups)
         node = DoctorNodeView()
         if isinstance(config, Unknown):
             node = DoctorNodeView(volume=config)

@@ -8,6 +8,7 @@ from agents.errors import AccessError, SpecError
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.control.pause import LeaderPause, PauseFile
+from etcdmanager.control.recorder import require_managed_store
 from etcdmanager.control.store import CONTROL
 from etcdmanager.status.read import require_cluster
 from etcdmanager.target.target import Target, current_user
@@ -27,6 +28,7 @@ def pause_leader(target: Target, duration: timedelta, *, reason: str) -> LeaderP
 
 def resume_leader(target: Target, *, reason: str) -> bool:
     """End the pause, even if its file is corrupt or unreadable. Return False if there was no pause."""
+    require_managed_store(target.store)
     require_cluster(target.store)
     file, now = PauseFile(target.store.child(CONTROL)), target.now()
     try:

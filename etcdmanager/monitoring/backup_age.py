@@ -10,7 +10,6 @@ from etcdmanager.backups.storage.freshness import (
     check_upstream_freshness,
     read_freshness_info,
 )
-from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import STALE_AFTER
 from etcdmanager.target.target import Target
@@ -18,7 +17,7 @@ from etcdmanager.target.target import Target
 
 def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResult, int]:
     """Return the result of the check and the number of backups."""
-    backups = target.backups if target.require_encryption else BackupStore(target.store)
+    backups = target.backups_for_checks
     listed = backups.list()
     report = read_live_report(target.store, target.etcd)
     now = datetime.now(UTC) + report.clock_offset

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, SpecError, TransientError
+from etcdmanager.control.recorder import require_managed_store
 from etcdmanager.maintenance.membership_safety import SafetyAdvice, check_safe_to_stop_combined, is_report_outdated
 from etcdmanager.status.read import ClusterReport
 from etcdmanager.target.latest_report import read_latest_report
@@ -60,6 +61,7 @@ def _collect_reports(
         if upstream_clients is None:
             raise
         return None, *_query_members(upstream_clients, etcd)
+    require_managed_store(target.store, instead="use etcdctl endpoint health --cluster")
     direct_report, query_error = _query_local_cluster(target, config_path)
     try:
         return read_latest_report(target, config_path=config_path), direct_report, query_error

@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from etcdmanager.backups.storage.freshness import CheckLevel, FreshnessResult, check_freshness, read_freshness_info
-from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.recorder import list_recording_problems
 from etcdmanager.target.target import Target
@@ -14,7 +13,7 @@ from etcdmanager.target.target import Target
 
 def check_recording(target: Target, max_age: timedelta) -> tuple[FreshnessResult, int]:
     """Return the result of the check and the number of backups. A problem of the recording is at least a warning."""
-    backups = BackupStore(target.store)
+    backups = target.backups_for_checks
     listed, report = backups.list(), read_live_report(target.store, target.etcd)
     problems = list_recording_problems(report, datetime.now(UTC))
     now = datetime.now(UTC) + report.clock_offset

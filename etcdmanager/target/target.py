@@ -56,6 +56,13 @@ class Target:
         return BackupStore(self.store, keys=keys)
 
     @property
+    def backups_for_checks(self) -> BackupStore:
+        """The backup store for checks of age and verification, which need no key unless encryption is required."""
+        from etcdmanager.backups.storage.store import BackupStore
+
+        return self.backups if self.require_encryption else BackupStore(self.store)
+
+    @property
     def control(self) -> ControlStore:
         """The control store, through which operators and managers exchange commands and status."""
         from etcdmanager.control.store import ControlStore

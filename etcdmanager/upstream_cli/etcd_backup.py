@@ -100,9 +100,10 @@ class BackupAgent:
         self._url = url
         self._tls = tls
         store = open_backup_store(config.backup_store, environment=config.environment)
-        self._backups = BackupStore(
-            store, keys=create_key_source(config.backup_encryption_key_file, config.environment)
+        keys = create_key_source(
+            config.backup_encryption_key_file, config.environment, require_encryption=config.require_encryption
         )
+        self._backups = BackupStore(store, keys=keys)
         self._retention = RetentionPolicy(hourly=config.hourly_retention, daily=config.daily_retention)
         self._taker = BackupTaker(
             scratch=Path(tempfile.gettempdir()), clock=clock, by=f"etcd-backup of {config.cluster_name}"

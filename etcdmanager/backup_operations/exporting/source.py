@@ -99,10 +99,11 @@ def _find_newest_state(backups: BackupStore, chains: _Chains, *, nearest: bool) 
     if newest is not None and is_in_earlier_chain and find_newest_base(backups, newest) is None:
         problem = f"the history that began at {format_timestamp(newest.started_at)} has no readable full backup"
     if problem and not nearest:
+        fallback = f"--nearest exports the data as of {format_timestamp(source.at)}"
         raise NotFoundError(
             f"cannot export the newest state: {problem}",
             code="time-not-covered",
-            hint=f"--nearest exports the data as of {format_timestamp(source.at)}",
+            hint=f"{latest.hint}; otherwise, {fallback}" if latest.hint else fallback,
         )
     return replace(source, warnings=(*source.warnings, problem)) if problem else source
 

@@ -21,9 +21,11 @@ from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import add_cluster_arguments, format_error_with_hint, resolve_target
+from etcdmanager.control.recorder import is_recorder_store
 from etcdmanager.deltas.point_in_time import RestorableWindow, RestorePointFinder
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.read import require_cluster
+from etcdmanager.target.target import Target
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
 _WIDE_COLUMNS = ("LEASES", "DB", "TOOK", "LABEL", "SHA256")
@@ -83,7 +85,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     text += f"\n! {describe_deleted_backups(deleted)}; {format_recovery_hint(backups.url)}" if deleted else ""
     text += _format_read_errors(rows)
-    text += "".join(f"\n{_format_restore_window(window, target.etcd, now)}" for window in windows)
+    command = _choose_restore_command(target) if windows else ""
+    text += "".join(f"\n{_format_restore_window(window, command, now)}" for window in windows)
     items, points = [_build_document(row) for row in rows], [_build_window_document(window) for window in windows]
     options = get_common_options(arguments)
     options = replace(options, json=options.json or arguments.output == "json")
@@ -112,7 +115,13 @@ def _format_read_errors(rows: list[BackupDetails]) -> str:
     )
 
 
-def _format_restore_window(window: RestorableWindow, etcd: str, now: datetime) -> str:
+def _choose_restore_command(target: Target) -> str:
+    if is_recorder_store(target.store):
+        return "export-snapshot FILE"
+    return "restore-backup" if target.etcd == "main" else f"restore-backup {target.etcd}"
+
+
+def _format_restore_window(window: RestorableWindow, command: str, now: datetime) -> str:
     first = format_timestamp(window.first.taken_at)
     revisions = f"revisions {window.first.revision} to {window.last_revision}"
     if window.until is None:
@@ -121,7 +130,6 @@ def _format_restore_window(window: RestorableWindow, etcd: str, now: datetime) -
             f"{window.problem}"
         )
     until = format_timestamp(window.until)
-    command = "restore-backup" if etcd == "main" else f"restore-backup {etcd}"
     return (
         f"restorable to any point from {first} to {until} ({format_age(now - window.until)} ago), {revisions}: "
         f"{command} --at TIME"

@@ -12,6 +12,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.exit_codes import ExitCode
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
+from etcdmanager.control.recorder import require_managed_store
 from etcdmanager.recovery.cancel import cancel_all_restores
 from etcdmanager.status.upstream import CANCEL_WARNING
 from etcdmanager.target.target import Target
@@ -26,6 +27,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Cancel every queued restore."""
     target = resolve_target(arguments, arguments.etcd)
+    require_managed_store(target.store)
     canceled = cancel_all_restores(target, reason=arguments.reason)
     names = canceled.backups
     warning = _describe_upstream_risk(target, names[0]) if canceled.may_have_started else ""

@@ -34,9 +34,11 @@ _PROBE_PREFIX = "_doctor"
 _ABANDONED_PROBE_AGE = timedelta(hours=1)
 
 
-def collect_store_view(store: Store, etcd: str, *, now: Callable[[], datetime], probe: bool) -> StoreView:
+def collect_store_view(
+    store: Store, etcd: str, *, now: Callable[[], datetime], probe: bool, backups: BackupStore | None = None
+) -> StoreView:
     """Collect the state of the backup store. If `probe` is true, also test permissions by writing an object."""
-    control, backups = ControlStore(store), BackupStore(store)
+    control, backups = ControlStore(store), backups or BackupStore(store)
     try:
         control_view = control.observe()
     except AgentError as error:

@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from agents.errors import RefusedError
+from agents.exit_codes import ExitCode
 from agents.stores.memory import MemoryStore
 from agents.stores.url import open_store
+from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.recorder import RecordedCluster, is_recorder_store
 from etcdmanager.control.store import ControlStore
@@ -57,6 +59,16 @@ def test_store_in_use_is_refused_and_left_unchanged(tmp_path: Path, key: str, pr
 
     assert refusal.value.hint.endswith(f"{tmp_path}/main-recorded")
     assert [entry.key for entry in root.list()] == [f"main/{key}"]
+
+
+@pytest.mark.parametrize("command", ["resume", "cancel-restore", "members --safe-to-stop a"])
+def test_command_that_needs_a_manager_is_refused(
+    tmp_path: Path, command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    claim_store(open_store(str(tmp_path), environment={}), {})
+
+    assert run_command_line([*command.split(), f"--backup-store={tmp_path}"]) == ExitCode.REFUSED
+    assert "needs a manager" in capsys.readouterr().err
 
 
 def test_no_restore_can_be_queued_in_a_recorders_store(tmp_path: Path) -> None:

@@ -169,3 +169,20 @@ def test_listing_marks_plain_backups(
 
     assert run_command_line(["list-backups", f"--backup-store={strict.url}"]) == ExitCode.FINDING
     assert capsys.readouterr().out.count("NOT ENCRYPTED") == 2
+
+
+@pytest.mark.parametrize("marker", ["etcd-cluster-created", "_recorder.json"])
+@pytest.mark.parametrize("command", [["check"], ["doctor", "--read-only"]])
+def test_checks_do_not_count_plain_backups(
+    command: list[str], marker: str, strict: BackupStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    strict.store.write(f"control/{marker}", b"{}")
+    words = [*command, f"--backup-store={strict.url}", f"--key-file={tmp_path}/keys"]
+
+    run_command_line(words)
+    assert FORGED in capsys.readouterr().out
+
+    run_command_line([*words, "--require-encryption"])
+    output = capsys.readouterr().out
+    assert f"{GENUINE} is verified" in output
+    assert f"{FORGED} is verified" not in output
