@@ -65,8 +65,7 @@ class Balancers:
     def close(self) -> None:
         self._targets = {}
         for listener in self._listeners.values():
-            listener.shutdown(socket.SHUT_RDWR)
-            listener.close()
+            _close(listener)
 
     def _provision(self, balancer: Any) -> None:
         """Give a load balancer an interface in each of its subnets.
@@ -86,7 +85,13 @@ class Balancers:
         balancer.state = "active"
 
     def _release_interfaces(self) -> None:
-        """Delete the interfaces of deleted load balancers."""
+        """Delete the interfaces of deleted load balancers. The subnet may give their addresses to new instances."""
+        existing = {balancer.dns_name.lower() for balancer in self._account.elb.load_balancers.values()}
+        for name in self._addresses.keys() - existing:
+            for address in self._addresses.pop(name):
+                for key in [key for key in self._listeners if key[0] == address]:
+                    _close(self._listeners.pop(key))
+                self._network.remove_address(address)
         for arn in self._interfaces.keys() - self._account.elb.load_balancers.keys():
             for interface in self._interfaces.pop(arn):
                 self._account.ec2.enis.pop(interface, None)
@@ -137,6 +142,11 @@ class Balancers:
                         if not (data := side.recv(65536)):
                             return
                         other_side[side].sendall(data)
+
+
+def _close(listener: socket.socket) -> None:
+    listener.shutdown(socket.SHUT_RDWR)
+    listener.close()
 
 
 def _check_health(target: _Target, group: Any) -> None:

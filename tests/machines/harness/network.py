@@ -74,6 +74,10 @@ class Network:
         """Give the bridge another address for services to listen on."""
         self._ip(f"addr add {address}/32 dev br0\n")
 
+    def remove_address(self, address: str) -> None:
+        """Undo `add_address`, so that a machine can get the address."""
+        self._ip(f"addr del {address}/32 dev br0\n")
+
     def plug(self, machine_namespace: str, number: int) -> None:
         """Give a machine's namespace an eth0 with the address PREFIX.number, plugged into the bridge."""
         port, address = f"m{number}", f"{PREFIX}.{number}"
