@@ -12,7 +12,7 @@ from agents.errors import AgentError, SpecError, VerificationError
 from etcdmanager.backups.progress import ProgressCallback
 from etcdmanager.backups.restoring.verify_deep import BootedEtcdStats, verify_deep
 from etcdmanager.backups.storage.store import BackupStore
-from etcdmanager.backups.verifying.verify import VerifiedBackup, record_verification, verify_light
+from etcdmanager.backups.verifying.verify import VerifiedBackup, record_verification, verify_for_restore, verify_light
 from etcdmanager.peering.messages import OperationProgress
 from etcdmanager.programs.etcd_for_backup import EtcdSearch, prepare_etcd_for_backup, require_etcd_for_backup
 from etcdmanager.target.target import current_user
@@ -34,7 +34,7 @@ class VerificationOutcome:
         return isinstance(self.error, VerificationError | SpecError)
 
 
-def verify_stored_backup(
+def verify_stored_backup(  # noqa: PLR0913 - each option of the command is an argument
     backups: BackupStore,
     name: str,
     *,
@@ -42,13 +42,16 @@ def verify_stored_backup(
     scratch: Path,
     should_record: bool,
     report: ProgressCallback,
+    should_survey: bool = False,
 ) -> VerificationOutcome:
     """Read a backup back, and also start etcd from it unless `deep` is None. A failed check is part of the outcome."""
     if deep is not None:
         prepare_etcd_for_backup(backups, name, deep.directories, may_download=deep.may_download)
     started = time.monotonic()
     try:
-        verified = verify_light(backups, name, scratch=scratch, report=report)
+        verified = (verify_for_restore if should_survey else verify_light)(
+            backups, name, scratch=scratch, report=report
+        )
         booted = None
         if deep is not None:
             report(OperationProgress(stage="restore and start etcd"))

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.secret import Secret
+from agents.stores.kops_state import ClusterState
 from agents.values.versions import Version
-from etcdmanager.backup_queries._state_store import ClusterState
+from etcdmanager.backup_queries._retired_keys import add_retired_keys
 from etcdmanager.backup_queries.open_backup import BackupAccess
 from etcdmanager.backups.contents.kubernetes_value import read_kubelet_version
 from etcdmanager.object_history.apiserver.distributions import find_static_pod
@@ -66,6 +67,8 @@ class ApiServerFinder:
                 if self._is_version_unknown and error.code == "kube-apiserver-missing":
                     error.hint = f"{self._explain_unknown_version()}; {error.hint}"
                 raise
+            if self._cluster and not self._options.encryption_config:
+                self._setup = add_retired_keys(self._setup, self._cluster)
         return self._setup
 
     def open_decoder(self, state: KeyState | None = None) -> AbstractContextManager[ObjectDecoder]:
@@ -123,7 +126,7 @@ class ApiServerFinder:
 
     @property
     def _spec_version(self) -> str:
-        return self._cluster.kubernetes_version if not self._reads_file and self._cluster else ""
+        return parse_release_version(self._cluster.kubernetes_version) if not self._reads_file and self._cluster else ""
 
     @cached_property
     def _live_version(self) -> str:

@@ -23,6 +23,7 @@ from etcdmanager.backups.verifying.verify import (
     verify_for_restore,
 )
 from etcdmanager.etcd.quorum import quorum_size
+from etcdmanager.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
 from etcdmanager.recovery.point_in_time import PointInTimePlan
 from etcdmanager.recovery.restore_checks import RestoreCheckResult, RestoreOverrides, check_restore
 from etcdmanager.recovery.upstream_restore import check_upstream_version
@@ -136,7 +137,9 @@ def plan_restore(
     may_be_upstream = is_upstream or rollback is RollbackEvidence.LIKELY
     stored = backups.list()
     listed = _resolve_backup(backups, backup_name, stored)
-    started, verify = time.monotonic(), verification.is_required
+    # Only the database shows which keys its values need.
+    readable = read_keys_after_rotation(target)
+    started, verify = time.monotonic(), verification.is_required or readable is not None
     # Upstream discards the live data before it opens the backup, so this is the only verification.
     from_manifest = None if verify or may_be_upstream else load_verified_from_manifest(backups, listed)
     if from_manifest is not None and from_manifest.manifest is not None and not from_manifest.manifest.etcd_cluster:
@@ -161,6 +164,9 @@ def plan_restore(
     checks = check_restore(target, target.control, chosen, overrides, own_spec=verified.meta.spec)
     if may_be_upstream and not overrides.anyway:
         refusal = check_upstream_version(verified.meta.etcd_version, checks.found.spec)
+        checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
+    if readable is not None and verified.survey is not None and not overrides.anyway:
+        refusal = check_keys_are_readable(verified.survey.encrypted_with, readable)
         checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
     return RestorePlan(
         target=target,

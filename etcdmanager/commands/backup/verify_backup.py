@@ -45,6 +45,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="search DIR for etcd and its tools, which --deep needs; repeatable",
     )
+    parser.add_argument(
+        "--encrypted-with", action="store_true", help="also list the keys with which Kubernetes encrypted the values"
+    )
     add_download_option(parser)
     parser.add_argument(
         "--scratch", metavar="DIR", default=tempfile.gettempdir(), help="unpack the backup in DIR (default: TMPDIR)"
@@ -79,6 +82,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             scratch=Path(arguments.scratch),
             should_record=should_record,
             report=show_backup_progress(steps, listed.text),
+            should_survey=arguments.encrypted_with,
         )
         for listed in (stored if arguments.all else (chosen,))
     ]
@@ -92,6 +96,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         f"\n! {outcome.name}: {format_error_with_hint(outcome.error).removeprefix(f'backup {outcome.name}: ')}"
         for outcome in outcomes
         if outcome.error
+    )
+    text += "".join(
+        f"\n{outcome.name} is encrypted at rest with: {', '.join(survey.encrypted_with) or 'no key'}"
+        for outcome in outcomes
+        if outcome.verified and (survey := outcome.verified.survey)
     )
     print_result(
         get_common_options(arguments),
@@ -138,6 +147,8 @@ def _build_document(outcome: VerificationOutcome) -> dict[str, object]:
             "dbSizeBytes": contents.size_bytes,
             "dbSha256": outcome.verified.snapshot.db_sha256,
         }
+    if outcome.verified is not None and outcome.verified.survey is not None:
+        document["encryptedWith"] = outcome.verified.survey.encrypted_with
     if outcome.verified is not None and outcome.booted is not None:
         document["hashNotCompared"] = explain_incomparable_hash(outcome.verified.manifest, outcome.booted)
     return document

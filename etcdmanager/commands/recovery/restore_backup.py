@@ -110,7 +110,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--clone", action="store_true", help="restore even if the backup belongs to another cluster (rule S8)"
     )
     rules.add_argument(
-        "--anyway", action="store_true", help="restore even if upstream's image may lack the backup's etcd version"
+        "--anyway",
+        action="store_true",
+        help="restore even if the API servers lack a key of the backup, or upstream's image may lack its etcd version",
     )
     rules.add_argument(
         "--supersede",

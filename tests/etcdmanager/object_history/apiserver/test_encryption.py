@@ -12,7 +12,7 @@ import pytest
 
 from agents.errors import SpecError
 from agents.secret import Secret
-from etcdmanager.backup_queries._state_store import ClusterState
+from agents.stores.kops_state import ClusterState
 from etcdmanager.backups.formats.keyspace import StoredValue
 from etcdmanager.object_history.apiserver._encryption import omit_unreachable_kms
 from etcdmanager.object_history.apiserver.decoder import open_decoder

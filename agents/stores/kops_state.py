@@ -1,22 +1,26 @@
-"""Read a cluster's Kubernetes version and encryption configuration from the kops state store."""
+"""Read a cluster's spec and encryption configuration from the kops state store, and keep its retired keys there."""
 
 from __future__ import annotations
 
 import base64
+import hashlib
+import json
 import logging
 from collections.abc import Mapping
 from functools import cached_property
 
 from agents.codec.documents import as_mapping, load_yaml, parse_json
-from agents.errors import AccessError, AgentError, NotFoundError, SpecError
+from agents.errors import AccessError, AgentError, NotFoundError, SpecError, VerificationError, none_on_error
 from agents.secret import Secret
 from agents.stores.url import open_store
-from etcdmanager.programs.releases import parse_release_version
 
 log = logging.getLogger(__name__)
 
 #: The name under which `kops create secret encryptionconfig` stores the file.
 _SECRET = "encryptionconfig"  # noqa: S105 - a name
+#: Each secret with this prefix is the whole file from just before a rotation removed keys. kops lists and deletes these
+#: secrets like its own, and no node reads them.
+_RETIRED_PREFIX = f"{_SECRET}-retired-"
 _CODE = "encryption-config-needed"
 
 
@@ -29,8 +33,18 @@ class ClusterState:
 
     @property
     def kubernetes_version(self) -> str:
-        """The version that was last applied, or "" if the spec cannot be read."""
-        return parse_release_version(str(self._spec.get("kubernetesVersion", "")))
+        """The version that was last applied, as the spec spells it, or "" if the spec cannot be read."""
+        return str(self._spec.get("kubernetesVersion", ""))
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the spec that was last applied gives the API servers the secret `encryptionconfig`."""
+        return self._spec.get("encryptionConfig") is True
+
+    @property
+    def key_store_url(self) -> str:
+        """The directory of the keysets."""
+        return self._get_store("keyStore", "keypairs") or f"{self._url}/pki"
 
     def explain_missing_version(self) -> str:
         """Return the reason why `kubernetes_version` is empty."""
@@ -43,10 +57,8 @@ class ClusterState:
         Raises:
             SpecError: If the secret is invalid or access to it is denied.
         """
-        # A copied state store still names the original one in its spec, so the default location is tried too.
-        directories = dict.fromkeys(filter(None, (self._get_secret_store(), f"{self._url}/secrets")))
         denied = None
-        for directory in directories:
+        for directory in self._secret_stores:
             try:
                 content = open_store(directory, environment=self._environment).read(_SECRET)
             except NotFoundError:
@@ -64,10 +76,34 @@ class ClusterState:
             raise denied
         return None
 
-    def _get_secret_store(self) -> str:
-        """Return the secrets' directory from the field of API version v1alpha2 or v1alpha3, or "" if it is not set."""
+    def read_retired_configs(self) -> dict[str, Secret]:
+        """Return the encryption configurations that hold retired keys, by the name of their secret."""
+        for directory in self._secret_stores:
+            store = open_store(directory, environment=self._environment)
+            names = [entry.key for entry in none_on_error(NotFoundError, store.list) or ()]
+            if _SECRET in names:
+                retired = sorted(name for name in names if name.startswith(_RETIRED_PREFIX))
+                return {name: _parse_secret(store.read(name), where=f"{directory}/{name}") for name in retired}
+        return {}
+
+    def save_retired_config(self, config: Secret) -> str:
+        """Store a configuration whose keys are about to be retired, read it back, and return its secret's name."""
+        name = f"{_RETIRED_PREFIX}{hashlib.sha256(config.reveal()).hexdigest()[:12]}"
+        content = json.dumps({"Data": base64.b64encode(config.reveal()).decode()}).encode()
+        open_store(self._secret_stores[0], environment=self._environment).write(name, content)
+        if (stored := self.read_retired_configs().get(name)) is None or stored.reveal() != config.reveal():
+            raise VerificationError(f"cannot read back {self._secret_stores[0]}/{name}, so no key was retired")
+        return name
+
+    @property
+    def _secret_stores(self) -> list[str]:
+        # A copied state store still names the original one in its spec, so the default location is tried too.
+        return list(dict.fromkeys(filter(None, (self._get_store("secretStore", "secrets"), f"{self._url}/secrets"))))
+
+    def _get_store(self, old_field: str, field: str) -> str:
+        """Return a directory from the field of API version v1alpha2 or v1alpha3, or "" if it is not set."""
         stores = self._spec.get("configStore")
-        named = self._spec.get("secretStore") or (stores.get("secrets") if isinstance(stores, dict) else "")
+        named = self._spec.get(old_field) or (stores.get(field) if isinstance(stores, dict) else "")
         return str(named or "").rstrip("/")
 
     @cached_property

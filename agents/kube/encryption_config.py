@@ -1,0 +1,148 @@
+"""Read and edit the keys in an API server's EncryptionConfiguration. No I/O.
+
+In each entry, the first key of the first provider writes, and all keys read. Source: kubernetes.io, "Encrypting
+Confidential Data at Rest".
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Self
+
+from agents.codec.documents import dump_yaml, load_yaml
+from agents.errors import SpecError
+from agents.secret import Secret
+
+#: The providers whose keys are in the file. The others are `identity` and `kms`.
+_LOCAL_PROVIDERS = ("aescbc", "aesgcm", "secretbox")
+
+_Mapping = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class LocalKey:
+    """A key that is in the file. Its text is what etcd-manager reports for a value that is encrypted with the key."""
+
+    provider: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.provider} key {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionConfig:
+    """A parsed file. The methods return changed copies, which keep all fields that they do not know."""
+
+    _document: _Mapping = field(repr=False)
+
+    @classmethod
+    def parse(cls, content: Secret, *, where: str) -> Self:
+        """Parse a file. Raise SpecError, without quoting the file, if it is invalid."""
+        try:
+            # The round trip through JSON separates the parts that YAML aliases share.
+            config = cls(json.loads(json.dumps(load_yaml(content.reveal(), where=where), default=str)))
+            if config.resources and all(key["secret"] and key["name"] for _, key in config._iter_keys()):
+                return config
+        except (SpecError, LookupError, TypeError, AttributeError):
+            pass
+        raise SpecError(
+            f"{where} is not an EncryptionConfiguration: expected resources, providers, and keys with name and secret",
+            code="encryption-config-invalid",
+        )
+
+    def serialize(self) -> str:
+        """Return the file's text, which contains the keys."""
+        return dump_yaml(self._document)
+
+    @property
+    def resources(self) -> dict[str, bool]:
+        """Whether a local key can read each listed resource or wildcard."""
+        found: dict[str, bool] = {}
+        for entry in self._entries:
+            for name in map(str, entry["resources"]):
+                found[name] = found.get(name, False) or any(map(_get_kind, entry["providers"]))
+        return found
+
+    @property
+    def keys(self) -> tuple[LocalKey, ...]:
+        """All local keys, in the order of the file."""
+        return tuple(dict.fromkeys(LocalKey(kind, str(key["name"])) for kind, key in self._iter_keys()))
+
+    @property
+    def writers(self) -> tuple[LocalKey, ...]:
+        """The local keys that encrypt new values."""
+        firsts = (entry["providers"][0] for entry in self._encrypting_entries)
+        return tuple(dict.fromkeys(LocalKey(_get_kind(first), str(_get_keys(first)[0]["name"])) for first in firsts))
+
+    def add_key(self, name: str, generate: Callable[[], str]) -> Self:
+        """Add a key that only reads, wherever a local key writes. `generate` returns a new secret in base64."""
+        config = copy.deepcopy(self)
+        for entry in config._encrypting_entries:  # noqa: SLF001 - a copy of self
+            _get_keys(entry["providers"][0]).append({"name": name, "secret": generate()})
+        return config
+
+    def promote_keys(self, is_wanted: Callable[[str], bool]) -> Self:
+        """Let the first key with a wanted name write, wherever another local key writes."""
+        config = copy.deepcopy(self)
+        for entry in config._encrypting_entries:  # noqa: SLF001 - a copy of self
+            for provider in entry["providers"]:
+                if wanted := [key for key in _get_keys(provider) if is_wanted(str(key["name"]))]:
+                    _move_to_front(_get_keys(provider), wanted[0])
+                    _move_to_front(entry["providers"], provider)
+                    break
+        return config
+
+    def keep_keys(self, is_wanted: Callable[[str], bool]) -> Self:
+        """Remove all local keys without a wanted name, and the providers that are left without a key."""
+        config = copy.deepcopy(self)
+        for entry in config._entries:  # noqa: SLF001 - a copy of self
+            for keys in map(_get_keys, entry["providers"]):
+                keys[:] = [key for key in keys if is_wanted(str(key["name"]))]
+            entry["providers"] = [each for each in entry["providers"] if _get_keys(each) or not _get_kind(each)]
+        return config
+
+    def add_readers(self, others: Iterable[EncryptionConfig]) -> Self:
+        """Let every entry also read with the local keys of other files. The keys that write do not change."""
+        config = copy.deepcopy(self)
+        readers = [pair for other in others for pair in other._iter_keys()]  # noqa: SLF001 - the same class
+        for entry in config._entries:  # noqa: SLF001 - a copy of self
+            for kind, key in readers:
+                if not any(_get_kind(each) == kind and key in _get_keys(each) for each in entry["providers"]):
+                    # A provider for each key, because two files may have different keys of the same name.
+                    entry["providers"].append({kind: {"keys": [dict(key)]}})
+        return config
+
+    @property
+    def _entries(self) -> list[_Mapping]:
+        return list(self._document["resources"])
+
+    @property
+    def _encrypting_entries(self) -> list[_Mapping]:
+        return [entry for entry in self._entries if entry["providers"] and _get_keys(entry["providers"][0])]
+
+    def _iter_keys(self) -> Iterator[tuple[str, _Mapping]]:
+        for entry in self._entries:
+            for provider in entry["providers"]:
+                yield from ((_get_kind(provider), key) for key in _get_keys(provider))
+
+
+def names_local_key(description: str) -> bool:
+    """Return True if a description such as "aescbc key key1" is that of a `LocalKey`, and not of a KMS plugin."""
+    return description.partition(" ")[0] in _LOCAL_PROVIDERS
+
+
+def _get_kind(provider: _Mapping) -> str:
+    return next((kind for kind in _LOCAL_PROVIDERS if provider.get(kind) is not None), "")
+
+
+def _get_keys(provider: _Mapping) -> list[_Mapping]:
+    keys: list[_Mapping] = provider[kind]["keys"] if (kind := _get_kind(provider)) else []
+    return keys
+
+
+def _move_to_front(items: list[_Mapping], item: _Mapping) -> None:
+    items.insert(0, items.pop(items.index(item)))
