@@ -11,7 +11,7 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Inspect and troubleshoot": ("status", "doctor", "verify", "explain", "support"),
         "Recover": ("rollback", "revive", "certs"),
         "Configure this machine": ("plan", "apply", "install", "reset"),
-        "Change the cluster": ("preflight", "rollout", "remove-node"),
+        "Change the cluster": ("preflight", "rollout", "rotate", "remove-node"),
         "Prepare files and assets": ("render", "assets", "bundle"),
     }
 )
@@ -195,6 +195,21 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "rollout execute": """
         # protokube runs this on a node that has a task, as the unit nodeup-rollout-task.service
         nodeup rollout execute
+        """,
+        "rotate": """
+        # Show the age and expiry of every key, and any rotation in progress
+        nodeup rotate
+        """,
+        "rotate encryption-key": """
+        # Preview the rotation, then start or continue it
+        nodeup rotate encryption-key
+        nodeup rotate encryption-key --yes --cluster demo.example.com
+
+        # Return to the previous key
+        nodeup rotate encryption-key abort
+
+        # Give the API servers the retired keys again, before you restore an old backup
+        nodeup rotate encryption-key reinstate
         """,
         "remove-node": """
         # Preview the removal of a node, then remove it

@@ -124,7 +124,7 @@ def _make_proposal(
     # Reject --yes without --cluster before any node is asked.
     get_confirmation_mode(arguments, cluster)
     environment = read_unit_environment(LocalHost(), os.environ)
-    source = _locate_cluster(arguments.state, cluster, environment)
+    source = locate_cluster(arguments.state, cluster, environment)
     if all(node.applied is None for node in nodes):
         context, state = get_context_cluster(arguments), source.rpartition("/")[0]
         require_named_cluster(api, cluster, context_cluster=context, state=state, environment=environment)
@@ -206,7 +206,7 @@ def _repeat_options(arguments: argparse.Namespace) -> Iterator[str]:
             yield option if value is True else f"{option} {shlex.quote(value)}"
 
 
-def _locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
+def locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
     """Return the URL of the cluster's directory in the state store. A node's own store precedes ~/.kops.yaml."""
     if state := (option or environment.get("KOPS_STATE_STORE", "")).strip():
         return f"{state.rstrip('/')}/{cluster}"

@@ -55,7 +55,7 @@ class KopsInstallation:
     def __init__(self, bed: Bed, region: Region, executable: Path) -> None:
         self._bed, self._region, self._executable = bed, region, executable
         self._web = serve_downloads(bed)
-        self._kops = downloads.copy_kops_without_hashes(Path(KOPS), bed.directory)
+        self.program = downloads.copy_kops_without_hashes(Path(KOPS), bed.directory)
         (self._web / "channel").write_text(CHANNEL)
         kops_files.write_runtime(self._web)
         #: The version that the cluster is created with, and the one that it is upgraded to.
@@ -150,7 +150,7 @@ class KopsInstallation:
         self._pushed |= images
 
     def kops(self, *words: object, timeout: float = 660) -> str:
-        result = self._region.run(self._kops, *words, environment=self.environment, timeout=timeout)
+        result = self._region.run(self.program, *words, environment=self.environment, timeout=timeout)
         assert result.returncode == 0, (
             f"kops {' '.join(map(str, words))}: {result.stdout[-3000:]}\n{result.stderr[-6000:]}"
         )

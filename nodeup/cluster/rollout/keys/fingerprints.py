@@ -59,7 +59,8 @@ def describe_keys(
         uses=_find_signer(config, document, SERVICE_ACCOUNT),
         accepts=tuple(_digest(base64.b64decode(text)) for text in public_keys),
     )
-    return NodeKeys(keysets=keysets, encryption=_describe_encryption(config, document))
+    content = find_encryption_file(document, config.secrets)
+    return NodeKeys(keysets=keysets, encryption=describe_encryption(content, document.text("ClusterName")))
 
 
 def fingerprint_certificate(pem: bytes) -> str:
@@ -76,14 +77,13 @@ def _find_signer(config: NodeConfig, document: Section, name: str) -> tuple[str,
     return tuple(fingerprint_certificate(item.certificate_pem) for item in items if item.id == selected)
 
 
-def _describe_encryption(config: NodeConfig, document: Section) -> dict[str, KeyUse]:
-    content = find_encryption_file(document, config.secrets)
+def describe_encryption(content: bytes | None, cluster: str) -> dict[str, KeyUse]:
+    """Return the keys of each resource in an encryption configuration. None stands for a file that is unknown."""
     resources = None if content is None else none_on_error(SpecError, lambda: parse_encryption_keys(content))
     if resources is None:
         # A file whose keys are unknown is compatible only with itself.
         resources = {ALL_RESOURCES: [EncryptionKey("an unknown key", (content or b"").hex())]}
     # A fingerprint lets its reader test a guess of the key. So does any ciphertext, without which the key is useless.
-    cluster = document.text("ClusterName")
     described = {}
     for resource, keys in resources.items():
         digests = tuple(_digest(json.dumps([cluster, key.description, key.material]).encode()) for key in keys)

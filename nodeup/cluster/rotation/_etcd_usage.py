@@ -1,0 +1,35 @@
+"""Find the keys with which the values in etcd are encrypted, from a new backup of each etcd cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from agents.errors import VerificationError
+from nodeup.cluster.etcd_manager_cli import run_for_operator
+from nodeup.spec.section import Section
+
+
+def read_used_keys(etcds: Sequence[str], *, cluster: str, state: str) -> set[str]:
+    """Return descriptions such as "aescbc key key1". The backups stay, so that one exists that needs no old key."""
+
+    def run(commands: Sequence[Sequence[str]]) -> list[Section]:
+        outputs = run_for_operator([(*command, f"--name={cluster}", f"--state={state}") for command in commands])
+        if failed := next((output for output in outputs if not output.result), None):
+            raise failed.build_error()
+        return [Section("", output.result) for output in outputs]
+
+    taken = run([("backup-now", etcd, "--label=encryption key rotation") for etcd in etcds])
+    checks = [
+        ("verify-backup", etcd, one.text("name"), "--encrypted-with") for etcd, one in zip(etcds, taken, strict=True)
+    ]
+    used: set[str] = set()
+    for etcd, result in zip(etcds, run(checks), strict=True):
+        (item,) = result.sections("items")
+        if not item.boolean("ok"):
+            raise VerificationError(
+                f"cannot read the new backup of etcd {etcd}, so no key was retired: {item.text('error')}",
+                code=item.text("code") or None,
+                hint="fix the cause, and run this command again",
+            )
+        used.update(item.texts("encryptedWith"))
+    return used

@@ -1,0 +1,63 @@
+"""Run kops, which owns the secret `encryptionconfig` and the configuration that refers to it."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import subprocess
+from dataclasses import dataclass
+
+from agents.errors import AgentError, NotFoundError, RefusedError
+from agents.secret import Secret
+
+#: What a dry run prints if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
+_NO_CHANGES = "No changes need to be applied"
+_QUOTED_LINES = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Kops:
+    """The operator's kops, with the operator's environment. Ctrl-C reaches it, and it enforces its own timeouts."""
+
+    cluster: str
+    state: str
+
+    @property
+    def update_command(self) -> str:
+        """The command that the operator can type instead of `update_cluster`."""
+        return shlex.join(("kops", "update", "cluster", "--yes", *self._options))
+
+    def store_encryption_config(self, content: Secret) -> None:
+        """Replace the secret. The keys go through a pipe, and never into a file."""
+        self._run("create", "secret", "encryptionconfig", "--force", "--filename=-", stdin=content.reveal())
+
+    def update_cluster(self) -> None:
+        """Write the secret's hash into the nodes' configuration and launch templates."""
+        self._run("update", "cluster", "--yes", "--create-kube-config=false")
+
+    def require_no_pending_changes(self) -> None:
+        """Raise RefusedError if `update_cluster` would also do something that the operator has not seen."""
+        if _NO_CHANGES not in self._run("update", "cluster"):
+            raise RefusedError(
+                "kops update cluster would make other changes besides the key, so this step was not started",
+                code="kops-changes-pending",
+                hint="review them with kops update cluster, and check KOPS_BASE_URL and the version of kops; with "
+                "Terraform, or to run each update yourself, add --manual-update",
+            )
+
+    @property
+    def _options(self) -> tuple[str, str]:
+        return f"--name={self.cluster}", f"--state={self.state}"
+
+    def _run(self, *words: str, stdin: bytes = b"") -> str:
+        if (program := shutil.which("kops")) is None:
+            raise NotFoundError("kops is not installed on this machine", code="kops-failed", hint="add kops to PATH")
+        done = subprocess.run([program, *words, *self._options], input=stdin, capture_output=True, check=False)
+        if done.returncode != 0:
+            cause = "; ".join(filter(None, done.stderr.decode(errors="replace").splitlines()[-_QUOTED_LINES:]))
+            raise AgentError(
+                f"kops {words[0]} {words[1]} failed with exit code {done.returncode}: {cause}",
+                code="kops-failed",
+                hint="fix the cause, and run this command again",
+            )
+        return done.stdout.decode(errors="replace")

@@ -1,0 +1,92 @@
+"""`nodeup rotate` without a subcommand, which shows the age and expiry of every key and any rotation in progress."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+
+from agents.cli.options import get_common_options
+from agents.cli.output import print_result
+from agents.cli.tables import format_table
+from agents.codec.encode import encode
+from agents.errors import AgentError
+from agents.exit_codes import ExitCode
+from agents.host.local import LocalHost
+from agents.kube.options import open_cluster_api
+from agents.values.durations import format_age
+from agents.values.names import format_names
+from nodeup.cluster.rollout.client.selection import resolve_cluster_name
+from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
+from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY, KeyInfo, list_encryption_keys, list_keyset_keys
+from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
+from nodeup.cluster.rotation.steps import StoredConfig
+from nodeup.commands.machine_conf import read_unit_environment
+from nodeup.commands.rollout_control import get_named_cluster
+from nodeup.commands.rollout_start import locate_cluster
+
+#: Leaves time to plan the rotation of a CA, which affects every client of the cluster.
+_EXPIRY_WARNING = timedelta(days=180)
+
+
+def find_cluster(arguments: argparse.Namespace) -> ClusterLocation:
+    """Return the selected cluster. The API server is needed only if the operator has not named the cluster."""
+    if name := get_named_cluster(arguments):
+        name = resolve_cluster_name(name, ())
+    else:
+        with open_cluster_api(arguments) as api:
+            name = resolve_cluster_name("", list_nodes(api))
+    environment = read_unit_environment(LocalHost(), os.environ)
+    return ClusterLocation(name=name, url=locate_cluster(arguments.state, name, environment), environment=environment)
+
+
+def show_keys(arguments: argparse.Namespace) -> ExitCode:
+    """Print the keys. The exit code is 2 if a rotation is unfinished or a CA expires soon."""
+    cluster, now = find_cluster(arguments), datetime.now(UTC)
+    keys = list_keyset_keys(cluster)
+    findings = list(_describe_keysets(keys, now))
+    if cluster.open_state().is_encrypted:
+        stored = cluster.read_stored_config()
+        keys += list_encryption_keys(cluster, stored)
+        findings += _describe_encryption(arguments, cluster, stored)
+    rows = [
+        (
+            key.purpose,
+            key.id,
+            key.state,
+            key.created and format_age(now - key.created),
+            key.expires and f"{key.expires:%F}",
+        )
+        for key in keys
+    ]
+    lines = (f"Cluster {cluster.name}", format_table(("KEY", "ID", "STATE", "AGE", "EXPIRES"), rows, right={"AGE"}))
+    document = {"cluster": cluster.name, "items": [encode(key) for key in keys], "findings": findings}
+    text = "\n".join((*lines, *(f"! {finding}" for finding in findings)))
+    print_result(get_common_options(arguments), "KeyList", document, text)
+    return ExitCode.FINDING if findings else ExitCode.OK
+
+
+def _describe_keysets(keys: Sequence[KeyInfo], now: datetime) -> Iterator[str]:
+    for key in keys:
+        if key.state == "primary" and key.expires and key.expires < now + _EXPIRY_WARNING:
+            yield f"{key.purpose} {'expired' if key.expires < now else 'expires'} on {key.expires:%F}"
+    if unfinished := [name for name, count in Counter(key.purpose for key in keys).items() if count > 1]:
+        yield f"a rotation is in progress, because several keys are trusted for {', '.join(unfinished)}"
+
+
+def _describe_encryption(
+    arguments: argparse.Namespace, cluster: ClusterLocation, stored: StoredConfig
+) -> Iterator[str]:
+    finish = f"to continue, run nodeup rotate {ENCRYPTION_KEY}"
+    if steps := stored.remaining_steps:
+        yield f"a rotation of {ENCRYPTION_KEY} is in progress, and its next step is to {steps[0].value} a key; {finish}"
+    try:
+        with open_cluster_api(arguments) as api:
+            distribution = observe_distribution(api, cluster, stored)
+    except AgentError as error:
+        yield f"cannot check the keys of the API servers: {error}"
+        return
+    if not distribution.is_applied:
+        yield f"the secret encryptionconfig has not reached {format_names(distribution.lagging) or 'new machines'}"

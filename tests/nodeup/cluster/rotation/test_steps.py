@@ -1,0 +1,158 @@
+"""The order of the steps that replace an encryption key, judged by the rules that guard every rollout."""
+
+from __future__ import annotations
+
+import base64
+import os
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from agents.codec.documents import dump_yaml
+from agents.errors import RefusedError, SpecError
+from agents.kube.node_annotations import NodeKeys
+from agents.secret import Secret
+from nodeup.cluster.rollout.keys.conflicts import find_own_conflict
+from nodeup.cluster.rollout.keys.fingerprints import describe_encryption
+from nodeup.cluster.rotation.steps import (
+    Rotation,
+    Step,
+    StoredConfig,
+    choose_abort,
+    choose_rotation,
+    find_keys_still_needed,
+    format_stored_config,
+    list_steps,
+    parse_stored_config,
+)
+
+NOW, NEW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC), "key-20260102T030405Z"
+IDENTITY, KMS = {"identity": {}}, {"kms": {"apiVersion": "v2", "name": "vault", "endpoint": "unix:///kms.sock"}}
+
+
+def generate() -> str:
+    return base64.b64encode(os.urandom(32)).decode()
+
+
+def provider(kind: str, *names: object) -> dict:
+    return {kind: {"keys": [{"name": name, "secret": generate()} for name in names]}}
+
+
+def write(**providers: list[dict]) -> str:
+    resources = [{"resources": [name], "providers": each} for name, each in providers.items()]
+    return dump_yaml(
+        {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources}
+    )
+
+
+def parse(text: str) -> StoredConfig:
+    return parse_stored_config(Secret(text))
+
+
+def take_step(stored: StoredConfig, rotation: Rotation) -> StoredConfig:
+    """Store the next step, and check that API servers with the two versions can read each other's values."""
+    config = stored.config
+    changed = {
+        Step.ADD: lambda: config.add_key(rotation.new, generate),
+        Step.PROMOTE: lambda: config.promote_keys(rotation.keeps),
+        Step.RETIRE: lambda: config.keep_keys(rotation.keeps),
+    }[list_steps(config, rotation)[0]]()
+    after = parse_stored_config(format_stored_config(changed, rotation))
+    old, new = (NodeKeys(encryption=describe_encryption(each.content.reveal(), "demo")) for each in (stored, after))
+    assert find_own_conflict(old, new) == ""
+    return after
+
+
+ALIASED = f"""\
+resources:
+- resources: [secrets]
+  providers: &shared
+  - aescbc: {{keys: [{{name: 1, secret: {generate()}}}]}}
+- resources: [configmaps]
+  providers: *shared
+"""
+FILES = {
+    "plain": write(secrets=[provider("aescbc", "key1"), IDENTITY]),
+    "saved on Windows": "\ufeff" + write(secrets=[provider("secretbox", "key1")]).replace("\n", "\r\n"),
+    "leftover keys": write(secrets=[provider("aesgcm", "b", "a"), provider("aescbc", "a"), IDENTITY]),
+    "exempt and KMS": write(events=[IDENTITY], configmaps=[KMS, IDENTITY], secrets=[provider("aescbc", "key1")]),
+    "YAML alias": ALIASED,
+}
+
+
+@pytest.mark.parametrize("text", FILES.values(), ids=FILES)
+def test_rotation_that_is_restarted_after_every_step_ends_with_only_the_new_key(text: str) -> None:
+    stored = original = parse(text)
+
+    for minutes in range(3):
+        now = NOW + timedelta(minutes=minutes)
+        stored = take_step(stored, choose_rotation(stored, is_applied=True, key="", now=now))
+
+    assert {key.name for key in stored.config.keys} == {NEW}
+    assert stored.config.resources == original.config.resources
+    assert [stored.content.reveal().count(word) for word in (b"identity", b"kms:")] == [
+        text.count(word) for word in ("identity", "kms:")
+    ]
+    assert choose_rotation(stored, is_applied=False, key="", now=now).new == NEW
+    assert choose_rotation(stored, is_applied=True, key="", now=now).old == (NEW,)
+    with pytest.raises(RefusedError, match="retired the old key"):
+        choose_abort(stored)
+
+
+@pytest.mark.parametrize("taken", [1, 2])
+@pytest.mark.parametrize("text", FILES.values(), ids=FILES)
+def test_abort_restores_the_original_file(text: str, taken: int) -> None:
+    stored = original = parse(text)
+    for _ in range(taken):
+        stored = take_step(stored, choose_rotation(stored, is_applied=True, key="", now=NOW))
+
+    for _ in range(taken):
+        stored = take_step(stored, choose_abort(stored))
+
+    assert (stored.config, stored.remaining_steps) == (original.config, ())
+
+
+def test_rotation_that_was_started_by_hand_continues_with_the_named_key() -> None:
+    stored = parse(write(secrets=[provider("aescbc", "old"), provider("secretbox", "mine"), IDENTITY]))
+
+    for _ in range(2):
+        stored = take_step(stored, choose_rotation(stored, is_applied=True, key="mine", now=NOW))
+
+    assert list(map(str, stored.config.keys)) == ["secretbox key mine"]
+
+
+def test_key_that_was_added_by_hand_after_a_rotation_is_not_retired_in_favor_of_the_older_one() -> None:
+    record = format_stored_config(parse(FILES["plain"]).config, Rotation(new="ours", old=("key1",)))
+    comment = record.reveal().decode().partition("\n")[0]
+    stored = parse(f"{comment}\n{write(secrets=[provider('aescbc', 'theirs', 'ours')])}")
+
+    assert choose_rotation(stored, is_applied=True, key="", now=NOW) == Rotation(new=NEW, old=("theirs", "ours"))
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        (write(secrets=[KMS, provider("aescbc", "a")]), ""),
+        (write(secrets=[IDENTITY, provider("aescbc", "a")]), ""),
+        (write(secrets=[provider("aescbc", "a", "b")], configmaps=[provider("aescbc", "a")]), "b"),
+        (FILES["plain"], "missing"),
+    ],
+)
+def test_rotation_is_refused_if_no_new_key_would_encrypt_everything(text: str, key: str) -> None:
+    with pytest.raises(RefusedError):
+        choose_rotation(parse(text), is_applied=True, key=key, now=NOW)
+
+
+def test_key_in_etcd_that_the_file_never_had_also_prevents_the_retirement() -> None:
+    used = ["aescbc key key1", "secretbox key key1", "aescbc key cut…", "kms key vault"]
+
+    assert find_keys_still_needed(used, parse(FILES["plain"]).config) == ["aescbc key cut…", "secretbox key key1"]
+
+
+@pytest.mark.parametrize("text", ["", "[hidden", "- hidden", "resources: hidden", ALIASED.replace("name", "hidden")])
+def test_invalid_file_is_not_quoted(text: str) -> None:
+    with pytest.raises(SpecError, match="not an EncryptionConfiguration") as failure:
+        parse(text)
+
+    assert "hidden" not in str(failure.value)
+    assert failure.value.__context__ is None
