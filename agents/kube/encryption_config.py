@@ -45,7 +45,7 @@ class EncryptionConfig:
         try:
             # The round trip through JSON separates the parts that YAML aliases share.
             config = cls(json.loads(json.dumps(load_yaml(content.reveal(), where=where), default=str)))
-            if config.resources and all(key["secret"] and key["name"] for _, key in config._iter_keys()):
+            if config.resources and all(key["secret"] and key["name"] for _, key in _iter_keys(config._entries)):
                 return config
         except (SpecError, LookupError, TypeError, AttributeError):
             pass
@@ -70,7 +70,7 @@ class EncryptionConfig:
     @property
     def keys(self) -> tuple[LocalKey, ...]:
         """All local keys, in the order of the file."""
-        return tuple(dict.fromkeys(LocalKey(kind, str(key["name"])) for kind, key in self._iter_keys()))
+        return tuple(dict.fromkeys(LocalKey(kind, str(key["name"])) for kind, key in _iter_keys(self._entries)))
 
     @property
     def writers(self) -> tuple[LocalKey, ...]:
@@ -106,15 +106,30 @@ class EncryptionConfig:
         return config
 
     def add_readers(self, others: Iterable[EncryptionConfig]) -> Self:
-        """Let every entry also read with the local keys of other files. The keys that write do not change."""
+        """Let each resource also be read with its local keys in other files. The keys that write do not change.
+
+        A resource never gets the keys of another resource, which may have the same names. aescbc does not authenticate,
+        so a wrong key of the right name turns one value in 256 into garbage, and the API server then tries no other.
+        """
         config = copy.deepcopy(self)
-        readers = [pair for other in others for pair in other._iter_keys()]  # noqa: SLF001 - the same class
-        for entry in config._entries:  # noqa: SLF001 - a copy of self
-            for kind, key in readers:
-                if not any(_get_kind(each) == kind and key in _get_keys(each) for each in entry["providers"]):
-                    # A provider for each key, because two files may have different keys of the same name.
-                    entry["providers"].append({kind: {"keys": [dict(key)]}})
+        for other in others:
+            for resource in other.resources | config.resources:
+                for kind, key in _iter_keys(other._find_entries(resource)):  # noqa: SLF001 - the same class
+                    config._add_reader(resource, kind, key)  # noqa: SLF001 - a copy of self
         return config
+
+    def _add_reader(self, resource: str, kind: str, key: _Mapping) -> None:
+        if not self._find_entries(resource):
+            self._document["resources"].append({"resources": [resource], "providers": [{"identity": {}}]})
+        entries = self._find_entries(resource)
+        if (kind, key) not in _iter_keys(entries):
+            entries[-1]["providers"].append({kind: {"keys": [dict(key)]}})
+
+    def _find_entries(self, resource: str) -> list[_Mapping]:
+        """Return the entries with the most specific match. The API server joins their providers."""
+        patterns = (resource, f"*.{resource.partition('.')[2]}", "*.*")
+        matches = ([entry for entry in self._entries if pattern in entry["resources"]] for pattern in patterns)
+        return next(filter(None, matches), [])
 
     @property
     def _entries(self) -> list[_Mapping]:
@@ -124,15 +139,16 @@ class EncryptionConfig:
     def _encrypting_entries(self) -> list[_Mapping]:
         return [entry for entry in self._entries if entry["providers"] and _get_keys(entry["providers"][0])]
 
-    def _iter_keys(self) -> Iterator[tuple[str, _Mapping]]:
-        for entry in self._entries:
-            for provider in entry["providers"]:
-                yield from ((_get_kind(provider), key) for key in _get_keys(provider))
-
 
 def names_local_key(description: str) -> bool:
     """Return True if a description such as "aescbc key key1" is that of a `LocalKey`, and not of a KMS plugin."""
     return description.partition(" ")[0] in _LOCAL_PROVIDERS
+
+
+def _iter_keys(entries: Iterable[_Mapping]) -> Iterator[tuple[str, _Mapping]]:
+    for entry in entries:
+        for provider in entry["providers"]:
+            yield from ((_get_kind(provider), key) for key in _get_keys(provider))
 
 
 def _get_kind(provider: _Mapping) -> str:

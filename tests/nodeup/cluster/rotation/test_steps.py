@@ -13,6 +13,7 @@ from agents.errors import RefusedError, SpecError
 from agents.kube.node_annotations import NodeKeys
 from agents.secret import Secret
 from nodeup.cluster.rollout.keys.conflicts import find_own_conflict
+from nodeup.cluster.rollout.keys.encryption import get_for_resource, parse_encryption_keys
 from nodeup.cluster.rollout.keys.fingerprints import describe_encryption
 from nodeup.cluster.rotation.steps import (
     Rotation,
@@ -156,3 +157,23 @@ def test_invalid_file_is_not_quoted(text: str) -> None:
 
     assert "hidden" not in str(failure.value)
     assert failure.value.__context__ is None
+
+
+@pytest.mark.parametrize("second", ["configmaps", "*.", "*.*"])
+def test_reinstated_resource_gets_only_its_own_keys_of_a_name(second: str) -> None:
+    entries = {"events": [IDENTITY], "secrets": [provider("aescbc", "key1")], second: [provider("aescbc", "key1")]}
+    before = parse(write(**entries)).config.add_key(NEW, generate).promote_keys(NEW.__eq__)
+
+    reinstated = before.keep_keys(NEW.__eq__).add_readers([before, before])
+
+    assert parse_encryption_keys(reinstated.serialize().encode()) == parse_encryption_keys(before.serialize().encode())
+
+
+@pytest.mark.parametrize(("then", "now"), [("*.*", "secrets"), ("configmaps", "*."), ("configmaps", "secrets")])
+def test_retired_key_is_reinstated_although_the_list_of_resources_has_changed(then: str, now: str) -> None:
+    old, current = (parse(write(**{name: [provider("aescbc", key)]})).config for name, key in ((then, "a"), (now, "b")))
+
+    keys = parse_encryption_keys(current.add_readers([old]).serialize().encode())
+
+    writer = "aescbc key b" if now == "*." else "the identity provider"
+    assert [key.description for key in get_for_resource(keys, "configmaps")] == [writer, "aescbc key a"]
