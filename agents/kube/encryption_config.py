@@ -18,19 +18,29 @@ from agents.secret import Secret
 
 #: The providers whose keys are in the file. The others are `identity` and `kms`.
 _LOCAL_PROVIDERS = ("aescbc", "aesgcm", "secretbox")
+#: etcd-manager's `describe_value` cuts longer names.
+_LABEL_BYTES = 40
 
 _Mapping = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class LocalKey:
-    """A key that is in the file. Its text is what etcd-manager reports for a value that is encrypted with the key."""
+    """A key that is in the file."""
 
     provider: str
     name: str
 
     def __str__(self) -> str:
         return f"{self.provider} key {self.name}"
+
+    @property
+    def label(self) -> str:
+        """What etcd-manager reports for a value that is encrypted with the key. Several keys can have one label.
+
+        In a stored value, a colon separates the name from the ciphertext, so the name is known only up to its first one.
+        """
+        return f"{self.provider} key {self.name.encode().partition(b':')[0][:_LABEL_BYTES].decode(errors='replace')}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +87,15 @@ class EncryptionConfig:
         """The local keys that encrypt new values."""
         firsts = (entry["providers"][0] for entry in self._encrypting_entries)
         return tuple(dict.fromkeys(LocalKey(_get_kind(first), str(_get_keys(first)[0]["name"])) for first in firsts))
+
+    def is_ambiguous(self, name: str) -> bool:
+        """Return True if a stored value does not show whether it needs the key of this name or another key."""
+        labels = {key.label for key in self.keys if key.name == name}
+        secrets = (
+            {str(key["secret"]) for _, key in _iter_keys(self._find_entries(resource)) if str(key["name"]) == name}
+            for resource in self.resources
+        )
+        return any(key.label in labels and key.name != name for key in self.keys) or max(map(len, secrets)) > 1
 
     def add_key(self, name: str, generate: Callable[[], str]) -> Self:
         """Add a key that only reads, wherever a local key writes. `generate` returns a new secret in base64."""
@@ -141,7 +160,7 @@ class EncryptionConfig:
 
 
 def names_local_key(description: str) -> bool:
-    """Return True if a description such as "aescbc key key1" is that of a `LocalKey`, and not of a KMS plugin."""
+    """Return True if a description such as "aescbc key key1" is a `LocalKey.label`, and not that of a KMS plugin."""
     return description.partition(" ")[0] in _LOCAL_PROVIDERS
 
 

@@ -102,6 +102,12 @@ def choose_rotation(stored: StoredConfig, *, is_applied: bool, key: str, now: da
             code="nothing-to-rotate",
             hint=f"its keys are {', '.join(map(str, config.keys))}; omit --key to generate a new one",
         )
+    if key and config.is_ambiguous(key):
+        raise RefusedError(
+            f"the values in etcd do not show whether they need key {key} or another key of the same or a similar name",
+            code="nothing-to-rotate",
+            hint="omit --key to generate a new one",
+        )
     new = key or now.astimezone(UTC).strftime(_KEY_NAME)
     return Rotation(new=new, old=tuple(dict.fromkeys(each.name for each in config.keys if each.name != new)))
 
@@ -134,7 +140,7 @@ def list_retiring_keys(config: EncryptionConfig, rotation: Rotation) -> tuple[Lo
 
 def find_keys_still_needed(used: Collection[str], remaining: EncryptionConfig) -> list[str]:
     """Return those of the keys that values in etcd are encrypted with that the remaining configuration lacks."""
-    kept = set(map(str, remaining.keys))
+    kept = {key.label for key in remaining.keys}
     return sorted(key for key in used if names_local_key(key) and key not in kept)
 
 

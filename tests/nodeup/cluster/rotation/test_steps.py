@@ -12,6 +12,7 @@ from agents.codec.documents import dump_yaml
 from agents.errors import RefusedError, SpecError
 from agents.kube.node_annotations import NodeKeys
 from agents.secret import Secret
+from etcdmanager.backups.contents.kubernetes_value import describe_value
 from nodeup.cluster.rollout.keys.conflicts import find_own_conflict
 from nodeup.cluster.rollout.keys.encryption import get_for_resource, parse_encryption_keys
 from nodeup.cluster.rollout.keys.fingerprints import describe_encryption
@@ -137,6 +138,10 @@ def test_key_that_was_added_by_hand_after_a_rotation_is_not_retired_in_favor_of_
         (write(secrets=[IDENTITY, provider("aescbc", "a")]), ""),
         (write(secrets=[provider("aescbc", "a", "b")], configmaps=[provider("aescbc", "a")]), "b"),
         (FILES["plain"], "missing"),
+        (write(secrets=[provider("aescbc", "a", "a")]), "a"),
+        (write(secrets=[provider("aescbc", "a"), provider("secretbox", "a")]), "a"),
+        (write(secrets=[provider("aescbc", "a:old", "a")]), "a"),
+        (write(secrets=[provider("aescbc", "a" * 41, "a" * 40)]), "a" * 40),
     ],
 )
 def test_rotation_is_refused_if_no_new_key_would_encrypt_everything(text: str, key: str) -> None:
@@ -177,3 +182,10 @@ def test_retired_key_is_reinstated_although_the_list_of_resources_has_changed(th
 
     writer = "aescbc key b" if now == "*." else "the identity provider"
     assert [key.description for key in get_for_resource(keys, "configmaps")] == [writer, "aescbc key a"]
+
+
+@pytest.mark.parametrize("name", ["aescbckey-2026-03-09T09:46:54+01:00", "a" * 64, "a" + "é" * 30])
+def test_key_is_recognized_in_etcd_although_its_name_is_reported_in_part(name: str) -> None:
+    used = describe_value(f"k8s:enc:aescbc:v1:{name}:ciphertext".encode()).what
+
+    assert find_keys_still_needed([used], parse(write(secrets=[provider("aescbc", name)])).config) == []
