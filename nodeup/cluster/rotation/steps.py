@@ -54,7 +54,7 @@ class StoredConfig:
 
     content: Secret
     config: EncryptionConfig
-    #: The rotation that wrote the secret, or None if none did or a key was added by hand since.
+    #: The rotation that wrote the secret, or None if none did or an edit by hand contradicts it.
     rotation: Rotation | None
 
     @property
@@ -69,7 +69,7 @@ def parse_stored_config(content: Secret) -> StoredConfig:
     comment = re.search(rf"(?m)^{_COMMENT}(.*)", content.reveal().decode("utf-8-sig", errors="replace"))
     rotation = none_on_error(SpecError, lambda: _decode_rotation(comment[1])) if comment else None
     names = {key.name for key in config.keys}
-    if rotation and not (names <= {rotation.new, *rotation.old} and any(map(rotation.keeps, names))):
+    if rotation and not (names <= {rotation.new, *rotation.old} and _can_finish(config, rotation)):
         rotation = None
     return StoredConfig(content=content, config=config, rotation=rotation)
 
@@ -121,7 +121,14 @@ def choose_abort(stored: StoredConfig) -> Rotation:
             code="nothing-to-rotate",
             hint="to read with the retired keys again, run nodeup rotate encryption-key reinstate",
         )
-    return replace(rotation, is_aborted=True)
+    aborted = replace(rotation, is_aborted=True)
+    if not _can_finish(stored.config, aborted):
+        raise RefusedError(
+            f"cannot abort the rotation: the secret encryptionconfig lists only key {rotation.new} for some resource",
+            code="nothing-to-rotate",
+            hint="finish the rotation with nodeup rotate encryption-key",
+        )
+    return aborted
 
 
 def list_steps(config: EncryptionConfig, rotation: Rotation) -> tuple[Step, ...]:
@@ -150,6 +157,12 @@ def parse_creation_time(key: LocalKey) -> datetime | None:
         return datetime.strptime(key.name, _KEY_NAME).replace(tzinfo=UTC)
     except ValueError:
         return None
+
+
+def _can_finish(config: EncryptionConfig, rotation: Rotation) -> bool:
+    """Return True if every resource that a local key encrypts has a key that remains."""
+    writers = config.promote_keys(rotation.keeps).writers
+    return bool(writers) and all(rotation.keeps(key.name) for key in writers)
 
 
 def _decode_rotation(text: str) -> Rotation:

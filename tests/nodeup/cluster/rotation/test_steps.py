@@ -189,3 +189,13 @@ def test_key_is_recognized_in_etcd_although_its_name_is_reported_in_part(name: s
     used = describe_value(f"k8s:enc:aescbc:v1:{name}:ciphertext".encode()).what
 
     assert find_keys_still_needed([used], parse(write(secrets=[provider("aescbc", name)])).config) == []
+
+
+@pytest.mark.parametrize("only", ["key1", "ours"])
+def test_entry_that_was_added_during_a_rotation_does_not_lose_its_only_key(only: str) -> None:
+    config = parse(write(secrets=[provider("aescbc", "ours", "key1")], configmaps=[provider("aescbc", only)])).config
+    stored = parse_stored_config(format_stored_config(config, Rotation(new="ours", old=("key1",))))
+
+    with pytest.raises(RefusedError):
+        choose_abort(stored)
+    assert choose_rotation(stored, is_applied=True, key="", now=NOW).new == (NEW if only == "key1" else "ours")
