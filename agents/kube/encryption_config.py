@@ -20,6 +20,8 @@ from agents.secret import Secret
 _LOCAL_PROVIDERS = ("aescbc", "aesgcm", "secretbox")
 #: etcd-manager's `describe_value` cuts longer names.
 _LABEL_BYTES = 40
+#: Starts the line that `nodeup rotate` writes into the file.
+ROTATION_COMMENT = "# nodeup rotate: "
 
 _Mapping = dict[str, Any]
 
@@ -38,7 +40,7 @@ class LocalKey:
     def label(self) -> str:
         """What etcd-manager reports for a value that is encrypted with the key. Several keys can have one label.
 
-        In a stored value, a colon separates the name from the ciphertext, so the name is known only up to its first one.
+        In a stored value, a colon precedes the ciphertext, so the name is known only up to its first colon.
         """
         return f"{self.provider} key {self.name.encode().partition(b':')[0][:_LABEL_BYTES].decode(errors='replace')}"
 
@@ -96,6 +98,12 @@ class EncryptionConfig:
             for resource in self.resources
         )
         return any(key.label in labels and key.name != name for key in self.keys) or max(map(len, secrets)) > 1
+
+    def list_keys_missing_from(self, other: EncryptionConfig) -> tuple[LocalKey, ...]:
+        """Return the keys that another file lacks. A key with the same name and another secret does not count."""
+        present = list(_iter_keys(other._entries))
+        missing = (pair for pair in _iter_keys(self._entries) if pair not in present)
+        return tuple(dict.fromkeys(LocalKey(kind, str(key["name"])) for kind, key in missing))
 
     def add_key(self, name: str, generate: Callable[[], str]) -> Self:
         """Add a key that only reads, wherever a local key writes. `generate` returns a new secret in base64."""

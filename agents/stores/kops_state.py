@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from functools import cached_property
 
 from agents.codec.documents import as_mapping, load_yaml, parse_json
-from agents.errors import AccessError, AgentError, NotFoundError, SpecError, VerificationError, none_on_error
+from agents.errors import AccessError, AgentError, NotFoundError, SpecError, VerificationError
 from agents.secret import Secret
 from agents.stores.url import open_store
 
@@ -57,6 +57,27 @@ class ClusterState:
         Raises:
             SpecError: If the secret is invalid or access to it is denied.
         """
+        return None if (found := self._find_config()) is None else found[1]
+
+    def read_retired_configs(self) -> dict[str, Secret]:
+        """Return the encryption configurations that hold retired keys, by the name of their secret."""
+        if (found := self._find_config()) is None:
+            return {}
+        store = open_store(directory := found[0], environment=self._environment)
+        names = sorted(entry.key for entry in store.list() if entry.key.startswith(_RETIRED_PREFIX))
+        return {name: _parse_secret(store.read(name), where=f"{directory}/{name}") for name in names}
+
+    def save_retired_config(self, config: Secret) -> str:
+        """Store a configuration whose keys are about to be retired, read it back, and return its secret's name."""
+        name = f"{_RETIRED_PREFIX}{hashlib.sha256(config.reveal()).hexdigest()[:12]}"
+        content = json.dumps({"Data": base64.b64encode(config.reveal()).decode()}).encode()
+        open_store(self._secret_stores[0], environment=self._environment).write(name, content)
+        if (stored := self.read_retired_configs().get(name)) is None or stored.reveal() != config.reveal():
+            raise VerificationError(f"cannot read back {self._secret_stores[0]}/{name}, so no key was retired")
+        return name
+
+    def _find_config(self) -> tuple[str, Secret] | None:
+        """Return the directory that has the encryption configuration, and that configuration."""
         denied = None
         for directory in self._secret_stores:
             try:
@@ -71,29 +92,10 @@ class ClusterState:
                 )
             else:
                 log.debug("using the encryption configuration in %s/%s", directory, _SECRET)
-                return _parse_secret(content, where=f"{directory}/{_SECRET}")
+                return directory, _parse_secret(content, where=f"{directory}/{_SECRET}")
         if denied:
             raise denied
         return None
-
-    def read_retired_configs(self) -> dict[str, Secret]:
-        """Return the encryption configurations that hold retired keys, by the name of their secret."""
-        for directory in self._secret_stores:
-            store = open_store(directory, environment=self._environment)
-            names = [entry.key for entry in none_on_error(NotFoundError, store.list) or ()]
-            if _SECRET in names:
-                retired = sorted(name for name in names if name.startswith(_RETIRED_PREFIX))
-                return {name: _parse_secret(store.read(name), where=f"{directory}/{name}") for name in retired}
-        return {}
-
-    def save_retired_config(self, config: Secret) -> str:
-        """Store a configuration whose keys are about to be retired, read it back, and return its secret's name."""
-        name = f"{_RETIRED_PREFIX}{hashlib.sha256(config.reveal()).hexdigest()[:12]}"
-        content = json.dumps({"Data": base64.b64encode(config.reveal()).decode()}).encode()
-        open_store(self._secret_stores[0], environment=self._environment).write(name, content)
-        if (stored := self.read_retired_configs().get(name)) is None or stored.reveal() != config.reveal():
-            raise VerificationError(f"cannot read back {self._secret_stores[0]}/{name}, so no key was retired")
-        return name
 
     @property
     def _secret_stores(self) -> list[str]:

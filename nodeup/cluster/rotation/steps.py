@@ -20,10 +20,9 @@ from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.codec.encode import encode
 from agents.errors import RefusedError, SpecError, none_on_error
-from agents.kube.encryption_config import EncryptionConfig, LocalKey, names_local_key
+from agents.kube.encryption_config import ROTATION_COMMENT, EncryptionConfig, LocalKey, names_local_key
 from agents.secret import Secret
 
-_COMMENT = "# nodeup rotate: "
 _KEY_NAME = "key-%Y%m%dT%H%M%SZ"
 
 
@@ -66,7 +65,7 @@ class StoredConfig:
 def parse_stored_config(content: Secret) -> StoredConfig:
     """Parse the secret. Raise SpecError if it is not an EncryptionConfiguration."""
     config = EncryptionConfig.parse(content, where="the secret encryptionconfig")
-    comment = re.search(rf"(?m)^{_COMMENT}(.*)", content.reveal().decode("utf-8-sig", errors="replace"))
+    comment = re.search(rf"(?m)^{ROTATION_COMMENT}(.*)", content.reveal().decode("utf-8-sig", errors="replace"))
     rotation = none_on_error(SpecError, lambda: _decode_rotation(comment[1])) if comment else None
     names = {key.name for key in config.keys}
     if rotation and not (names <= {rotation.new, *rotation.old} and _can_finish(config, rotation)):
@@ -76,7 +75,9 @@ def parse_stored_config(content: Secret) -> StoredConfig:
 
 def format_stored_config(config: EncryptionConfig, rotation: Rotation | None) -> Secret:
     """Return the content of the secret."""
-    return Secret(("" if rotation is None else f"{_COMMENT}{json.dumps(encode(rotation))}\n") + config.serialize())
+    return Secret(
+        ("" if rotation is None else f"{ROTATION_COMMENT}{json.dumps(encode(rotation))}\n") + config.serialize()
+    )
 
 
 def choose_rotation(stored: StoredConfig, *, is_applied: bool, key: str, now: datetime) -> Rotation:
@@ -166,4 +167,4 @@ def _can_finish(config: EncryptionConfig, rotation: Rotation) -> bool:
 
 
 def _decode_rotation(text: str) -> Rotation:
-    return decode(Rotation, load_json(text, where=_COMMENT), where=_COMMENT).value
+    return decode(Rotation, load_json(text, where=ROTATION_COMMENT), where=ROTATION_COMMENT).value
