@@ -7,10 +7,10 @@ the first one read it. Source: kubernetes staging/src/k8s.io/apiserver/pkg/stora
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from agents.errors import AgentError, NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.kube.api import ApiServerUnreachableError, KubeApi
 from agents.kube.resources import ApiResource
 from nodeup.cluster.rollout.keys.encryption import get_for_resource
@@ -21,7 +21,10 @@ class RewriteResult:
     """The outcome of a rewrite. Only etcd shows whether a failure matters, because not every API is stored there."""
 
     rewritten: int = 0
+    #: The errors of requests for objects.
     failures: list[str] = field(default_factory=list)
+    #: The errors of discovery. These usually concern aggregated APIs, such as that of metrics-server.
+    unavailable_apis: list[str] = field(default_factory=list)
 
 
 def rewrite_objects(api: KubeApi, resources: Mapping[str, bool], on_progress: Callable[[int], None]) -> RewriteResult:
@@ -29,27 +32,38 @@ def rewrite_objects(api: KubeApi, resources: Mapping[str, bool], on_progress: Ca
     result = RewriteResult()
     for resource in _find_encrypted_resources(api, resources, result):
         paths = []
-        with _noting_failure(result):
+        with _noting_failure(result.failures):
             # All pages are read first, because a list's continue token expires after five minutes.
             found = (item["metadata"] for item in api.iter_objects(resource.path()))
             paths = [resource.path(each.get("namespace", ""), each["name"]) for each in found]
         for path in paths:
-            with _noting_failure(result), suppress(NotFoundError):
-                # Unlike a replacement, an empty patch neither conflicts with other writers nor takes over their fields.
-                api.patch(path, {})
-                result.rewritten += 1
+            with _noting_failure(result.failures):
+                result.rewritten += _rewrite_object(api, path)
                 on_progress(result.rewritten)
     return result
 
 
+def _rewrite_object(api: KubeApi, path: str) -> bool:
+    """Return False if the object has been deleted."""
+    try:
+        # Unlike a replacement, an empty patch neither conflicts with other writers nor takes over their fields.
+        api.patch(path, {})
+    except NotFoundError:
+        # Admission also responds with 404 for an object that has outlived its namespace. A read bypasses admission.
+        if none_on_error(NotFoundError, lambda: api.get(path)) is not None:
+            raise
+        return False
+    return True
+
+
 @contextmanager
-def _noting_failure(result: RewriteResult) -> Iterator[None]:
+def _noting_failure(failures: list[str]) -> Iterator[None]:
     try:
         yield
     except ApiServerUnreachableError:
         raise
     except AgentError as error:
-        result.failures.append(str(error))
+        failures.append(str(error))
 
 
 def _find_encrypted_resources(api: KubeApi, resources: Mapping[str, bool], result: RewriteResult) -> list[ApiResource]:
@@ -58,7 +72,7 @@ def _find_encrypted_resources(api: KubeApi, resources: Mapping[str, bool], resul
     versions = (version for group in api.get("/apis")["groups"] for version in group["versions"])
     for base in ("/api/v1", *(f"/apis/{version['groupVersion']}" for version in versions)):
         if _may_match(resources, _get_group(base)):
-            with _noting_failure(result):
+            with _noting_failure(result.unavailable_apis):
                 found = dict(_list_resources(api, base)) | found
     return [resource for name, resource in found.items() if get_for_resource(resources, name)]
 

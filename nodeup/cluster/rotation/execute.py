@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import logging
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -28,6 +29,9 @@ from nodeup.cluster.rotation.steps import (
     list_steps,
 )
 
+log = logging.getLogger(__name__)
+
+_LOGGED_FAILURES = 20
 #: The only size that all local providers accept.
 _KEY_BYTES = 32
 
@@ -106,6 +110,8 @@ class KeyRotator:
             f"Rewrote {result.rewritten} objects; checking a new backup of etcd {', '.join(found.etcd_clusters)}"
         )
         used = read_used_keys(found.etcd_clusters, cluster=self.cluster.name, state=self.cluster.state_store)
+        for failure in (*result.failures[:_LOGGED_FAILURES], *result.unavailable_apis[:_LOGGED_FAILURES]):
+            log.warning("cannot rewrite: %s", failure)
         if needed := find_keys_still_needed(used, remaining):
             causes = (
                 f"; {len(result.failures)} requests failed, such as: {result.failures[0]}" if result.failures else ""
@@ -116,6 +122,8 @@ class KeyRotator:
                 hint="fix or delete the objects that cannot be rewritten, and run this command again; etcd-manager "
                 "browse lists the stored keys",
             )
+        if result.failures:
+            log.warning("no value needs an old key, but objects that were not rewritten may be stored unencrypted")
 
     def _store(self, previous: StoredConfig, content: Secret) -> StoredConfig:
         """Replace the secret, and let kops publish it."""

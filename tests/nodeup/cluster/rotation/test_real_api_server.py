@@ -36,7 +36,7 @@ def serving(directory: Path, etcd_url: str, config: EncryptionConfig) -> Iterato
         yield api
 
 
-def test_rewrite_leaves_no_value_with_the_old_key_and_changes_no_object(tmp_path: Path) -> None:
+def test_rewrite_replaces_the_key_changes_no_object_and_names_an_orphan(tmp_path: Path) -> None:
     old = EncryptionConfig.parse(Secret(write_encryption_config(tmp_path / "keys", b"a").read_bytes()), where="keys")
     added = old.add_key("two", lambda: base64.b64encode(os.urandom(32)).decode())
     # As after `reinstate`, the old keys are in providers of their own.
@@ -44,21 +44,28 @@ def test_rewrite_leaves_no_value_with_the_old_key_and_changes_no_object(tmp_path
 
     with running_etcd(tmp_path) as etcd:
 
+        def etcdctl(*words: str) -> bytes:
+            return subprocess.check_output([etcd_binaries() / "etcdctl", f"--endpoints={etcd.url}", *words])
+
         def read_values() -> bytes:
-            ctl = etcd_binaries() / "etcdctl"
-            return subprocess.check_output([ctl, f"--endpoints={etcd.url}", "get", "--prefix", "/registry/"])
+            return etcdctl("get", "--prefix", "/registry/")
 
         with serving(tmp_path, etcd.url, old) as api:
             before = api.create(SECRETS, {"metadata": {"name": "a"}, "immutable": True, "stringData": {"b": "c"}})
             api.create(CONFIG_MAPS, {"metadata": {"name": "a", "finalizers": ["example.com/stuck"]}})
             api.delete(f"{CONFIG_MAPS}/a")
+            api.create("/api/v1/namespaces", {"metadata": {"name": "gone"}})
+            api.create("/api/v1/namespaces/gone/secrets", {"metadata": {"name": "orphan"}})
+        etcdctl("del", "/registry/namespaces/gone")
         assert b":v1:one:" in read_values()
 
         with serving(tmp_path, etcd.url, reinstated) as api:
             result = rewrite_objects(api, {"*.*": True, "events": False}, lambda _: None)
             after = api.get(f"{SECRETS}/a")
+            api.delete("/api/v1/namespaces/gone/secrets/orphan")
 
-        assert result.failures == []
+        (failure,) = result.failures
+        assert "/gone/secrets/orphan" in failure
         assert b":v1:one:" not in read_values()
         assert after["metadata"].pop("resourceVersion") != before["metadata"].pop("resourceVersion")
         assert after == before
