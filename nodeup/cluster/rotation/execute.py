@@ -59,6 +59,7 @@ class KeyRotator:
         """Take all remaining steps, and return once every API server has the result. `stored` is what the plan saw."""
         if rotation.is_aborted and (reversed_config := stored.config.promote_keys(rotation.keeps)) != stored.config:
             # Every API server still has the old keys, so this need not wait for a promotion that may be stuck.
+            self._require_no_pending_update()
             self.report("Making the previous key encrypt again")
             stored = self._store(stored, format_stored_config(reversed_config, rotation))
         while True:
@@ -72,8 +73,7 @@ class KeyRotator:
     def reinstate(self, stored: StoredConfig, config: EncryptionConfig) -> None:
         """Store a configuration that adds the retired keys, and roll it out. Only the rollout needs an API server."""
         if config != stored.config:
-            if not self.is_update_manual:
-                self.kops.require_no_pending_changes()
+            self._require_no_pending_update()
             stored = self._store(stored, format_stored_config(config, None))
         self._distribute(stored)
 
@@ -157,6 +157,9 @@ class KeyRotator:
                 code="kops-changes-pending",
                 hint="review and apply them with nodeup rollout, and run this command again",
             )
+        self._require_no_pending_update()
+
+    def _require_no_pending_update(self) -> None:
         if not self.is_update_manual:
             self.kops.require_no_pending_changes()
 

@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from agents.errors import RefusedError
+from agents.kube.access import KubeAccess
+from agents.kube.api import KubeApi
 from agents.secret import Secret
 from agents.stores.kops_state import ClusterState
 from agents.stores.local import LocalStore
@@ -16,15 +19,21 @@ from etcdmanager.backups.contents.kubernetes_value import describe_value
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
 from etcdmanager.target.target import Target
-from nodeup.cluster.rotation.steps import StoredConfig, choose_rotation, format_stored_config
-from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
+from nodeup.cluster.rotation.execute import KeyRotator
+from nodeup.cluster.rotation.kops import Kops
+from nodeup.cluster.rotation.observe import ClusterLocation
+from nodeup.cluster.rotation.steps import StoredConfig, choose_abort, choose_rotation, format_stored_config
+from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section
 from tests.nodeup.cluster.rotation.test_steps import IDENTITY, NEW, NOW, parse, provider, take_step, write
 from tests.support.http import FakeResponse, http_server
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Path:
-    return write_store(tmp_path)
+    """Return a cluster's directory that has only what etcd-manager reads."""
+    (tmp_path / CLUSTER / "secrets").mkdir(parents=True)
+    (tmp_path / CLUSTER / "cluster-completed.spec").write_text("spec: {kubernetesVersion: 1.34.0}")
+    return tmp_path / CLUSTER
 
 
 def save(store: Path, content: Secret) -> None:
@@ -118,3 +127,25 @@ def test_retired_keys_are_read_from_a_copied_store_if_access_to_the_original_is_
         edit_section(store / "cluster-completed.spec", "spec", secretStore=f"{original.url}/secrets")
 
         assert read_scratch_keys(store) == [NEW, "key1"]
+
+
+def test_abort_does_not_let_kops_apply_other_changes(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The heading of a dry run with changes. Source: kops upup/pkg/fi/dryrun_target.go.
+    (store / "kops").write_text(f'#!/bin/sh\necho "$@" >> {store}/calls\necho "Will modify resources:"\n')
+    (store / "kops").chmod(0o755)
+    monkeypatch.setenv("PATH", str(store))
+    stored = rotate(store, steps=2)
+
+    with http_server(lambda _: FakeResponse(status=503)) as server, KubeApi(KubeAccess(server=server.url)) as api:
+        rotator = KeyRotator(
+            cluster=ClusterLocation(name=CLUSTER, url=str(store), environment={}),
+            api=api,
+            kops=Kops(cluster=CLUSTER, state=str(store.parent)),
+            is_update_manual=False,
+            roll_out=print,
+            report=print,
+        )
+        with pytest.raises(RefusedError, match="would make other changes"):
+            rotator.rotate(stored, choose_abort(stored))
+
+    assert (store / "calls").read_text() == f"update cluster --name={CLUSTER} --state={store.parent}\n"
