@@ -47,7 +47,9 @@ def show_keys(arguments: argparse.Namespace) -> ExitCode:
     cluster, now = find_cluster(arguments), datetime.now(UTC)
     keys = list_keyset_keys(cluster)
     findings = list(_describe_keysets(keys, now))
-    if cluster.open_state().is_encrypted:
+    if not (state := cluster.open_state()).kubernetes_version:
+        findings.append(f"cannot check the encryption key: {state.explain_missing_version()}")
+    elif state.is_encrypted:
         stored = cluster.read_stored_config()
         keys += list_encryption_keys(cluster, stored)
         findings += _describe_encryption(arguments, cluster, stored)
@@ -82,6 +84,10 @@ def _describe_encryption(
     finish = f"to continue, run nodeup rotate {ENCRYPTION_KEY}"
     if steps := stored.remaining_steps:
         yield f"a rotation of {ENCRYPTION_KEY} is in progress, and its next step is to {steps[0].value} a key; {finish}"
+    elif (config := stored.config).writers and (
+        spare := [str(key) for key in config.keys if key not in config.writers]
+    ):
+        yield f"{', '.join(spare)} can still decrypt; to retire all old keys, run nodeup rotate {ENCRYPTION_KEY}"
     try:
         with open_cluster_api(arguments) as api:
             distribution = observe_distribution(api, cluster, stored)

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import base64
 import json
+import re
+import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from agents.errors import RefusedError
+from agents.exit_codes import ExitCode
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.secret import Secret
@@ -19,11 +23,12 @@ from etcdmanager.backups.contents.kubernetes_value import describe_value
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
 from etcdmanager.target.target import Target
+from nodeup import cli
 from nodeup.cluster.rotation.execute import KeyRotator
 from nodeup.cluster.rotation.kops import Kops
 from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.steps import StoredConfig, choose_abort, choose_rotation, format_stored_config
-from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section
+from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
 from tests.nodeup.cluster.rotation.test_steps import IDENTITY, NEW, NOW, parse, provider, take_step, write
 from tests.support.http import FakeResponse, http_server
 
@@ -149,3 +154,39 @@ def test_abort_does_not_let_kops_apply_other_changes(store: Path, monkeypatch: p
             rotator.rotate(stored, choose_abort(stored))
 
     assert (store / "calls").read_text() == f"update cluster --name={CLUSTER} --state={store.parent}\n"
+
+
+@pytest.fixture
+def show_keys(
+    store: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Callable[[], tuple[int, str]]:
+    """Complete the store, and return a function that runs `nodeup rotate` without a cluster."""
+    write_store(store.parent)
+    words = (f"--state=file://{store.parent}", f"--name={CLUSTER}", f"--kubeconfig={store}/missing")
+    monkeypatch.setattr(sys, "argv", ["nodeup", "rotate", *words])
+    return lambda: (cli.main(), capsys.readouterr().out)
+
+
+def test_status_follows_a_rotation_and_shows_no_secret(store: Path, show_keys: Callable[[], tuple[int, str]]) -> None:
+    code, text = show_keys()
+    assert (code, "kubernetes-ca" in text, "encryption-key" in text) == (ExitCode.OK, True, False)
+
+    rotate(store, steps=1)
+    assert "its next step is to promote a key" in show_keys()[1]
+
+    secret = re.search(r"secret: (\S+)", rotate(store).content.reveal().decode())[1]
+    code, text = show_keys()
+    assert re.findall(r"(?m)^encryption-key +(\S+) +(\w+)", text) == [(NEW, "primary"), ("key1", "retired")]
+    assert (code, "cannot check the keys of the API servers" in text) == (ExitCode.FINDING, True)
+    assert ("can still decrypt" in text, secret in text) == (False, False)
+
+    reinstate(store)
+    assert "aescbc key key1 can still decrypt" in show_keys()[1]
+
+
+def test_status_reports_an_unreadable_spec(store: Path, show_keys: Callable[[], tuple[int, str]]) -> None:
+    (store / "cluster-completed.spec").unlink()
+
+    code, text = show_keys()
+
+    assert (code, "cannot check the encryption key" in text) == (ExitCode.FINDING, True)
