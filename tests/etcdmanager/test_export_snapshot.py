@@ -216,6 +216,21 @@ def test_histories_that_a_restore_separated_are_not_confused(history: History, t
     assert (result["revision"], result["bumpRevision"]) == (history.revision - 1, 4_000_000_000)
 
 
+def test_restore_commands_are_for_the_members_of_the_newest_backup(tmp_path: Path, capsys: Capture) -> None:
+    with recorded_etcd(tmp_path) as cluster:
+        (member,) = cluster.call(cluster.client.members()).members
+        moved = "http://192.0.2.1:2380"
+        update = f"etcdctl --endpoints={member.client_urls[0]} member update {member.id:x} --peer-urls={moved}"
+        assert "FAILED" not in run_tool("default", update, tmp_path)
+        cluster.back_up()
+
+    result = export(capsys, cluster.store_directory, "oldest", tmp_path / "snapshot.db")
+
+    assert result["backup"] == cluster.backups.list()[0].text
+    (command,) = result["restoreCommands"]
+    assert command.endswith(f"--initial-advertise-peer-urls={moved} --initial-cluster={member.name}={moved}")
+
+
 def test_file_is_replaced_only_on_request_and_only_by_a_verified_snapshot(
     history: History, tmp_path: Path, capsys: Capture
 ) -> None:

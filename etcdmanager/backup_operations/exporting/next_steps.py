@@ -45,7 +45,7 @@ def plan_file_restore(exported: ExportedFile, *, etcd_version: str, bump: int, n
     token = f"--initial-cluster-token=restored-{now:%Y%m%dT%H%M%S}"
     commands = tuple(
         shlex.join((*common, "--data-dir=etcd-restored", token, *options))
-        for options in _list_member_options(exported.snapshot.members)
+        for options in _list_member_options(exported.members)
     )
     after = "then replace each member's data directory with etcd-restored, and start etcd and the API servers"
     if not version.at_least(3, 6) and version < Version.parse(since):

@@ -22,7 +22,7 @@ from agents.host.os_errors import translate_os_errors
 from etcdmanager.backup_operations.exporting.source import ExportSource
 from etcdmanager.backups.formats.bolt import DatabaseContents, StoredMember, read_contents
 from etcdmanager.backups.formats.bolt_edits import edit_snapshot
-from etcdmanager.backups.formats.manifest import POINT_IN_TIME
+from etcdmanager.backups.formats.manifest import POINT_IN_TIME, BackupManifest
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.survey import DatabaseSurvey, read_settings, read_survey
@@ -97,11 +97,16 @@ def write_snapshot(job: ExportJob, file: IO[bytes], *, directory: Path, keep_aut
     elif before.has_users and source.path is not None:
         warnings.append(f"deltas do not record etcd's users, roles and authentication; they are as in {source.backup}")
     # A scratch etcd replaces the members in the database.
-    members = () if is_rebuilt else contents.members
-    if manifest is not None and manifest.members and not is_rebuilt:
-        voters = (member for member in manifest.members if not member.is_learner)
-        members = tuple(StoredMember(id=voter.id, name=voter.name, peer_urls=voter.peer_urls) for voter in voters)
+    members = () if is_rebuilt else list_voters(manifest) or contents.members
     return ExportedSnapshot(contents=contents, survey=survey, digest=digest, members=members, warnings=tuple(warnings))
+
+
+def list_voters(manifest: BackupManifest | None) -> tuple[StoredMember, ...]:
+    """Return the cluster's voting members at the time of a backup, or () if they are unknown."""
+    if manifest is None or manifest.reason == POINT_IN_TIME:
+        return ()
+    voters = (member for member in manifest.members if not member.is_learner)
+    return tuple(StoredMember(id=voter.id, name=voter.name, peer_urls=voter.peer_urls) for voter in voters)
 
 
 async def _replay_and_save(

@@ -9,9 +9,12 @@ from pathlib import Path
 from agents.errors import NotFoundError, RefusedError, SpecError
 from agents.host.atomic import sync_directory
 from agents.host.os_errors import translate_os_errors
-from etcdmanager.backup_operations.exporting.snapshot import ExportedSnapshot, ExportJob, write_snapshot
+from etcdmanager.backup_operations.exporting.snapshot import ExportedSnapshot, ExportJob, list_voters, write_snapshot
+from etcdmanager.backups.formats.bolt import StoredMember
 from etcdmanager.backups.formats.keyspace import open_keyspace
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
+from etcdmanager.backups.storage.store import BackupStore
+from etcdmanager.control.backup_name import IMPORTED_SUFFIX
 
 #: These distributions keep the key PROGRAM/apiaddresses (AddressKey in k3s' pkg/etcd/etcd.go).
 _DISTRIBUTIONS = ("k3s", "rke2")
@@ -25,6 +28,8 @@ class ExportedFile:
     snapshot: ExportedSnapshot
     #: "k3s" or "rke2" if that program wrote the data, and otherwise "".
     distribution: str
+    #: The members to restore on. Machines may have been replaced since the time of the data. Empty if they are unknown.
+    members: tuple[StoredMember, ...]
 
 
 def require_usable_path(path: Path, *, overwrite: bool) -> None:
@@ -49,6 +54,7 @@ def require_usable_path(path: Path, *, overwrite: bool) -> None:
 
 def export_to_file(job: ExportJob, path: Path, *, overwrite: bool) -> ExportedFile:
     """Write the snapshot to `path`. After an error, `path` is unchanged."""
+    members = _find_newest_members(job.backups)
     # If this process is killed, the next export to the same directory deletes the partial copy.
     with translate_os_errors("write", str(path)), blocking_scratch_directory(path.parent) as work:
         temporary = work / "snapshot"
@@ -64,4 +70,13 @@ def export_to_file(job: ExportJob, path: Path, *, overwrite: bool) -> ExportedFi
             require_usable_path(path, overwrite=overwrite)
             temporary.rename(path)
         sync_directory(path.parent)
-    return ExportedFile(path=path, snapshot=snapshot, distribution=distribution)
+    return ExportedFile(path=path, snapshot=snapshot, distribution=distribution, members=members or snapshot.members)
+
+
+def _find_newest_members(backups: BackupStore) -> tuple[StoredMember, ...]:
+    """Return the voting members of the newest backup that was taken of the cluster, or () if they are unknown."""
+    for listed in reversed(backups.list()):
+        is_own = listed.has_manifest and not listed.text.endswith(IMPORTED_SUFFIX)
+        if is_own and (voters := list_voters(backups.inspect_manifest(listed.text).manifest)):
+            return voters
+    return ()
