@@ -252,6 +252,16 @@ def test_file_is_replaced_only_on_request_and_only_by_a_verified_snapshot(
     assert sorted(tmp_path.iterdir()) == [link, file, store]
 
 
+def test_hint_for_a_full_disk_names_the_directory_to_move(history: History, tmp_path: Path, capsys: Capture) -> None:
+    store = history.copy_to(tmp_path).store
+    (manifest,) = store.glob("*/_etcd_backup.ext.json")
+    manifest.write_text(json.dumps({**json.loads(manifest.read_text()), "dbSizeBytes": 1 << 50}))
+
+    assert "write the snapshot to a larger" in export(capsys, store, "latest", tmp_path / "snapshot.db")["hint"]
+    assert "pass --scratch" in export(capsys, store, tmp_path / "snapshot.db")["hint"]
+    assert list(tmp_path.iterdir()) == [store]
+
+
 def upstream_store(directory: Path, version: str = VERSION) -> Path:
     directory.mkdir(parents=True)
     ControlStore(LocalStore(directory)).write_spec(ClusterSpec(member_count=3, etcd_version=version))

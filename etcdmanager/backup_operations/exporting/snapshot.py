@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import IO
 
 from agents.clock import SystemClock
-from agents.errors import VerificationError
+from agents.errors import RefusedError, VerificationError
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.backup_operations.exporting.source import ExportSource
 from etcdmanager.backups.formats.bolt import DatabaseContents, StoredMember, read_contents
@@ -34,6 +36,7 @@ from etcdmanager.peering.messages import OperationProgress
 from etcdmanager.target.target import current_user
 
 CHUNK_BYTES = 1 << 20
+_SCRATCH_HINT = "free some space, or pass --scratch with a directory on a larger file system"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,8 +65,12 @@ class ExportedSnapshot:
     warnings: tuple[str, ...]
 
 
-def write_snapshot(job: ExportJob, file: IO[bytes], *, directory: Path, keep_auth: bool) -> ExportedSnapshot:
+def write_snapshot(
+    job: ExportJob, file: IO[bytes], *, directory: Path, keep_auth: bool, space_hint: str = _SCRATCH_HINT
+) -> ExportedSnapshot:
     """Write the snapshot to an empty file in `directory`, and verify it.
+
+    `space_hint` is the advice for a `directory` that is too small.
 
     Raises:
         VerificationError: If a backup, a delta or the result is corrupt, or the result has another revision.
@@ -71,11 +78,14 @@ def write_snapshot(job: ExportJob, file: IO[bytes], *, directory: Path, keep_aut
     source, report = job.source, throttle_progress(job.report)
     manifest = job.backups.read_manifest(source.backup)
     if source.path is None:
-        verified = download_and_verify(job.backups, source.backup, file, room=directory, report=report, reopen=False)
+        with _replace_space_hint(space_hint):
+            verified = download_and_verify(
+                job.backups, source.backup, file, room=directory, report=report, reopen=False
+            )
         revision, size = verified.contents.revision, verified.snapshot.db_size_bytes
         had_auth = read_settings(file, size_bytes=size).auth_enabled
     else:
-        had_auth = asyncio.run(_replay_and_save(job, source.path, file, directory, report))
+        had_auth = asyncio.run(_replay_and_save(job, source.path, file, directory, report, space_hint=space_hint))
         revision, size = source.path.revision, _verify_trailer(file).db_size_bytes
     with translate_os_errors("write the snapshot to", str(directory)):
         before = edit_snapshot(file, size_bytes=size, auth_enabled=had_auth and keep_auth)
@@ -110,16 +120,20 @@ def list_voters(manifest: BackupManifest | None) -> tuple[StoredMember, ...]:
 
 
 async def _replay_and_save(
-    job: ExportJob, path: RestorePath, file: IO[bytes], directory: Path, report: ProgressCallback
+    job: ExportJob, path: RestorePath, file: IO[bytes], directory: Path, report: ProgressCallback, *, space_hint: str
 ) -> bool:
     """Save a snapshot of the replayed data, and return whether the full backup had authentication enabled."""
     builder = PointInTimeBackupBuilder(
         job.backups, directories=job.directories, scratch=job.scratch, clock=SystemClock(), by=current_user()
     )
     had_auth = threading.Event()
-    async with builder.serve(path, written_by=job.etcd_version, report=report, on_auth_disabled=had_auth.set) as client:
+    serving = builder.serve(path, written_by=job.etcd_version, report=report, on_auth_disabled=had_auth.set)
+    async with AsyncExitStack() as cleanup:
+        with _replace_space_hint(_SCRATCH_HINT):
+            client = await cleanup.enter_async_context(serving)
         total = (await client.status()).db_size_bytes
-        require_free_space(directory, total)
+        with _replace_space_hint(space_hint):
+            require_free_space(directory, total)
         with translate_os_errors("write the snapshot to", str(directory)):
             async for chunk in client.snapshot():
                 # Use a thread, so that leases are kept alive while the disk is slow.
@@ -127,6 +141,17 @@ async def _replay_and_save(
                 report(OperationProgress(stage="snapshot", done_bytes=min(file.tell(), total), total_bytes=total))
             file.flush()
     return had_auth.is_set()
+
+
+@contextmanager
+def _replace_space_hint(hint: str) -> Iterator[None]:
+    """Name the right remedy for a lack of disk space. An export uses two directories, and neither is etcd's volume."""
+    try:
+        yield
+    except RefusedError as error:
+        if error.code == "S10-disk-room":
+            error.hint = hint
+        raise
 
 
 def _verify_trailer(file: IO[bytes]) -> SnapshotDigest:

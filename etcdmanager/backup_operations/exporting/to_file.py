@@ -18,6 +18,7 @@ from etcdmanager.control.backup_name import IMPORTED_SUFFIX
 
 #: These distributions keep the key PROGRAM/apiaddresses (AddressKey in k3s' pkg/etcd/etcd.go).
 _DISTRIBUTIONS = ("k3s", "rke2")
+_SPACE_HINT = "free some space, or write the snapshot to a larger file system"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +60,7 @@ def export_to_file(job: ExportJob, path: Path, *, overwrite: bool) -> ExportedFi
     with translate_os_errors("write", str(path)), blocking_scratch_directory(path.parent) as work:
         temporary = work / "snapshot"
         with os.fdopen(os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "w+b") as file:
-            snapshot = write_snapshot(job, file, directory=path.parent, keep_auth=True)
+            snapshot = write_snapshot(job, file, directory=path.parent, keep_auth=True, space_hint=_SPACE_HINT)
             with open_keyspace(file, size_bytes=snapshot.digest.db_size_bytes) as keys:
                 distribution = next((name for name in _DISTRIBUTIONS if f"{name}/apiaddresses".encode() in keys), "")
             os.fsync(file.fileno())
