@@ -18,6 +18,7 @@ import pytest
 
 from agents.stores.local import LocalStore
 from agents.values.timestamps import format_timestamp
+from etcdmanager.backups.formats.meta import META, render_meta
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.survey import read_settings
 from etcdmanager.cli import run_command_line
@@ -200,6 +201,22 @@ def test_newest_state_behind_a_gap_needs_nearest(history: History, tmp_path: Pat
     result = export(capsys, store, "--nearest", file)
     assert result["revision"] < history.revision
     assert "is missing" in result["warnings"][0]
+
+
+def test_newest_state_of_a_store_whose_backups_stopped_has_a_warning(
+    history: History, tmp_path: Path, capsys: Capture
+) -> None:
+    (backup,) = history.store.glob("*Z-??????")
+    store, file = tmp_path / "store", tmp_path / "snapshot.db"
+    name = f"{datetime.now(UTC) - timedelta(days=9):%Y-%m-%dT%H:%M:%S}Z-000001"
+    old = shutil.copytree(backup, store / name, ignore=shutil.ignore_patterns("*.ext.json", "*.meta"))
+    meta = BackupStore(LocalStore(history.store)).read_meta(backup.name)
+    (old / META).write_bytes(render_meta(replace(meta, taken_at=meta.taken_at - timedelta(days=9))))
+
+    for words in ((), ("latest",)):
+        (warning,) = export(capsys, store, *words, file, "--overwrite")["warnings"]
+        assert warning.startswith("this data is 9d old")
+    assert export(capsys, store, name, file, "--overwrite")["warnings"] == []
 
 
 def test_histories_that_a_restore_separated_are_not_confused(history: History, tmp_path: Path, capsys: Capture) -> None:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from agents.errors import NotFoundError, RefusedError, SpecError
+from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.storage.selection import LATEST_ALIASES
 from etcdmanager.backups.storage.store import BackupStore
@@ -24,6 +25,8 @@ from etcdmanager.recovery.point_in_time import PointRequest, find_requested_poin
 from etcdmanager.target.target import Target
 
 _Chains = Mapping[DeltaChainId, Sequence[RevisionSpan]]
+#: Even an idle cluster gets a backup every 15 minutes by default, so an older newest state means that backups stopped.
+_STALE_AFTER = timedelta(hours=1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,11 +60,12 @@ def choose_export_source(target: Target, backup: str, request: PointRequest, *, 
         raise SpecError("--history requires --at REVISION or --before REVISION, and no backup name", code="usage")
     if backup and not (request.at and backup == "latest"):
         source = _from_backup(backups, choose_backup(target, backup, request.at, on_warning=lambda _: None) or backup)
-        if backup.lower() in LATEST_ALIASES and chains:
-            return replace(source, warnings=("`latest` is the newest full backup; --at latest adds the later changes",))
-        return source
+        if backup.lower() not in LATEST_ALIASES:
+            return source
+        warnings = ("`latest` is the newest full backup; --at latest adds the later changes",) if chains else ()
+        return _warn_if_stale(replace(source, warnings=warnings), now)
     if requested is None:
-        return _find_newest_state(backups, chains, nearest=request.nearest)
+        return _warn_if_stale(_find_newest_state(backups, chains, nearest=request.nearest), now)
     if isinstance(requested, datetime):
         return _from_point(find_requested_point(request, target), chains)
     chain = _choose_chain(chains, request.before_revision or requested, history)
@@ -73,6 +77,15 @@ def find_highest_revision(backups: BackupStore) -> int:
     chains = DeltaStore(backups.store, backups.keys).list()
     in_deltas = (span.last for spans in chains.values() for span in spans)
     return max((*in_deltas, *(full.revision for full in iter_base_backups(backups))), default=0)
+
+
+def _warn_if_stale(newest: ExportSource, now: datetime) -> ExportSource:
+    if (age := now - newest.at) <= _STALE_AFTER:
+        return newest
+    warning = (
+        f"this data is {format_age(age)} old, and a restore loses all later changes; check that this is the right store"
+    )
+    return replace(newest, warnings=(*newest.warnings, warning))
 
 
 def _from_backup(backups: BackupStore, name: str) -> ExportSource:
