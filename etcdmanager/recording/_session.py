@@ -161,7 +161,9 @@ class RecordingSession:
         try:
             state.backup = await self._full_backups.take(next(iter(requests), None), is_base=is_base)
         except AgentError as error:
-            log.warning("failed to take a backup (%s): %s", error.code, error)
+            log.warning(
+                "failed to take a backup (%s): %s%s", error.code, error, f" ({error.hint})" if error.hint else ""
+            )
             state.set_problem("backup", error, now)
             state.failed_backups += 1
             if state.failed_backups % _BACKUP_ATTEMPTS == 0:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -226,3 +227,19 @@ def test_renewed_certificate_is_used_and_everything_is_encrypted_and_copied(site
     wait_until(lambda: list((path / "copy").glob("*/_etcd_backup.meta")), "the copy", seconds=90)
     assert site.run("get", "/key", "--at=latest").returncode != 0
     assert "value" in site.run("get", "/key", "--at=latest", f"--key-file={path}/keys").stdout
+
+
+@pytest.mark.slow
+def test_user_without_the_root_role_is_told_what_backups_need(site: RecordingSite) -> None:
+    etcd = UnmanagedEtcd(site, "one").start()
+    for command in (
+        *("user add root:secret", "user grant-role root root", "user add reader:secret", "role add reader"),
+        *("role grant-permission reader read --prefix ''", "user grant-role reader reader", "auth enable"),
+    ):
+        etcd.ctl(*shlex.split(command))
+
+    recorder = site.record(etcd.url, ETCDCTL_USER="reader:secret")
+
+    recorder.wait_for_log("failed to take a backup")
+    assert "need an etcd user with the role root" in recorder.log.read_text()
+    wait_until(lambda: "etcd-permission" in site.run("status").stdout, "the problem in the status")
