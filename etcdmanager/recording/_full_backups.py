@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from pathlib import Path
 
 from agents.clock import Clock
-from agents.errors import AgentError, TransientError
+from agents.errors import AgentError, RefusedError, TransientError
+from agents.host.os_errors import translate_os_errors
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.taking.take import BackupParameters, BackupTaker
 from etcdmanager.config.spec import ClusterSpec
@@ -23,6 +25,8 @@ from etcdmanager.recording.settings import RecorderSettings
 
 #: Time for the collector to notice a broken watch, after a request on the watch's connection has completed.
 _WATCH_SETTLE_TIME = timedelta(seconds=0.2)
+#: Space for the two 64 MB files of etcd's write-ahead log that may be allocated next, and as much again for deltas.
+_RESERVED_BYTES = 256 << 20
 
 
 class FullBackups:
@@ -91,6 +95,8 @@ class FullBackups:
         async with self._connection.create_client(self._member.endpoint) as client:
             taken_at = self._collector.now().replace(microsecond=0)
             status = await read_linearized_status(client)
+            if reason == "schedule":
+                await asyncio.to_thread(_require_store_space, self._backups.url, status.db_size_bytes)
             voters = sum(not member.is_learner for member in (await client.members()).members)
             parameters = BackupParameters(
                 etcd_cluster="etcd",
@@ -107,6 +113,24 @@ class FullBackups:
                 hint=f"free some space in {tempfile.gettempdir()}, or set TMPDIR",
             )
         return BaseBackup(name=taken.name, cluster_id=status.cluster_id, revision=taken.revision, taken_at=taken_at)
+
+
+def _require_store_space(url: str, db_size_bytes: int) -> None:
+    """Raise RefusedError if a backup would leave too little space in a local store, which may share etcd's disk.
+
+    etcd exits when its disk is full, and needs a copy of its database to defragment. A recorder with a full store
+    cannot write the lock, so retention would never run again.
+    """
+    if not url.startswith("file://"):
+        return
+    with translate_os_errors("read the free space of", url):
+        free = shutil.disk_usage(url.removeprefix("file://")).free
+    if free < (needed := 2 * db_size_bytes + _RESERVED_BYTES):
+        raise RefusedError(
+            f"not enough disk space: {url} has {free >> 20} MiB free, but a scheduled backup needs {needed >> 20} MiB",
+            code="S10-disk-room",
+            hint="free some space, or shorten --hourly-backups-retention and --daily-backups-retention",
+        )
 
 
 class _GuardedSource:

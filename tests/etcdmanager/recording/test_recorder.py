@@ -243,3 +243,21 @@ def test_user_without_the_root_role_is_told_what_backups_need(site: RecordingSit
     recorder.wait_for_log("failed to take a backup")
     assert "need an etcd user with the role root" in recorder.log.read_text()
     wait_until(lambda: "etcd-permission" in site.run("status").stdout, "the problem in the status")
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_scheduled_backups_do_not_fill_the_disk_of_a_local_store(site: RecordingSite) -> None:
+    etcd = UnmanagedEtcd(site, "one").start()
+    site.store.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100m", "tmpfs", site.store], check=True)
+    try:
+        recorder = site.record(etcd.url, "--backup-interval=1s")
+        recorder.wait_for_log("failed to take a backup (S10-disk-room)")
+        recorder.wait_for_revision(etcd.put("/key", "still recorded"))
+        assert len(site.backups.list()) == 1
+
+        subprocess.run(["mount", "-o", "remount,size=1g", site.store], check=True)
+        wait_until(lambda: len(site.backups.list()) > 1, "a scheduled backup")
+    finally:
+        subprocess.run(["umount", "--lazy", site.store], check=True)
