@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import shlex
 import signal
@@ -17,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from agents.exit_codes import ExitCode
+from tests.support.etcd_binaries import etcd_binaries
 from tests.support.recorder import RecordingSite, UnmanagedEtcd, read_url, recording_site, wait_until
 
 pytestmark = pytest.mark.etcd
@@ -261,3 +263,34 @@ def test_scheduled_backups_do_not_fill_the_disk_of_a_local_store(site: Recording
         wait_until(lambda: len(site.backups.list()) > 1, "a scheduled backup")
     finally:
         subprocess.run(["umount", "--lazy", site.store], check=True)
+
+
+@pytest.mark.slow
+def test_recorder_merges_old_deltas_and_then_expires_them(site: RecordingSite) -> None:
+    def restart_after(hours: int) -> None:
+        for delta in site.store.glob("deltas/*/*"):
+            os.utime(delta, (time.time() - hours * 3600,) * 2)
+        recorder = site.record(etcd.url, "--hourly-backups-retention=2h")
+        recorder.wait_for_revision(etcd.put("/key", f"after {hours} h"))
+        recorder.wait_for_log("compacted deltas")
+        assert site.run("backup-now").returncode == 0
+        recorder.stop()
+
+    etcd, file = UnmanagedEtcd(site, "one").start(), site.directory / "snapshot.db"
+    etcd.put("/key", "first")
+    recorder = site.record(etcd.url)
+    recorder.wait_for_backup()
+    for value in ("second", "third"):
+        recorder.wait_for_revision(etcd.put("/key", value))
+    recorder.stop()
+    export = ("export-snapshot", "--at=3", str(file), "--overwrite", f"--binaries={etcd_binaries()}")
+    small = set(site.store.glob("deltas/*/*"))
+
+    restart_after(1)
+    assert not any(delta.exists() for delta in small)
+    assert site.run(*export).returncode == 0
+    assert (b"second" in file.read_bytes(), b"third" in file.read_bytes()) == (True, False)
+
+    restart_after(3)
+    assert site.run(*export).returncode == ExitCode.NOT_FOUND
+    assert "after 3 h" in _get(site, "/key", "latest")
