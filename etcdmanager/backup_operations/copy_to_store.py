@@ -13,6 +13,9 @@ from etcdmanager.backups.storage.copying import copy_backup, find_missing_backup
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.control.store import CONTROL, LOCK_KEY, ControlStore
 from etcdmanager.control.url_hints import hint_for_empty_store
+from etcdmanager.deltas.base_backups import iter_base_backups
+from etcdmanager.deltas.chain import backup_belongs_to_chain
+from etcdmanager.deltas.store import DeltaStore
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +34,11 @@ def select_backups_to_copy(
     """Return the selected backups that `target` lacks, oldest first.
 
     `find_oldest` returns the time before which backups are skipped. It may read the source, so it is called only once
-    that store is known to have backups. `only` names a single backup, or is "" for all.
+    that store is known to have backups. `only` names a single backup, or is "" for all. "latest" also selects the
+    backup that the newest deltas apply to, which is an older one if the newest backup is not verified.
+
+    Raises:
+        NotFoundError: If the source has no backups, or none of those that `only` selects has data in either store.
     """
     if source.url == target.url:
         raise SpecError(f"--to {target.url} is the same as the source store", code="usage")
@@ -40,13 +47,20 @@ def select_backups_to_copy(
         raise NotFoundError(
             f"no backups found in {source.url}", code="backup-not-found", hint=hint_for_empty_store(source.store)
         )
-    missing = find_missing_backups(listed, target.list())
+    existing = target.list()
+    names = {source.resolve(only, listed).text} if only else {backup.text for backup in listed}
+    if not any(backup.size_bytes for backup in (*listed, *existing) if backup.text in names):
+        raise NotFoundError(
+            f"cannot copy {only or 'any backup'} from {source.url}: the data file is missing or empty",
+            code="backup-not-found",
+            hint="to see the backups that have data, run: etcd-manager list-backups",
+        )
+    if only == "latest":
+        names.update(_find_base_of_newest_deltas(source))
+    missing = tuple(backup for backup in find_missing_backups(listed, existing) if backup.text in names)
     if find_oldest is not None:
         oldest = find_oldest()
         missing = tuple(backup for backup in missing if backup.taken_at >= oldest)
-    if only:
-        chosen = source.resolve(only, listed)
-        missing = tuple(backup for backup in missing if backup is chosen)
     return missing
 
 
@@ -68,6 +82,14 @@ def copy_backups(
             outcomes.append(CopyOutcome(name=backup.text, size_bytes=copied.size_bytes))
     _notify_leader(target)
     return outcomes
+
+
+def _find_base_of_newest_deltas(source: BackupStore) -> list[str]:
+    """Return the name of the newest full backup that a delta chain continues, or no name if there is none."""
+    if not (chains := DeltaStore(source.store).list()):
+        return []
+    bases = iter_base_backups(source, since=min(chains).started_at)
+    return next(([base.name] for base in bases if any(backup_belongs_to_chain(base, chain) for chain in chains)), [])
 
 
 def _notify_leader(target: BackupStore) -> None:

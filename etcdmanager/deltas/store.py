@@ -120,11 +120,17 @@ class DeltaStore:
     def copy(self, lineage: DeltaChainId, span: RevisionSpan, target: DeltaStore) -> None:
         """Verify a delta and copy it unchanged to another store, unless it already exists there.
 
-        Raises the same errors as `read`.
+        Like a backup, a delta with an unknown key is copied without decrypting it, unless encryption is required.
+        Otherwise, this raises the same errors as `read`.
         """
         key = _object_key(lineage, span)
         content = self._store.read(key)
-        self._decrypt_and_decode(lineage, span, content)
+        is_strict = self._keys().requires_encryption
+        try:
+            self._decrypt_and_decode(lineage, span, content)
+        except AccessError as error:
+            if is_strict or error.code != "backup-key-missing":
+                raise
         with suppress(ConflictError):
             target._store.create(key, content)
 

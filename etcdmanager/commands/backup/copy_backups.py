@@ -1,4 +1,4 @@
-"""`etcd-manager copy-backups --to URL`: copy missing backups to a secondary store.
+"""`etcd-manager copy-backups --to URL`: copy missing backups and their deltas to a secondary store.
 
 The secondary store can be in another region or account, for example.
 """
@@ -17,6 +17,7 @@ from agents.cli.tables import format_table
 from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backup_operations.copy_to_store import CopyOutcome, copy_backups, select_backups_to_copy
+from etcdmanager.backup_operations.delta_copies import DeltaCopyOutcome, copy_following_deltas
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.progress import show_backup_progress
@@ -35,8 +36,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--since", metavar="TIME|REVISION", help="copy only backups taken since this point, such as 24h or 02:50"
     )
-    parser.add_argument("--latest", action="store_true", help="copy only the newest backup")
-    parser.add_argument("--only", metavar="BACKUP", default="", help="copy only this backup")
+    parser.add_argument("--latest", action="store_true", help="copy only the newest backup and the deltas after it")
+    parser.add_argument("--only", metavar="BACKUP", default="", help="copy only this backup, without deltas")
     parser.add_argument(
         "--with-keys", action="store_true", help="also write an encrypted copy of the cluster's CAs, secrets and spec"
     )
@@ -44,7 +45,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    """Copy the missing backups, newest first.
+    """Copy the missing backups, newest first, and then their deltas.
 
     A failed copy does not stop the remaining copies. The first failure determines the exit code.
     """
@@ -57,8 +58,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         find_oldest=partial(_parse_since, arguments.since, source) if arguments.since else None,
         only=arguments.only or ("latest" if arguments.latest else ""),
     )
+    steps = StepReporter()
     key_document, key_text, key_error = _copy_keys(cluster, target) if arguments.with_keys else ({}, "", None)
-    copies = copy_backups(source, target, missing, progress_for=partial(show_backup_progress, StepReporter()))
+    copies = copy_backups(source, target, missing, progress_for=partial(show_backup_progress, steps))
+    deltas = (
+        DeltaCopyOutcome()
+        if arguments.only
+        else copy_following_deltas(source, target, on_progress=lambda done: steps.show(f"copied {done} deltas"))
+    )
+    steps.show("")
     rows = [
         (
             copy.name,
@@ -68,15 +76,26 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for copy in copies
     ]
     items = [_build_document(copy) for copy in copies]
-    failed = next((copy.error for copy in copies if copy.error is not None), key_error)
+    failed = next((copy.error for copy in copies if copy.error is not None), deltas.error or key_error)
+    delta_document, delta_text = _describe_deltas(deltas)
     text = (
         format_table(("NAME", "SIZE", "RESULT"), rows, right={"SIZE"})
         if rows
-        else f"nothing to copy: {target.url} already has all selected backups"
+        else f"{'' if delta_text else 'nothing to copy: '}{target.url} already has all selected backups"
     )
-    document = {"from": source.url, "to": target.url, "items": items} | ({"keys": key_document} if key_document else {})
-    print_result(get_common_options(arguments), "BackupCopies", document, text + key_text)
+    document = {"from": source.url, "to": target.url, "items": items, "deltas": delta_document}
+    document |= {"keys": key_document} if key_document else {}
+    print_result(get_common_options(arguments), "BackupCopies", document, text + delta_text + key_text)
     return ExitCode.OK if failed is None else get_exit_code(failed)
+
+
+def _describe_deltas(deltas: DeltaCopyOutcome) -> tuple[dict[str, object], str]:
+    """Return the result of copying the deltas as a document and as lines."""
+    text = f"\ndeltas: {deltas.copied} copied" if deltas.copied else ""
+    if (error := deltas.error) is None:
+        return {"ok": True, "copied": deltas.copied}, text
+    document = {"ok": False, "copied": deltas.copied, "code": error.code, "error": str(error)}
+    return document, f"{text}\n! not all deltas were copied: {format_error_with_hint(error)}"
 
 
 def _copy_keys(cluster: Target, target: BackupStore) -> tuple[dict[str, object], str, AgentError | None]:

@@ -1,0 +1,130 @@
+"""`etcd-manager copy-backups`: the destination can restore the same latest state as the source."""
+
+from __future__ import annotations
+
+import base64
+import os
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from agents.exit_codes import ExitCode
+from agents.stores.local import LocalStore
+from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
+from etcdmanager.backups.formats.key_sources import create_key_source
+from etcdmanager.backups.storage.store import BackupStore
+from etcdmanager.cli import run_command_line
+from etcdmanager.deltas.chain import DeltaChainId
+from etcdmanager.deltas.latest_point import find_latest_point
+from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
+from etcdmanager.deltas.store import DeltaStore
+from tests.support.snapshot import SampleBackups, sample_backups
+
+CHAIN = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
+#: The day after the newest sample backup.
+LATER = datetime(2026, 1, 4, tzinfo=UTC)
+
+
+@pytest.fixture
+def sample(tmp_path: Path) -> SampleBackups:
+    return sample_backups(tmp_path / "first")
+
+
+@pytest.fixture
+def second(tmp_path: Path) -> Path:
+    return tmp_path / "second"
+
+
+def add_deltas(directory: Path, *revisions: int, chain: DeltaChainId = CHAIN, keys: KeySource = no_keys) -> None:
+    for revision in revisions:
+        segment = DeltaSegment(
+            cluster_id=chain.cluster_id,
+            first=revision,
+            last=revision,
+            changes=(Change(revision=revision, key=b"k", value=b"v"),),
+            moments=(RevisionTime(at=LATER, revision=revision),),
+        )
+        DeltaStore(LocalStore(directory), keys).write(chain, segment)
+
+
+def copy(sample: SampleBackups, second: Path, *words: str) -> int:
+    return run_command_line(["copy-backups", f"--backup-store={sample.directory}", f"--to={second}", *words])
+
+
+def find_latest_revision(directory: Path, keys: KeySource = no_keys) -> int | None:
+    point = find_latest_point(BackupStore(LocalStore(directory), keys=keys)).point
+    return None if point is None else point.path.revision
+
+
+@pytest.mark.parametrize("words", [(), ("--latest",), ("--since=2026-01-02T12:00:00Z",)])
+def test_writes_after_the_last_full_backup_are_copied(sample: SampleBackups, second: Path, words: tuple[str]) -> None:
+    add_deltas(sample.directory, 2, sample.keys + 2)
+    assert copy(sample, second, *words) == ExitCode.OK
+    add_deltas(sample.directory, sample.keys + 3)
+
+    assert copy(sample, second, *words) == ExitCode.OK
+
+    assert find_latest_revision(second) == sample.keys + 3
+    assert len(list(second.glob("deltas/*/*"))) == 2
+
+
+def test_latest_includes_the_base_of_the_deltas_if_it_is_unverified(sample: SampleBackups, second: Path) -> None:
+    (sample.directory / sample.newest / "_etcd_backup.ext.json").unlink()
+    add_deltas(sample.directory, sample.keys + 2)
+
+    assert copy(sample, second, "--latest") == ExitCode.OK
+
+    assert find_latest_revision(second) == sample.keys + 2
+
+
+def test_encrypted_deltas_are_copied_without_the_key(sample: SampleBackups, second: Path, tmp_path: Path) -> None:
+    (tmp_path / "keys").touch(0o600)
+    (tmp_path / "keys").write_bytes(base64.b64encode(os.urandom(32)))
+    keys = create_key_source(str(tmp_path / "keys"))
+    add_deltas(sample.directory, sample.keys + 2, keys=keys)
+
+    assert copy(sample, second) == ExitCode.OK
+
+    assert find_latest_revision(second, keys) == sample.keys + 2
+
+
+def test_corrupt_delta_fails_the_command_after_the_others_are_copied(sample: SampleBackups, second: Path) -> None:
+    add_deltas(sample.directory, sample.keys + 2, sample.keys + 3)
+    max(sample.directory.glob("deltas/*/*")).write_bytes(b"corrupt")
+
+    assert copy(sample, second) == ExitCode.VERIFICATION
+
+    assert find_latest_revision(second) == sample.keys + 2
+
+
+def test_chain_that_records_a_rollback_is_copied(sample: SampleBackups, second: Path) -> None:
+    add_deltas(sample.directory, sample.keys + 2)
+    add_deltas(sample.directory, 2, chain=replace(CHAIN, started_at=LATER))
+
+    assert copy(sample, second, "--latest") == ExitCode.OK
+
+    assert DeltaStore(LocalStore(second)).list() == DeltaStore(LocalStore(sample.directory)).list()
+
+
+@pytest.mark.parametrize("option", ["--latest", "--only=latest"])
+def test_deltas_do_not_hide_those_of_another_running_cluster(sample: SampleBackups, second: Path, option: str) -> None:
+    own = DeltaChainId(cluster_id=2, started_at=datetime(2025, 1, 1, tzinfo=UTC))
+    add_deltas(sample.directory, sample.keys + 2)
+    add_deltas(second, 2, chain=own)
+    os.utime(next(second.glob("deltas/*/*")), (LATER.timestamp(),) * 2)
+    LocalStore(second).write("control/_lock.json", b"{}")
+
+    assert copy(sample, second, option) == ExitCode.OK
+
+    assert list(DeltaStore(LocalStore(second)).list()) == [own]
+
+
+def test_backup_without_data_is_not_reported_as_copied(sample: SampleBackups, second: Path) -> None:
+    (sample.directory / sample.oldest / "etcd.backup.gz").unlink()
+    assert copy(sample, second, f"--only={sample.oldest}") == ExitCode.NOT_FOUND
+
+    for path in sample.directory.glob("*/etcd.backup.gz"):
+        path.unlink()
+    assert copy(sample, second) == ExitCode.NOT_FOUND
