@@ -8,7 +8,7 @@ interruption, and whatever running managers wrote in between.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
@@ -18,9 +18,12 @@ from etcdmanager.backups.storage.deleted import find_deletions_of_newest_backup
 from etcdmanager.recovery.deleted_state._layout import (
     ADDONS,
     BACKUPS,
+    COMPLETED_SPEC,
+    CONFIG,
     KOPS_ANCHORS,
     is_control_anchor,
     is_deleted_first,
+    is_key_material,
 )
 
 #: The versions of each key, oldest first.
@@ -55,7 +58,8 @@ class Deletion:
 def find_deletions(history: History) -> tuple[Deletion, ...]:
     """Return the deletions, oldest first."""
     deleted = sorted((v for versions in history.values() for v in versions if v.is_deleted), key=_get_end)
-    of_state = _group([version for version in deleted if version.key in KOPS_ANCHORS], history, deleted)
+    anchors = [version for version in deleted if version.key in KOPS_ANCHORS]
+    of_state = _group(sorted((*anchors, *_find_early_keys(deleted, anchors, history)), key=_get_end), history, deleted)
     backup_anchors = [
         *(version for version in deleted if is_control_anchor(version.key)),
         *find_deletions_of_newest_backup(v for key in history if key.startswith(BACKUPS) for v in history[key]),
@@ -98,6 +102,22 @@ def assume_deletion_times(history: History, creations: Sequence[datetime]) -> Hi
     return {key: list(map(date, versions, [*versions[1:], None])) for key, versions in history.items()}
 
 
+def _find_early_keys(
+    deleted: Sequence[ObjectVersion], anchors: Sequence[ObjectVersion], history: History
+) -> Iterator[ObjectVersion]:
+    """Yield the standard secrets and CAs with which a deletion began, however long it paused or if it stopped there.
+
+    A key that was deleted on its own is followed by a new version of that key or of the spec, before the next anchor.
+    """
+    specs = [version for key in (CONFIG, COMPLETED_SPEC) for version in history.get(key, ())]
+    for version in deleted:
+        if is_key_material(version.key) and is_deleted_first(version.key):
+            end = _get_end(version)
+            until = min((_get_end(anchor) for anchor in anchors if _get_end(anchor) >= end), default=NEVER)
+            if not any(end < other.written_at <= until for other in (*specs, *history[version.key])):
+                yield version
+
+
 def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence[ObjectVersion]) -> list[Deletion]:
     """Return one deletion for each series of deleted anchors during which none of them was written again."""
     groups: list[tuple[list[ObjectVersion], datetime]] = []
@@ -110,7 +130,7 @@ def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence
         # Running managers rewrite their anchors while the deletion is still in progress.
         is_same = bool(groups) and (
             _get_end(anchor) <= groups[-1][1]
-            or (anchor.key not in KOPS_ANCHORS and _get_end(anchor) - _get_end(groups[-1][0][-1]) <= _MAX_PAUSE)
+            or (anchor.key.startswith(BACKUPS) and _get_end(anchor) - _get_end(groups[-1][0][-1]) <= _MAX_PAUSE)
         )
         members, until = groups.pop() if is_same else ([], NEVER)
         groups.append(([*members, anchor], min(until, rewritten_at)))
@@ -121,7 +141,7 @@ def _extend(anchors: Sequence[ObjectVersion], rewritten_at: datetime, deleted: S
     """Return the period of the uninterrupted series of deletions around the anchors."""
     start, end = _get_end(anchors[0]), _get_end(anchors[-1])
     # In kops' order, nothing that can also be deleted on its own precedes the addons, so the start is exact.
-    first = min((_get_end(anchor) for anchor in anchors if not anchor.key.startswith("pki/")), default=start)
+    first = min((_get_end(anchor) for anchor in anchors if not is_key_material(anchor.key)), default=start)
     is_ordered = any(v.key.startswith(ADDONS) and start - _MAX_PAUSE <= _get_end(v) <= first for v in deleted)
     for version in reversed(deleted):
         is_part = is_deleted_first(version.key) or not is_ordered

@@ -106,6 +106,16 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
     others = tuple(other for other in deletions if chosen and not other.overlaps(chosen))
     if selection.wanted and others and request.at is None and not has_run(keys):
         doubts += ("the last deleted cluster was never started, so you may want to undo another deletion",)
+    problems = [
+        *_describe_missing(missing, history),
+        *_describe_losses(selection),
+        *_check_backup_stores(request, spec, keys),
+    ]
+    if not request.etcd and not has_run(keys):
+        if has_run(history):
+            problems.append("this cluster has no keys, but a deleted one had; choose that deletion with --at")
+        elif not deletions:
+            problems.append("the bucket has no version of any key or backup; restore-keys can use a secondary store")
     return StatePlan(
         directory=directory,
         deletion=chosen,
@@ -114,7 +124,7 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
         newer=(*different, *unknown),
         backups=list_backups(keys),
         missing=tuple(sorted(missing)),
-        problems=(*_describe_losses(selection, missing), *_check_backup_stores(request, spec, keys)),
+        problems=tuple(problems),
         doubts=doubts,
         refused=_refuse(request, chosen, different, doubts),
     )
@@ -198,11 +208,19 @@ def _describe_doubts(
         yield f"these objects may be another cluster's, and their old versions are unreadable: {format_keys(unknown)}"
 
 
-def _describe_losses(selection: Selection, missing: Collection[str]) -> Iterator[str]:
-    if missing:
-        yield f"the bucket has no version of {format_keys(missing)}; restore-keys can bring keys from a secondary store"
+def _describe_missing(missing: Collection[str], history: History) -> Iterator[str]:
+    last = (history[key][-1] for key in missing if key in history)
+    deleted_at = {v.key: v.ended_at for v in last if v.ended_at and v.availability is not Availability.GONE}
+    if deleted_at:
+        at = format_timestamp(min(deleted_at.values()))
+        yield f"the cluster needs {format_keys(deleted_at)}; add --at {at}, and do not exclude them"
+    if gone := [key for key in missing if key not in deleted_at]:
+        yield f"the bucket has no version of {format_keys(gone)}; restore-keys can bring keys from a secondary store"
+
+
+def _describe_losses(selection: Selection) -> Iterator[str]:
     if lost := [key for key in selection.lost if key.startswith(BACKUPS)]:
-        yield f"the versions of these backup files have expired: {format_keys(lost)}"
+        yield f"the versions of these backup files have expired: {format_keys(lost)}; to do without them, use --exclude"
     if cut := [n.key for o, n in selection.rewritten if o.key.endswith(SNAPSHOT) and n.size_bytes < o.size_bytes]:
         yield f"these snapshots are smaller than the deleted ones; delete them and try again: {format_keys(cut)}"
 
@@ -247,9 +265,15 @@ def _refuse(
             f"then run this command with --at {format_timestamp(deletion.started_at)}",
         )
     if doubts and not request.accepts_doubts:
+        hint = "review the plan, leave objects out with --exclude PATTERN, and add --anyway"
+        if deletion is not None and CONFIG in different:
+            hint = (
+                "to get the old spec back, remove the new one with kops delete cluster --unregister, then run this "
+                f"command with --at {format_timestamp(deletion.started_at)}; to keep the new spec, {hint}"
+            )
         return RefusedError(
             f"the recovered state might differ from the deleted one: {'; '.join(doubts)}",
             code="state-uncertain",
-            hint="review the plan, leave objects out with --exclude PATTERN, and add --anyway",
+            hint=hint,
         )
     return None

@@ -150,6 +150,76 @@ def test_interrupted_deletion_is_undone(bucket: VersionedBucket, run: Run, is_re
     assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
 
 
+@pytest.mark.parametrize(
+    ("bucket", "pause"),
+    [pytest.param("s3", MOMENT, marks=extended), ("gcs-versions", HOUR), ("gcs-versions", None)],
+    indirect=["bucket"],
+)
+def test_secrets_that_kops_deleted_first_come_back(bucket: VersionedBucket, run: Run, pause: timedelta | None) -> None:
+    secret = {f"{NAME}/secrets/dockerconfig": b"{}"}
+    bucket.put(*next(iter(secret.items())))
+    expected = create(bucket, secretStore=f"{bucket.url}/{NAME}/secrets") | secret
+    bucket.delete_tree(f"{NAME}/secrets/")
+    bucket.wait(pause or HOUR)
+    if pause:
+        delete(bucket)
+
+    assert run("recover-state", "--yes")[0] == 0
+
+    assert expected.items() <= bucket.read_all().items()
+    assert "another deletion" not in run("recover-state")[1]
+
+
+@on_gcs
+def test_secret_that_was_deleted_before_the_last_update_stays_deleted(bucket: VersionedBucket, run: Run) -> None:
+    expected = create(bucket)
+    delete(bucket, "secrets/")
+    del expected[f"{NAME}/secrets/admin"]
+    bucket.put(f"{NAME}/config", expected[f"{NAME}/config"])
+    bucket.wait(HOUR)
+    delete(bucket)
+
+    assert (run("recover-state", "--yes")[0], bucket.read_all()) == (0, expected)
+
+
+@on_gcs
+def test_needed_object_from_before_the_deletion_comes_back_with_the_hint(bucket: VersionedBucket, run: Run) -> None:
+    expected = create(bucket)
+    delete(bucket, "instancegroup/control")
+    delete(bucket)
+
+    code, output = run("recover-state", "--yes")
+
+    assert (code, "no version" in output) == (2, False)
+    (at,) = re.findall(r"add --at (\S+Z)", output)
+    assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)
+
+
+@on_gcs
+def test_old_spec_replaces_a_new_one_by_following_the_hint(bucket: VersionedBucket, run: Run) -> None:
+    expected = create(bucket)
+    delete(bucket)
+    bucket.put(f"{NAME}/config", b"{}")
+    bucket.wait(HOUR)
+
+    code, output = run("recover-state", "--yes")
+
+    assert code == 4
+    at = re.findall(r"--unregister, then run this command with --at (\S+Z)", output)[0]
+    assert run("recover-state", "--yes", "--at=1m")[0] == 2
+    bucket.delete(f"{NAME}/config")
+    assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)
+
+
+@pytest.mark.parametrize("bucket", ["gcs"], indirect=True)
+def test_new_spec_in_a_bucket_without_versions_is_not_a_complete_state(bucket: VersionedBucket, run: Run) -> None:
+    bucket.put(f"{NAME}/config", b"{}")
+
+    code, output = run("recover-state", "--yes")
+
+    assert (code, "restore-keys" in output) == (2, True)
+
+
 @on_gcs
 @pytest.mark.parametrize("below", ["", "backups/", f"{MAIN}/2"])
 def test_writes_of_running_managers_are_kept(bucket: VersionedBucket, run: Run, below: str) -> None:
