@@ -77,7 +77,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         f"Wrote {len(plan.create)} files of copy {copy.number} to {directory.url}.",
         *(f"= kept the state store's own version of {path}" for path in plan.kept),
         *notes,
-        f"Next: kops update cluster --state {shlex.quote(state)} --name {cluster} --yes, and then restore the data.",
+        "Next: if the backups were lost too, copy them back with copy-backups, or the managers start an empty etcd.",
+        f"Then run kops update cluster --state {shlex.quote(state)} --name {cluster} --yes, and restore the data.",
     ]
     print_result(options, "KeyRestore", document | {"written": True, "refused": ""}, "\n".join(lines))
     return ExitCode.OK

@@ -99,8 +99,10 @@ def test_deleted_state_store_is_restored_after_a_plan(site: Site) -> None:
 
     assert f"+ {CA}" in site.restore()[1]
     assert not site.base.exists()
-    assert site.restore(*CONFIRM)[0] == ExitCode.OK
+    code, output = site.restore(*CONFIRM)
 
+    assert code == ExitCode.OK
+    assert output.index("copy-backups") < output.index("kops update cluster")
     assert read_files(site.base) == before
     assert site.restore(*CONFIRM)[0] == ExitCode.OK
     assert [NAME.encode() in path.read_bytes() for path in site.list_copies()] == [False]
