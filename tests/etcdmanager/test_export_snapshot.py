@@ -7,8 +7,10 @@ import gzip
 import json
 import shlex
 import shutil
+import signal
 import stat
 import subprocess
+import sys
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -277,6 +279,17 @@ def test_hint_for_a_full_disk_names_the_directory_to_move(history: History, tmp_
     assert "write the snapshot to a larger" in export(capsys, store, "latest", tmp_path / "snapshot.db")["hint"]
     assert "pass --scratch" in export(capsys, store, tmp_path / "snapshot.db")["hint"]
     assert list(tmp_path.iterdir()) == [store]
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.slow)])
+def test_terminated_export_leaves_no_copy_of_the_data(history: History, tmp_path: Path, number: signal.Signals) -> None:
+    options = (f"--backup-store=file://{history.store}", f"--binaries={etcd_binaries()}", f"--scratch={tmp_path}")
+    command = [sys.executable, "-m", "etcdmanager.cli", "export-snapshot", str(tmp_path / "snapshot.db"), *options]
+    with subprocess.Popen(command) as process:
+        wait_until(lambda: any(tmp_path.glob("*/etcd.log")))
+        process.send_signal(number)
+
+    assert (process.returncode, list(tmp_path.iterdir())) == (130, [])
 
 
 def upstream_store(directory: Path, version: str = VERSION) -> Path:

@@ -12,6 +12,7 @@ from pathlib import Path
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import SpecError
+from agents.service.signals import interrupt_on_termination
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backup_operations.exporting.next_steps import (
     NextSteps,
@@ -64,6 +65,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_backup_reading_options(parser)
 
 
+@interrupt_on_termination()  # The temporary files are unencrypted copies of the database.
 def run(arguments: argparse.Namespace) -> None:
     """Export the snapshot, and print the commands that restore it."""
     backup, file = _parse_backup_and_file(arguments)

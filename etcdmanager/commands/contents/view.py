@@ -23,6 +23,7 @@ from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.host.child import build_parent_death_prefix
 from agents.host.private_file import create_private_file
+from agents.service.signals import interrupt_on_termination
 from agents.values.timestamps import format_second
 from etcdmanager.backup_queries.api_server_finder import ApiServerFinder
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
@@ -86,10 +87,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if point.gap is not None:
         log.warning("%s", point.gap)
     with ExitStack() as cleanup:
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            # Keep a signal ignored if the caller asked for that, as nohup does.
-            if signal.getsignal(number) is not signal.SIG_IGN:
-                cleanup.callback(signal.signal, number, signal.signal(number, _interrupt))
+        cleanup.enter_context(interrupt_on_termination())
         work_dir = cleanup.enter_context(blocking_scratch_directory(access.scratch.absolute()))
         with timeline.open_state(point, scratch=work_dir) as state:
             point = replace(point, revision=state.revision)
@@ -100,16 +98,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         # The command's status is not one of this program's exit codes.
         raise SystemExit(status)
     return ExitCode.OK
-
-
-def _interrupt(*_: object) -> None:
-    """Handle a termination signal like Ctrl-C: cancel the running task if there is one, and unwind."""
-    try:
-        loop = asyncio.get_running_loop()
-    except RuntimeError:
-        raise KeyboardInterrupt from None
-    for task in asyncio.all_tasks(loop):
-        loop.call_soon_threadsafe(task.cancel)
 
 
 async def _serve(
