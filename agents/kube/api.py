@@ -126,9 +126,11 @@ class KubeApi:
         """Return the object at `path`. Raise NotFoundError if it does not exist."""
         return self._request_json("GET", path, query)
 
-    def iter_objects(self, path: str, *, labels: str = "", fields: str = "") -> Iterator[Document]:
+    def iter_objects(
+        self, path: str, *, labels: str = "", fields: str = "", page_size: int = PAGE_SIZE
+    ) -> Iterator[Document]:
         """Yield all objects of a paginated list, filtered by the `labels` and `fields` selectors."""
-        query = {"limit": str(PAGE_SIZE), "labelSelector": labels, "fieldSelector": fields}
+        query = {"limit": str(page_size), "labelSelector": labels, "fieldSelector": fields}
         while True:
             page = self._request_json("GET", path, {name: value for name, value in query.items() if value})
             yield from page.get("items") or ()

@@ -7,8 +7,10 @@ import gzip
 import json
 import shlex
 import shutil
+import signal
 import stat
 import subprocess
+import sys
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,6 +20,7 @@ import pytest
 
 from agents.stores.local import LocalStore
 from agents.values.timestamps import format_timestamp
+from etcdmanager.backups.formats.meta import META, render_meta
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.survey import read_settings
 from etcdmanager.cli import run_command_line
@@ -202,6 +205,22 @@ def test_newest_state_behind_a_gap_needs_nearest(history: History, tmp_path: Pat
     assert "is missing" in result["warnings"][0]
 
 
+def test_newest_state_of_a_store_whose_backups_stopped_has_a_warning(
+    history: History, tmp_path: Path, capsys: Capture
+) -> None:
+    (backup,) = history.store.glob("*Z-??????")
+    store, file = tmp_path / "store", tmp_path / "snapshot.db"
+    name = f"{datetime.now(UTC) - timedelta(days=9):%Y-%m-%dT%H:%M:%S}Z-000001"
+    old = shutil.copytree(backup, store / name, ignore=shutil.ignore_patterns("*.ext.json", "*.meta"))
+    meta = BackupStore(LocalStore(history.store)).read_meta(backup.name)
+    (old / META).write_bytes(render_meta(replace(meta, taken_at=meta.taken_at - timedelta(days=9))))
+
+    for words in ((), ("latest",)):
+        (warning,) = export(capsys, store, *words, file, "--overwrite")["warnings"]
+        assert warning.startswith("this data is 9d old")
+    assert export(capsys, store, name, file, "--overwrite")["warnings"] == []
+
+
 def test_histories_that_a_restore_separated_are_not_confused(history: History, tmp_path: Path, capsys: Capture) -> None:
     copy, file = history.copy_to(tmp_path), tmp_path / "snapshot.db"
     (old,) = DeltaStore(LocalStore(copy.store)).list()
@@ -214,6 +233,21 @@ def test_histories_that_a_restore_separated_are_not_confused(history: History, t
     assert f"--history {old}" in refused["hint"]
     result = export(capsys, copy.store, "--before", history.revision, "--history", old, file)
     assert (result["revision"], result["bumpRevision"]) == (history.revision - 1, 4_000_000_000)
+
+
+def test_restore_commands_are_for_the_members_of_the_newest_backup(tmp_path: Path, capsys: Capture) -> None:
+    with recorded_etcd(tmp_path) as cluster:
+        (member,) = cluster.call(cluster.client.members()).members
+        moved = "http://192.0.2.1:2380"
+        update = f"etcdctl --endpoints={member.client_urls[0]} member update {member.id:x} --peer-urls={moved}"
+        assert "FAILED" not in run_tool("default", update, tmp_path)
+        cluster.back_up()
+
+    result = export(capsys, cluster.store_directory, "oldest", tmp_path / "snapshot.db")
+
+    assert result["backup"] == cluster.backups.list()[0].text
+    (command,) = result["restoreCommands"]
+    assert command.endswith(f"--initial-advertise-peer-urls={moved} --initial-cluster={member.name}={moved}")
 
 
 def test_file_is_replaced_only_on_request_and_only_by_a_verified_snapshot(
@@ -235,6 +269,27 @@ def test_file_is_replaced_only_on_request_and_only_by_a_verified_snapshot(
     assert export(capsys, store, "latest", file, "--overwrite")["kind"] == "Error"
     assert file.read_bytes() == original
     assert sorted(tmp_path.iterdir()) == [link, file, store]
+
+
+def test_hint_for_a_full_disk_names_the_directory_to_move(history: History, tmp_path: Path, capsys: Capture) -> None:
+    store = history.copy_to(tmp_path).store
+    (manifest,) = store.glob("*/_etcd_backup.ext.json")
+    manifest.write_text(json.dumps({**json.loads(manifest.read_text()), "dbSizeBytes": 1 << 50}))
+
+    assert "write the snapshot to a larger" in export(capsys, store, "latest", tmp_path / "snapshot.db")["hint"]
+    assert "pass --scratch" in export(capsys, store, tmp_path / "snapshot.db")["hint"]
+    assert list(tmp_path.iterdir()) == [store]
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.slow)])
+def test_terminated_export_leaves_no_copy_of_the_data(history: History, tmp_path: Path, number: signal.Signals) -> None:
+    options = (f"--backup-store=file://{history.store}", f"--binaries={etcd_binaries()}", f"--scratch={tmp_path}")
+    command = [sys.executable, "-m", "etcdmanager.cli", "export-snapshot", str(tmp_path / "snapshot.db"), *options]
+    with subprocess.Popen(command) as process:
+        wait_until(lambda: any(tmp_path.glob("*/etcd.log")))
+        process.send_signal(number)
+
+    assert (process.returncode, list(tmp_path.iterdir())) == (130, [])
 
 
 def upstream_store(directory: Path, version: str = VERSION) -> Path:

@@ -15,6 +15,9 @@ from agents.kube.api import ApiServerUnreachableError, KubeApi
 from agents.kube.resources import ApiResource
 from nodeup.cluster.rollout.keys.encryption import get_for_resource
 
+#: A page must arrive within the client's timeout, and each of Helm's Secrets can have 1 MiB.
+_PAGE_SIZE = 50
+
 
 @dataclass(slots=True)
 class RewriteResult:
@@ -34,7 +37,7 @@ def rewrite_objects(api: KubeApi, resources: Mapping[str, bool], on_progress: Ca
         paths = []
         with _noting_failure(result.failures):
             # All pages are read first, because a list's continue token expires after five minutes.
-            found = (item["metadata"] for item in api.iter_objects(resource.path()))
+            found = (item["metadata"] for item in api.iter_objects(resource.path(), page_size=_PAGE_SIZE))
             paths = [resource.path(each.get("namespace", ""), each["name"]) for each in found]
         for path in paths:
             with _noting_failure(result.failures):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -16,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from agents.exit_codes import ExitCode
+from tests.support.etcd_binaries import etcd_binaries
 from tests.support.recorder import RecordingSite, UnmanagedEtcd, read_url, recording_site, wait_until
 
 pytestmark = pytest.mark.etcd
@@ -226,3 +229,68 @@ def test_renewed_certificate_is_used_and_everything_is_encrypted_and_copied(site
     wait_until(lambda: list((path / "copy").glob("*/_etcd_backup.meta")), "the copy", seconds=90)
     assert site.run("get", "/key", "--at=latest").returncode != 0
     assert "value" in site.run("get", "/key", "--at=latest", f"--key-file={path}/keys").stdout
+
+
+@pytest.mark.slow
+def test_user_without_the_root_role_is_told_what_backups_need(site: RecordingSite) -> None:
+    etcd = UnmanagedEtcd(site, "one").start()
+    for command in (
+        *("user add root:secret", "user grant-role root root", "user add reader:secret", "role add reader"),
+        *("role grant-permission reader read --prefix ''", "user grant-role reader reader", "auth enable"),
+    ):
+        etcd.ctl(*shlex.split(command))
+
+    recorder = site.record(etcd.url, ETCDCTL_USER="reader:secret")
+
+    recorder.wait_for_log("failed to take a backup")
+    assert "need an etcd user with the role root" in recorder.log.read_text()
+    wait_until(lambda: "etcd-permission" in site.run("status").stdout, "the problem in the status")
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_scheduled_backups_do_not_fill_the_disk_of_a_local_store(site: RecordingSite) -> None:
+    etcd = UnmanagedEtcd(site, "one").start()
+    site.store.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100m", "tmpfs", site.store], check=True)
+    try:
+        recorder = site.record(etcd.url, "--backup-interval=1s")
+        recorder.wait_for_log("failed to take a backup (S10-disk-room)")
+        recorder.wait_for_revision(etcd.put("/key", "still recorded"))
+        assert len(site.backups.list()) == 1
+
+        subprocess.run(["mount", "-o", "remount,size=1g", site.store], check=True)
+        wait_until(lambda: len(site.backups.list()) > 1, "a scheduled backup")
+    finally:
+        subprocess.run(["umount", "--lazy", site.store], check=True)
+
+
+@pytest.mark.slow
+def test_recorder_merges_old_deltas_and_then_expires_them(site: RecordingSite) -> None:
+    def restart_after(hours: int) -> None:
+        for delta in site.store.glob("deltas/*/*"):
+            os.utime(delta, (time.time() - hours * 3600,) * 2)
+        recorder = site.record(etcd.url, "--hourly-backups-retention=2h")
+        recorder.wait_for_revision(etcd.put("/key", f"after {hours} h"))
+        recorder.wait_for_log("compacted deltas")
+        assert site.run("backup-now").returncode == 0
+        recorder.stop()
+
+    etcd, file = UnmanagedEtcd(site, "one").start(), site.directory / "snapshot.db"
+    etcd.put("/key", "first")
+    recorder = site.record(etcd.url)
+    recorder.wait_for_backup()
+    for value in ("second", "third"):
+        recorder.wait_for_revision(etcd.put("/key", value))
+    recorder.stop()
+    export = ("export-snapshot", "--at=3", str(file), "--overwrite", f"--binaries={etcd_binaries()}")
+    small = set(site.store.glob("deltas/*/*"))
+
+    restart_after(1)
+    assert not any(delta.exists() for delta in small)
+    assert site.run(*export).returncode == 0
+    assert (b"second" in file.read_bytes(), b"third" in file.read_bytes()) == (True, False)
+
+    restart_after(3)
+    assert site.run(*export).returncode == ExitCode.NOT_FOUND
+    assert "after 3 h" in _get(site, "/key", "latest")
