@@ -52,6 +52,7 @@ def rotate_encryption_key(arguments: argparse.Namespace) -> ExitCode:
             api=api,
             kops=Kops(cluster=cluster.name, state=cluster.state_store),
             is_update_manual=arguments.manual_update,
+            accepts_kops_changes=arguments.accept_kops_changes,
             roll_out=partial(_roll_out, arguments, api, cluster),
             report=lambda text: print(f"\n== {text}", file=sys.stderr, flush=True),
         )
@@ -118,7 +119,11 @@ def _confirm(arguments: argparse.Namespace, rotator: KeyRotator, steps: Sequence
         f"Each change of the keys {update}, and then restarts one API server at a time.",
     ]
     repeated = {"--key": arguments.key, "--soak": arguments.soak}
-    switches = {"--manual-update": arguments.manual_update, "--skip-rehearsal": arguments.skip_rehearsal}
+    switches = {
+        "--accept-kops-changes": arguments.accept_kops_changes,
+        "--manual-update": arguments.manual_update,
+        "--skip-rehearsal": arguments.skip_rehearsal,
+    }
     plan = CommandPlan(
         kind="KeyRotationPlan",
         document={"cluster": name, "steps": steps},

@@ -32,12 +32,18 @@ def configure(parser: argparse.ArgumentParser) -> None:
     key.add_argument(
         "--manual-update", action="store_true", help="stop for you to run each kops update cluster, as Terraform needs"
     )
+    key.add_argument(
+        "--accept-kops-changes",
+        action="store_true",
+        help="let kops update cluster also make the other changes it lists",
+    )
     key.add_argument("--soak", metavar="DURATION", help="pass this option to each rollout")
     key.add_argument("--skip-rehearsal", action="store_true", help="pass this option to each rollout")
     add_confirmation_options(key, subject="whose key is replaced")
     _add_cluster_options(key)
     add_common_options(key)
-    parser.set_defaults(key="", manual_update=False, soak="", skip_rehearsal=False, plan=False, yes=False)
+    parser.set_defaults(key="", soak="", plan=False, yes=False)
+    parser.set_defaults(manual_update=False, accept_kops_changes=False, skip_rehearsal=False)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -33,7 +33,8 @@ pytestmark = [
 ]
 
 YES = ("--yes", "--cluster", CLUSTER)
-QUICKLY = (*YES, "--soak", "0")
+#: moto does not return every attribute that kops sets, so kops lists changes after every update.
+QUICKLY = (*YES, "--soak", "0", "--accept-kops-changes")
 SECRETS = "/api/v1/namespaces/default/secrets"
 PASSWORD = {"password": base64.b64encode(b"hunter2").decode()}
 
@@ -107,6 +108,8 @@ def test_encryption_key_is_replaced_after_an_interruption_and_history_stays_read
     cluster.api.request("DELETE", f"{SECRETS}/deleted")
     run("nodeup", "rotate")
     run("nodeup", "rotate", "encryption-key")
+    print(workstation.kops.kops("update", "cluster")[:3000])
+    assert "would also change" in run("nodeup", "rotate", "encryption-key", *YES, expected=ExitCode.REFUSED)
 
     run("nodeup", "rotate", "encryption-key", *QUICKLY, kill_at="Making key")
     assert "in progress" in run("nodeup", "rotate", expected=ExitCode.FINDING)

@@ -51,6 +51,8 @@ class KeyRotator:
     kops: Kops
     #: True if the operator runs `kops update cluster`, or applies its Terraform output.
     is_update_manual: bool
+    #: True if that command may also make the other changes that its dry run lists.
+    accepts_kops_changes: bool = False
     #: Finishes any rollout in progress, then updates these instance groups. Raises an error if a rollout stops.
     roll_out: Callable[[Sequence[str]], None]
     report: Callable[[str], None]
@@ -160,7 +162,7 @@ class KeyRotator:
         self._require_no_pending_update()
 
     def _require_no_pending_update(self) -> None:
-        if not self.is_update_manual:
+        if not (self.is_update_manual or self.accepts_kops_changes):
             self.kops.require_no_pending_changes()
 
     def _require_unchanged(self, content: Secret) -> StoredConfig:

@@ -48,15 +48,16 @@ def list_encryption_keys(cluster: ClusterLocation, stored: StoredConfig) -> list
     """Return the local keys of the encryption configuration, and the retired ones."""
     current = stored.config
     retired = [key for config in read_retired_configs(cluster) for key in config.keys]
-    return [
+    keys = (
         KeyInfo(
             purpose=ENCRYPTION_KEY,
             id=key.name,
             state="primary" if key in current.writers else "trusted" if key in current.keys else "retired",
             created=parse_creation_time(key),
         )
-        for key in dict.fromkeys((*current.keys, *retired))
-    ]
+        for key in (*current.keys, *retired)
+    )
+    return list(dict.fromkeys(keys))
 
 
 def read_retired_configs(cluster: ClusterLocation) -> list[EncryptionConfig]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ from dataclasses import dataclass
 
 from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.secret import Secret
+from agents.values.names import format_names
 
 #: What a dry run prints if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
 _NO_CHANGES = "No changes need to be applied"
@@ -37,12 +39,13 @@ class Kops:
 
     def require_no_pending_changes(self) -> None:
         """Raise RefusedError if `update_cluster` would also do something that the operator has not seen."""
-        if _NO_CHANGES not in self._run("update", "cluster"):
+        if _NO_CHANGES not in (preview := self._run("update", "cluster")):
+            tasks = format_names(re.findall(r"(?m)^  (\S+/\S+)", preview)) or "other things"
             raise RefusedError(
-                "kops update cluster would make other changes besides the key, so this step was not started",
+                f"this step was not started, because kops update cluster would also change {tasks}",
                 code="kops-changes-pending",
-                hint="review them with kops update cluster, and check KOPS_BASE_URL and the version of kops; with "
-                "Terraform, or to run each update yourself, add --manual-update",
+                hint="review them with kops update cluster, and check KOPS_BASE_URL and the version of kops; if kops "
+                "lists them after every update, add --accept-kops-changes; with Terraform, add --manual-update",
             )
 
     @property
