@@ -138,6 +138,8 @@ def _describe_outcome(plan: StatePlan) -> Iterator[str]:
     if earlier := plan.selection.just_before:
         first = format_timestamp(min(version.ended_at or version.written_at for version in earlier))
         yield f"deleted shortly before, and included only with --at {first}: {format_keys([v.key for v in earlier])}"
+    if plan.backups_left:
+        yield plan.backups_left
     for other in plan.other_deletions[-5:]:
         yield f"to undo another deletion instead, add --at {format_timestamp(other.started_at)}"
 

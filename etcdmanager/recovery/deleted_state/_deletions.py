@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from posixpath import dirname
 
 from agents.values.object_versions import ObjectVersion
 from etcdmanager.backups.formats.meta import META
@@ -21,6 +22,7 @@ from etcdmanager.recovery.deleted_state._layout import (
     COMPLETED_SPEC,
     CONFIG,
     KOPS_ANCHORS,
+    find_backup_directories,
     is_control_anchor,
     is_deleted_first,
     is_key_material,
@@ -143,9 +145,12 @@ def _extend(anchors: Sequence[ObjectVersion], rewritten_at: datetime, deleted: S
     # In kops' order, nothing that can also be deleted on its own precedes the addons, so the start is exact.
     first = min((_get_end(anchor) for anchor in anchors if not is_key_material(anchor.key)), default=start)
     is_ordered = any(v.key.startswith(ADDONS) and start - _MAX_PAUSE <= _get_end(v) <= first for v in deleted)
+    backups = find_backup_directories(version.key for version in deleted)
     for version in reversed(deleted):
         is_part = is_deleted_first(version.key) or not is_ordered
-        if is_part and timedelta() < start - _get_end(version) <= _MAX_GAP:
+        # Older backups precede the anchors of a backup store. If retention deleted one, it only does so again.
+        gap = _MAX_PAUSE if dirname(version.key) in backups else _MAX_GAP
+        if is_part and timedelta() < start - _get_end(version) <= gap:
             start = _get_end(version)
     for version in deleted:
         if version.written_at < start and timedelta() < _get_end(version) - end <= _MAX_PAUSE:

@@ -8,8 +8,10 @@ never deletes versions.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from posixpath import dirname
 
-from etcdmanager.backups.formats.meta import META
+from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.control.store import CREATED_KEY, SPEC_KEY
 
 CONFIG = "config"
@@ -49,6 +51,11 @@ def is_control_anchor(key: str) -> bool:
 def is_deleted_first(key: str) -> bool:
     """Return whether the deletion of an object just before an anchor is part of the cluster's deletion."""
     return _DELETED_FIRST.fullmatch(key) is not None
+
+
+def find_backup_directories(keys: Iterable[str]) -> set[str]:
+    """Return the directories of the full backups whose snapshot or metadata is among `keys`."""
+    return {dirname(key) for key in keys if key.startswith(BACKUPS) and key.endswith((f"/{META}", f"/{SNAPSHOT}"))}
 
 
 def is_key_material(key: str) -> bool:

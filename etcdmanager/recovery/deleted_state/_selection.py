@@ -7,12 +7,20 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from fnmatch import fnmatchcase
+from posixpath import dirname
 from typing import Any
 
 from agents.values.object_versions import Availability, ObjectVersion
 from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.recovery.deleted_state._deletions import Deletion, History
-from etcdmanager.recovery.deleted_state._layout import BACKUPS, CA_KEYS, COMPLETED_SPEC, CONFIG, SERVICE_ACCOUNT_KEY
+from etcdmanager.recovery.deleted_state._layout import (
+    BACKUPS,
+    CA_KEYS,
+    COMPLETED_SPEC,
+    CONFIG,
+    SERVICE_ACCOUNT_KEY,
+    find_backup_directories,
+)
 
 #: An operator is told about the objects that were deleted this shortly before the cluster.
 _SHORTLY = timedelta(minutes=10)
@@ -38,7 +46,7 @@ def select_versions(
     """Return the last version of each object that `deletion` removed. `excluded` holds shell patterns for keys."""
     wanted, gone, rewritten, just_before = [], [], [], []
     for key, versions in history.items():
-        if any(fnmatchcase(key, pattern) or key.startswith(f"{pattern.rstrip('/')}/") for pattern in excluded):
+        if _is_excluded(key, excluded):
             continue
         removed, last = [version for version in versions if deletion.includes(version)], versions[-1]
         if not removed:
@@ -55,6 +63,21 @@ def select_versions(
     spans = [match for key in present if (match := _DELTA.fullmatch(key))]
     lost = tuple(key for key in gone if not _is_merged(key, spans))
     return Selection(wanted=tuple(wanted), lost=lost, rewritten=tuple(rewritten), just_before=tuple(just_before))
+
+
+def find_deleted_backup_files(
+    history: History, keys: Collection[str], excluded: Collection[str]
+) -> tuple[ObjectVersion, ...]:
+    """Return the backup files and deltas that could be brought back, but whose data is not among `keys`."""
+    spans = [match for key in keys if (match := _DELTA.fullmatch(key))]
+    backups = find_backup_directories(key for key in history if key not in keys)
+    last = (versions[-1] for key, versions in history.items() if key not in keys and not _is_excluded(key, excluded))
+    return tuple(
+        version
+        for version in last
+        if version.is_deleted and version.availability is not Availability.GONE
+        if dirname(version.key) in backups or (_DELTA.fullmatch(version.key) and not _is_merged(version.key, spans))
+    )
 
 
 def list_backups(keys: Collection[str]) -> dict[str, list[str]]:
@@ -82,6 +105,10 @@ def find_missing_state(keys: Collection[str], spec: Mapping[str, Any]) -> Iterat
 def has_run(keys: Collection[str]) -> bool:
     """Return whether these are the objects of a cluster that kops has applied."""
     return any(key == COMPLETED_SPEC or key.startswith((BACKUPS, "pki/private/")) for key in keys)
+
+
+def _is_excluded(key: str, patterns: Collection[str]) -> bool:
+    return any(fnmatchcase(key, pattern) or key.startswith(f"{pattern.rstrip('/')}/") for pattern in patterns)
 
 
 def _is_merged(key: str, spans: Sequence[re.Match[str]]) -> bool:

@@ -14,6 +14,7 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.recovery.deleted_state._deletions import (
+    NEVER,
     Deletion,
     History,
     assume_deletion_times,
@@ -24,6 +25,7 @@ from etcdmanager.recovery.deleted_state._directory import ClusterDirectory
 from etcdmanager.recovery.deleted_state._layout import BACKUPS, CA_KEYS, COMPLETED_SPEC, CONFIG, is_key_material
 from etcdmanager.recovery.deleted_state._selection import (
     Selection,
+    find_deleted_backup_files,
     find_missing_state,
     has_run,
     list_backups,
@@ -65,6 +67,8 @@ class StatePlan:
     newer: tuple[str, ...]
     #: The names of each etcd cluster's backups after the recovery, oldest first.
     backups: Mapping[str, list[str]]
+    #: Describes the backups that stay deleted although the bucket has them, or is "" if `problems` does or none do.
+    backups_left: str
     #: The keys that kops needs, and that can be neither found nor brought back.
     missing: tuple[str, ...]
     #: The reasons why the state would be incomplete.
@@ -116,6 +120,11 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
             problems.append("this cluster has no keys, but a deleted one had; choose that deletion with --at")
         elif not deletions:
             problems.append("the bucket has no version of any key or backup; restore-keys can use a secondary store")
+    left = find_deleted_backup_files(history, keys, request.excluded)
+    # With nothing else to undo, the operator is probably here for these, although they look like retention's work.
+    is_idle = deletion is None and not selection.wanted
+    if later := [version for version in left if is_idle and _is_deleted_after(version, chosen)]:
+        problems.append(f"{_describe_backups_left(later)}; if they expired, add --exclude {BACKUPS}")
     return StatePlan(
         directory=directory,
         deletion=chosen,
@@ -123,6 +132,7 @@ def plan_state_recovery(request: StateRequest, *, deletion: Deletion | None = No
         selection=selection,
         newer=(*different, *unknown),
         backups=list_backups(keys),
+        backups_left=_describe_backups_left(left) if left and not later else "",
         missing=tuple(sorted(missing)),
         problems=tuple(problems),
         doubts=doubts,
@@ -138,6 +148,15 @@ def format_keys(keys: Collection[str]) -> str:
 
 def _is_undated(version: ObjectVersion) -> bool:
     return not version.is_current and version.ended_at is None
+
+
+def _is_deleted_after(version: ObjectVersion, deletion: Deletion | None) -> bool:
+    return deletion is None or (version.ended_at or NEVER) > deletion.ended_at
+
+
+def _describe_backups_left(versions: Collection[ObjectVersion]) -> str:
+    first = format_timestamp(min(version.ended_at or NEVER for version in versions))
+    return f"{len(versions)} files of backups or deltas were deleted separately, and come back only with --at {first}"
 
 
 def _locate_deletion(

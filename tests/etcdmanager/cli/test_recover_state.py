@@ -104,7 +104,9 @@ def test_state_comes_back_as_it_was_just_before_the_deletion(bucket: VersionedBu
 
     assert "another deletion" not in output
     assert (code, bucket.read_all()) == (0, expected)
-    assert run("recover-state", "--yes")[0] == 0
+    # Azure forgets a deletion that was undone, so the only deletion left to report is that of the older backup.
+    accepted = ("--exclude=backups/",) if bucket.url.startswith("azure") else ()
+    assert run("recover-state", "--yes", *accepted)[0] == 0
     assert bucket.read_all() == expected
 
 
@@ -401,3 +403,40 @@ def test_bucket_without_versioning_has_nothing_to_recover(bucket: VersionedBucke
 
     assert run("recover-state", "--yes")[0] == 5
     assert "recover-state" not in run("list-backups")[1]
+
+
+@on_gcs
+@pytest.mark.parametrize("pause", [MOMENT, HOUR])
+def test_paused_deletion_of_the_backups_hides_no_older_one(bucket: VersionedBucket, run: Run, pause: timedelta) -> None:
+    older = {f"{NAME}/{OLD}/{file}": b"old" for file in ("_etcd_backup.ext.json", *FILES)}
+    for key, content in older.items():
+        bucket.put(key, content)
+    expected = create(bucket) | older
+    for key in older:
+        bucket.delete(key)
+        bucket.wait(MOMENT)
+    bucket.wait(pause)
+    delete(bucket, "backups/")
+
+    code, output = run("recover-state", "--yes")
+
+    if pause == HOUR:
+        code, _ = run("recover-state", "--yes", "--at", re.findall(r"come back only with --at (\S+Z)", output)[-1])
+    assert (code, bucket.read_all()) == (0, expected)
+
+
+@on_gcs
+@pytest.mark.parametrize("below", [OLD, f"{MAIN}/deltas"])
+def test_deletion_that_spared_the_newest_backup_is_not_a_success(bucket: VersionedBucket, run: Run, below: str) -> None:
+    keys = (*(f"{OLD}/{file}" for file in FILES), f"{MAIN}/deltas/chain/{1:020}-{2:020}.delta")
+    for key in keys:
+        bucket.put(f"{NAME}/{key}", b"old")
+    create(bucket)
+    expected = bucket.read_all()
+    delete(bucket, below)
+
+    code, output = run("recover-state", "--yes")
+
+    assert (code, run("recover-state", "--yes", "--exclude=backups/")[0]) == (2, 0)
+    (at,) = re.findall(r"--at (\S+Z)", output)
+    assert (run("recover-state", "--yes", "--at", at)[0], bucket.read_all()) == (0, expected)
