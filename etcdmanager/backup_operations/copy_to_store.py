@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
+from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.progress import ProgressCallback
 from etcdmanager.backups.storage.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
@@ -16,6 +18,8 @@ from etcdmanager.control.url_hints import hint_for_empty_store
 from etcdmanager.deltas.base_backups import iter_base_backups
 from etcdmanager.deltas.chain import backup_belongs_to_chain
 from etcdmanager.deltas.store import DeltaStore
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +43,7 @@ def select_backups_to_copy(
 
     Raises:
         NotFoundError: If the source has no backups, or none of those that `only` selects has data in either store.
+            Also if all backups are too old, and `target` lacks the newest.
     """
     if source.url == target.url:
         raise SpecError(f"--to {target.url} is the same as the source store", code="usage")
@@ -60,7 +65,16 @@ def select_backups_to_copy(
     missing = tuple(backup for backup in find_missing_backups(listed, existing) if backup.text in names)
     if find_oldest is not None:
         oldest = find_oldest()
+        newest = max((b for b in listed if b.text in names), key=lambda b: (bool(b.size_bytes), b.taken_at))
+        if newest.taken_at < oldest and newest in missing:
+            raise NotFoundError(
+                f"no backup in {source.url} was taken since {format_timestamp(oldest)}: the newest is {newest.text}",
+                code="backup-not-found",
+                hint="choose an earlier time, or use --latest instead of --since",
+            )
         missing = tuple(backup for backup in missing if backup.taken_at >= oldest)
+    if empty := [backup.text for backup in listed if backup.text in names and not backup.size_bytes]:
+        log.warning("skipping backups whose data file is missing or empty: %s", ", ".join(empty))
     return missing
 
 

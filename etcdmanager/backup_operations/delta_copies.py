@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from agents.errors import AgentError
+from agents.errors import AgentError, RefusedError, VerificationError
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas.base_backups import iter_base_backups
 from etcdmanager.deltas.chain import BaseBackup, DeltaChainId, RevisionSpan, select_chain_backups
 from etcdmanager.deltas.copying import copy_deltas
 from etcdmanager.deltas.store import DeltaStore, ListedDelta
-
-log = logging.getLogger(__name__)
+from etcdmanager.replication.damaged_deltas import discard_damaged_deltas
 
 _Chains = Mapping[DeltaChainId, tuple[ListedDelta, ...]]
 
@@ -34,6 +32,7 @@ def copy_following_deltas(
     """Copy the missing deltas that follow the full backups in `target`. `on_progress` receives the number copied."""
     deltas = _FollowingDeltas(source, target, on_progress)
     try:
+        damage = discard_damaged_deltas(DeltaStore(source.store, source.keys), DeltaStore(target.store, source.keys))
         # The leader may merge deltas after they were listed. The second pass finds the merged delta.
         for _ in range(2):
             deltas.error = None
@@ -42,7 +41,7 @@ def copy_following_deltas(
                 break
     except AgentError as error:
         return DeltaCopyOutcome(copied=deltas.copied, error=error)
-    return DeltaCopyOutcome(copied=deltas.copied, error=deltas.error)
+    return DeltaCopyOutcome(copied=deltas.copied, error=deltas.error or damage)
 
 
 class _FollowingDeltas(DeltaStore):
@@ -50,6 +49,7 @@ class _FollowingDeltas(DeltaStore):
 
     def __init__(self, source: BackupStore, target: BackupStore, on_progress: Callable[[int], None]) -> None:
         super().__init__(source.store, source.keys)
+        self._source = source
         self._target = target
         self._on_progress = on_progress
         self.copied = 0
@@ -58,12 +58,33 @@ class _FollowingDeltas(DeltaStore):
     def list_entries(self) -> _Chains:
         if not (chains := super().list_entries()):
             return {}
-        selected = _select_following(chains, list(iter_base_backups(self._target, since=min(chains).started_at)))
+        bases = list(iter_base_backups(self._target, since=min(chains).started_at))
+        selected = _select_following(chains, bases)
+        if lost := self._find_unusable_bases(chains, bases):
+            self.error = VerificationError(
+                f"backup {lost[0].name} is not verified in {self._target.url}, so no deltas can be applied to it",
+                code="backup-differs",
+                hint=f"delete {self._target.url}/{lost[0].name}, and run this command again",
+            )
         if self._target.read_lock_write_time() is not None:
             for chain in _find_concurrent(selected, DeltaStore(self._target.store).list_entries()):
-                log.warning("not copying delta chain %s: %s has another cluster's deltas", chain, self._target.url)
+                self.error = RefusedError(
+                    f"delta chain {chain} would hide the deltas of the cluster that uses {self._target.url}",
+                    code="copy-store-of-another",
+                    hint="copy to an unused location, or copy a backup without its deltas with --only BACKUP",
+                )
                 del selected[chain]
         return selected
+
+    def _find_unusable_bases(self, chains: _Chains, bases: Collection[BaseBackup]) -> list[BaseBackup]:
+        """Return the copied backups that are verified only in the source, if deltas are left out because of that."""
+        since = min(chains).started_at
+        copied = {backup.text for backup in self._target.list() if backup.taken_at >= since}
+        if not (unverified := copied - {base.name for base in bases}):
+            return []
+        selected = _select_following(chains, bases)
+        lost = (base for base in iter_base_backups(self._source, since=since) if base.name in unverified)
+        return [base for base in lost if _select_following(chains, [*bases, base]) != selected]
 
     def copy(self, lineage: DeltaChainId, span: RevisionSpan, target: DeltaStore) -> None:
         try:

@@ -29,6 +29,7 @@ from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan
 from etcdmanager.deltas.compaction import compact_deltas
 from etcdmanager.deltas.copying import copy_deltas
 from etcdmanager.deltas.store import DeltaStore, ListedDelta
+from etcdmanager.replication.damaged_deltas import discard_damaged_deltas
 
 log = logging.getLogger(__name__)
 
@@ -222,13 +223,16 @@ class SecondaryStore:
         return True
 
     def _apply_retention(self, now: datetime) -> None:
-        """Apply the retention policy of the secondary store, at most once an hour."""
+        """Delete what has expired or is damaged in the secondary store, at most once an hour."""
         if self._retention_applied_at is not None and now - self._retention_applied_at < _RETENTION_INTERVAL:
             return
         self._retention_applied_at = now
         for name in (*self._target.find_orphans(), *self._target.find_expired(now, self._keep)):
             self._target.discard_expired(name, now)
-        compact_deltas(DeltaStore(self._target.store, self._target.keys), self._target, now=now, keep=self._keep.hourly)
+        deltas = DeltaStore(self._target.store, self._target.keys)
+        if error := discard_damaged_deltas(self._source_deltas, deltas):
+            log.warning("a delta in the secondary store %s may be damaged: %s", self.url, error)
+        compact_deltas(deltas, self._target, now=now, keep=self._keep.hourly)
 
 
 class _SourceDeltas(DeltaStore):

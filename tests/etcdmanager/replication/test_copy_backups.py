@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shutil
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,12 +15,14 @@ from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.backups.formats.key_sources import create_key_source
+from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.latest_point import find_latest_point
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.deltas.store import DeltaStore
+from etcdmanager.replication.secondary_store import SecondaryStore
 from tests.support.snapshot import SampleBackups, sample_backups
 
 CHAIN = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
@@ -116,7 +119,7 @@ def test_deltas_do_not_hide_those_of_another_running_cluster(sample: SampleBacku
     os.utime(next(second.glob("deltas/*/*")), (LATER.timestamp(),) * 2)
     LocalStore(second).write("control/_lock.json", b"{}")
 
-    assert copy(sample, second, option) == ExitCode.OK
+    assert copy(sample, second, option) == (ExitCode.REFUSED if option == "--latest" else ExitCode.OK)
 
     assert list(DeltaStore(LocalStore(second)).list()) == [own]
 
@@ -128,3 +131,47 @@ def test_backup_without_data_is_not_reported_as_copied(sample: SampleBackups, se
     for path in sample.directory.glob("*/etcd.backup.gz"):
         path.unlink()
     assert copy(sample, second) == ExitCode.NOT_FOUND
+
+
+@pytest.mark.parametrize("is_source_intact", [True, False])
+def test_damaged_copy_of_a_delta_is_replaced(sample: SampleBackups, second: Path, is_source_intact: bool) -> None:
+    add_deltas(sample.directory, sample.keys + 2)
+    copy(sample, second)
+    (original,), (copied,) = sample.directory.glob("deltas/*/*"), second.glob("deltas/*/*")
+    copied.write_bytes(b"cut")
+    if not is_source_intact:
+        original.write_bytes(b"corrupt")
+
+    assert copy(sample, second) == (ExitCode.OK if is_source_intact else ExitCode.VERIFICATION)
+
+    assert copied.read_bytes() == (original.read_bytes() if is_source_intact else b"cut")
+
+
+def test_leader_replaces_a_damaged_copy_of_a_delta(sample: SampleBackups, second: Path) -> None:
+    add_deltas(sample.directory, sample.keys + 2)
+    copy(sample, second)
+    next(second.glob("deltas/*/*")).write_bytes(b"cut")
+    stores = BackupStore(LocalStore(sample.directory)), BackupStore(LocalStore(second))
+    secondary = SecondaryStore(*stores, etcd_cluster="main", keep=RetentionPolicy())
+
+    for _ in range(2):
+        secondary.replicate(LATER, keep_going=lambda: None)
+
+    assert find_latest_revision(second) == sample.keys + 2
+
+
+def test_deltas_are_not_skipped_silently_if_their_base_lost_its_manifest(sample: SampleBackups, second: Path) -> None:
+    copy(sample, second, "--latest")
+    (second / sample.newest / "_etcd_backup.ext.json").unlink()
+    add_deltas(sample.directory, sample.keys + 2)
+
+    assert copy(sample, second, "--latest") == ExitCode.VERIFICATION
+
+    shutil.rmtree(second / sample.newest)
+    assert (copy(sample, second, "--latest"), find_latest_revision(second)) == (ExitCode.OK, sample.keys + 2)
+
+
+def test_since_that_selects_nothing_fails_unless_the_copy_is_current(sample: SampleBackups, second: Path) -> None:
+    assert copy(sample, second, "--since=1s") == ExitCode.NOT_FOUND
+    copy(sample, second, "--latest")
+    assert copy(sample, second, "--since=1s") == ExitCode.OK
