@@ -28,6 +28,8 @@ _HELP = {
     "password": ("PASSWORD", "log in with this password; prefer ETCDCTL_PASSWORD, which other users cannot see"),
     "auth-jwt-token": ("TOKEN", "authenticate with this token instead of a user"),
 }
+#: Any other value of --etcd is only the name of a systemd instance, which may well record main.
+_SECONDARY_CLUSTERS = ("events", "leases")
 
 
 def add_connection_options(parser: argparse.ArgumentParser) -> None:
@@ -56,7 +58,7 @@ def resolve_connection(
     """Return the connection that the options, the variables and this machine's files select.
 
     Raises:
-        SpecError: If a setting is invalid, or if no endpoint is given and detection fails.
+        SpecError: If a setting is invalid or contradicts --etcd, or if no endpoint is given and detection fails.
         AgentError: If a given file is unreadable, or if no endpoint is given and detection needs root.
     """
     flags = {name: getattr(arguments, name.replace("-", "_")) for name in etcdctl.FLAGS}
@@ -71,12 +73,29 @@ def resolve_connection(
     etcd = arguments.etcd
     detected = _detect(etcd, root, has_endpoints="endpoints" in settings) if etcdctl.needs_detection(settings) else None
     connection = etcdctl.build_connection(settings, detected)
+    if etcd in _SECONDARY_CLUSTERS and "endpoints" in settings and not flags["endpoints"]:
+        _reject_main_endpoints(connection, etcd, detected or _detect("main", root, has_endpoints=True))
+        log.warning("ETCDCTL_ENDPOINTS outranks --etcd %s: using %s", etcd, ",".join(connection.endpoints))
     if any(map(uses_tls, connection.endpoints)):
         _require_readable_files(settings)
     # gRPC would log "Corruption detected" several times a second for a rejected certificate. The client reports the
     # real cause. This must be set before gRPC is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     return connection
+
+
+def _reject_main_endpoints(connection: EtcdConnection, etcd: str, main: EtcdConnection | None) -> None:
+    """Raise SpecError if the connection leads to main. Shell profiles and kubespray's etcd.env export its endpoint."""
+    if main and set(map(_to_address, main.endpoints)) & set(map(_to_address, connection.endpoints)):
+        raise SpecError(
+            f"cannot record the etcd cluster {etcd}: ETCDCTL_ENDPOINTS selects the cluster main of {main.description}",
+            code="usage",
+            hint="unset ETCDCTL_ENDPOINTS, or pass --endpoints",
+        )
+
+
+def _to_address(endpoint: str) -> str:
+    return endpoint.rpartition("://")[2].rstrip("/").replace("localhost:", "127.0.0.1:")
 
 
 def _require_readable_files(settings: Mapping[str, str]) -> None:

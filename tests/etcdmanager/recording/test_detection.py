@@ -44,10 +44,10 @@ def write(root: Path, files: dict[str, str]) -> None:
         (root / name).write_text(text)
 
 
-def detect(root: Path, *words: str, etcd: str = "main") -> EtcdConnection:
+def detect(root: Path, *words: str, etcd: str = "main", **environment: str) -> EtcdConnection:
     parser = argparse.ArgumentParser()
     add_connection_options(parser)
-    return resolve_connection(parser.parse_args([*words, f"--etcd={etcd}"]), environment={}, root=root)
+    return resolve_connection(parser.parse_args([*words, f"--etcd={etcd}"]), environment=environment, root=root)
 
 
 def rancher_server(directory: str, urls: str = "https://10.0.0.5:2379,https://127.0.0.1:2379") -> dict[str, str]:
@@ -117,6 +117,24 @@ def test_events_never_falls_back_to_the_main_cluster(tmp_path: Path) -> None:
     write(tmp_path, rancher_server("var/lib/rancher/k3s"))
     with pytest.raises(SpecError, match="cannot detect a separate etcd cluster events"):
         detect(tmp_path, etcd="events")
+
+
+@pytest.mark.parametrize("endpoint", ["https://127.0.0.1:2379", "localhost:2379"])
+def test_events_is_refused_if_variable_selects_the_main_cluster(tmp_path: Path, endpoint: str) -> None:
+    write(tmp_path, KUBESPRAY)
+    files = dict.fromkeys(("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"), __file__)
+    for others in ({}, files):
+        with pytest.raises(SpecError, match="ETCDCTL_ENDPOINTS selects the cluster main of kubespray"):
+            detect(tmp_path, etcd="events", ETCDCTL_ENDPOINTS=endpoint, **others)
+
+    assert detect(tmp_path, etcd="prod", ETCDCTL_ENDPOINTS=endpoint).endpoints[0].endswith(":2379")
+    assert detect(tmp_path, "--endpoints=a:1", etcd="events", ETCDCTL_ENDPOINTS=endpoint).endpoints == ("https://a:1",)
+
+
+def test_variable_outranks_events_with_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    write(tmp_path, KUBESPRAY)
+    assert detect(tmp_path, etcd="events", ETCDCTL_ENDPOINTS="node2:2383").endpoints == ("https://node2:2383",)
+    assert "ETCDCTL_ENDPOINTS outranks --etcd events: using https://node2:2383" in caplog.text
 
 
 def test_given_endpoints_get_the_detected_certificates(tmp_path: Path) -> None:
