@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 from itertools import dropwhile
 
 from agents.errors import AccessError, NotFoundError, SpecError, VerificationError
@@ -416,8 +416,11 @@ def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
         if bare != text:
             return parsed.replace(tzinfo=UTC)
         suggestion = format_timestamp(parsed.replace(tzinfo=UTC))
+        local = parsed.astimezone() if MINYEAR < parsed.year < MAXYEAR else parsed  # The conversion can overflow.
         raise SpecError(
-            f"{option} {text} has no time zone: use a UTC timestamp, such as {option} {suggestion}", code="usage"
+            f"{option} {text} has no time zone: use a UTC timestamp, such as {option} {suggestion}",
+            code="usage",
+            hint=f"if you meant local time, use {option} {local.isoformat()}" if local.utcoffset() else "",
         ) from error
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -322,3 +323,15 @@ def test_ambiguous_restore_point_is_rejected_with_example(text: str, says: str) 
     with pytest.raises(SpecError) as raised:
         parse_restore_point(text, now=datetime(2026, 8, 22, 3, tzinfo=UTC))
     assert says in str(raised.value)
+
+
+def test_time_without_zone_suggests_local_offset(monkeypatch: pytest.MonkeyPatch) -> None:
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("TZ", "JST-9")
+            time.tzset()
+            with pytest.raises(SpecError) as raised:
+                parse_restore_point("2026-08-22T02:03:00", now=datetime(2026, 8, 23, tzinfo=UTC))
+    finally:
+        time.tzset()
+    assert raised.value.hint.endswith("--at 2026-08-22T02:03:00+09:00")
