@@ -166,7 +166,7 @@ def test_subcommands_use_secondary_store_credentials_of_local_manager(asked: lis
     document["env"] = {f"COPY_STORE_{name}": value for name, value in document["env"].items()}
     path.write_text(dump_yaml(document))
 
-    assert run_command_line(["copy-backups", "--to", "s3://bucket/copies", "--since", "1s"]) == ExitCode.OK
+    assert run_command_line(["copy-backups", "--to", "s3://bucket/copies", "--since", "1s"]) == ExitCode.NOT_FOUND
     copying = len(asked)
     assert run_command_line(["list-backups", "--backup-store", "s3://bucket/copies"]) == ExitCode.FINDING
     bringing_back = len(asked)

@@ -128,6 +128,7 @@ ONLY_WITH_KOPS = {
     "replication/key_restore.py",
     "replication/kops_files.py",
     "commands/recovery/restore_keys.py",
+    "recovery/_encryption_check.py",
     "recovery/deleted_state/plan.py",
 }
 

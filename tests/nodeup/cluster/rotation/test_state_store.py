@@ -150,7 +150,7 @@ def test_abort_does_not_let_kops_apply_other_changes(store: Path, monkeypatch: p
             roll_out=print,
             report=print,
         )
-        with pytest.raises(RefusedError, match="would make other changes"):
+        with pytest.raises(RefusedError, match="would also change"):
             rotator.rotate(stored, choose_abort(stored))
 
     assert (store / "calls").read_text() == f"update cluster --name={CLUSTER} --state={store.parent}\n"
