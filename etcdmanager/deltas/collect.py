@@ -100,6 +100,7 @@ class DeltaCollector:
     The `etcd` callback returns a client for a serving member if this manager is the leader, and None otherwise. The
     `leave` callback is called if that member can no longer be watched. The `ask_full` callback requests a full backup,
     with the reason as its argument. The `may_continue` callback can veto resuming a chain, given all stored chains.
+    `merges_batches` saves CPU time under load, at the cost of less exact timestamps (see `deltas._merge_batches`).
     """
 
     def __init__(  # noqa: PLR0913 - each argument is a separate injected dependency
@@ -113,7 +114,9 @@ class DeltaCollector:
         flush_after: timedelta = FLUSH_AFTER,
         leave: Callable[[], None] = lambda: None,
         may_continue: Callable[[DeltaChainId, Collection[DeltaChainId]], bool] = lambda _chain, _chains: True,
+        merges_batches: bool = False,
     ) -> None:
+        self._merges_batches = merges_batches
         self._may_continue = may_continue
         self._deltas = deltas
         self._backups = backups
@@ -186,12 +189,14 @@ class DeltaCollector:
         await self._watch(client, start, version)
 
     async def _watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
+        from etcdmanager.deltas._merge_batches import merge_busy_batches
         from etcdmanager.etcd.watch import watch_all
 
         buffer, heard = ChangeBuffer(first=start.revision), deque[RevisionTime]()
         base_task = asyncio.create_task(self._monitor_base_backup(start.lineage))
         poll_task = asyncio.create_task(self._poll_revision(client, heard))
         stream = watch_all(client, start=start.revision)
+        stream = merge_busy_batches(stream) if self._merges_batches else stream
         reading: asyncio.Task[WatchBatch] | None = None
         log.log(
             logging.DEBUG if self.news.problem else logging.INFO,

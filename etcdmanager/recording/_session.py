@@ -76,6 +76,7 @@ class RecordingSession:
             ask_full=self._request_base_backup,
             clock=parts.clock,
             may_continue=self._may_continue,
+            merges_batches=True,
         )
         self._full_backups = FullBackups(parts.settings, parts.backups, member, self._collector, parts.clock)
         self._needs_base = False
