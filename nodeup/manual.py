@@ -235,6 +235,8 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",
         "rollout": "something was left out, another rollout is unfinished, or this one was paused or aborted",
+        "rotate": "a rotation is unfinished or cannot be checked, an old key still decrypts, or a CA expires soon",
+        "rotate encryption-key": "the command only finished an earlier abort, so there is no new key",
         "rollout status": "the rollout is not complete",
         "rollout resume": "something was left out, or the rollout was paused or aborted",
     }

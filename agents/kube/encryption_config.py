@@ -1,7 +1,7 @@
 """Read and edit the keys in an API server's EncryptionConfiguration. No I/O.
 
-In each entry, the first key of the first provider writes, and all keys read. Source: kubernetes.io, "Encrypting
-Confidential Data at Rest".
+In each entry, the first key of the first provider writes, and all keys read. Source: kubernetes
+staging/src/k8s.io/apiserver/pkg/server/options/encryptionconfig/config.go.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class LocalKey:
 
     @property
     def label(self) -> str:
-        """What etcd-manager reports for a value that is encrypted with the key. Several keys can have one label.
+        """The key's description in etcd-manager's reports of encrypted values. Several keys can have one label.
 
         In a stored value, a colon precedes the ciphertext, so the name is known only up to its first colon.
         """

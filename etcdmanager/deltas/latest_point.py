@@ -20,7 +20,7 @@ class LatestPoint:
     point: RestorePoint | None = None
     #: The reason that later deltas cannot be used, or "" if none is unreadable or missing.
     problem: str = ""
-    #: How to fix the problem, or "" if no fix is known.
+    #: The fix for the problem, or "" if none is known.
     hint: str = ""
 
 

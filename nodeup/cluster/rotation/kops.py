@@ -12,7 +12,7 @@ from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.secret import Secret
 from agents.values.names import format_names
 
-#: What a dry run prints if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
+#: The output of a dry run if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
 _NO_CHANGES = "No changes need to be applied"
 _QUOTED_LINES = 5
 

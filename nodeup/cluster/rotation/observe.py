@@ -1,4 +1,4 @@
-"""Observe how far the secret `encryptionconfig` has come: from the state store, through kops, to each API server."""
+"""Compare the secret `encryptionconfig` with kops' node configurations and with the keys of each API server."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class ClusterLocation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Distribution:
-    """How far a version of the secret has come."""
+    """The progress of one version of the secret from the state store to the API servers."""
 
     #: The instance groups that run API servers.
     groups: tuple[str, ...]
