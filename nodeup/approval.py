@@ -14,9 +14,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from agents.errors import AccessError
+from agents.errors import AccessError, AgentError, none_on_error
 from agents.host.protocol import Host
 from agents.stores.url import open_store, split_blob_url
 from nodeup.bootstrap.approved import (
@@ -149,6 +149,20 @@ def find_approval(host: Host, source: ConfigSource) -> Approval | None:
     if chosen is None and approved is not None:
         log.warning("ignoring the configuration from a rollout, because this machine's user data has changed since")
     return chosen
+
+
+def read_approved_authorities(host: Host, boot: BootConfig) -> Mapping[str, bytes]:
+    """Return the CAs that a rollout has given this worker, or nothing if the CA in its user data applies."""
+    if boot.config_server is None:
+        return {}
+    approved = none_on_error(AgentError, lambda: read_approval(host, APPROVED_FILE))
+    is_valid = approved and approved.origin == read_origin(ConfigSource(boot=boot, environment={}))
+    return approved.config.authorities if approved and is_valid else {}
+
+
+def keep_approved_authorities(host: Host, boot: BootConfig, config: NodeConfig) -> NodeConfig:
+    """Return `config` with the worker's present CAs if it brings none, because user data may have a distrusted CA."""
+    return replace(config, authorities=config.authorities or read_approved_authorities(host, boot))
 
 
 def read_origin(source: ConfigSource) -> ConfigOrigin:

@@ -38,7 +38,7 @@ VERBS: Mapping[str, str] = MappingProxyType(
         "revive": "restart exited control-plane components now instead of waiting for kubelet's backoff",
         "reset": "remove the node's configuration from this machine; shows a plan unless --yes --cluster NAME is given",
         "rollout": "apply the state store's configuration to the running nodes in place; shows a plan unless confirmed",
-        "rotate": "show the age of the cluster's keys, or replace the key that encrypts its Secrets",
+        "rotate": "show the age of the cluster's keys, or replace them in place; shows a plan unless confirmed",
         "remove-node": "drain a node and remove it from the cluster and from etcd; shows a plan unless confirmed",
         "support": (
             "write a support archive with the status, plan, doctor report, journals and versions, without secrets"

@@ -36,10 +36,10 @@ from agents.pki.keyset import Keyset
 from agents.secret import Secret
 from agents.stores.url import iter_previous_versions, open_blob, open_store, split_blob_url
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.bootstrap.state import compute_config_hash
+from nodeup.bootstrap.state import compute_config_hash, matches_user_data
 from nodeup.spec.boot import BootConfig, CloudProvider, Role, decode_boot_config
 from nodeup.spec.migrations import reject_unsupported_config
-from nodeup.spec.node import DEPRECATED_TOKENS, NodeSpec, decode_node_spec
+from nodeup.spec.node import CLUSTER_CA, DEPRECATED_TOKENS, NodeSpec, decode_node_spec
 
 log = logging.getLogger(__name__)
 
@@ -191,11 +191,19 @@ def decode_node_config(boot: BootConfig, config: NodeConfig, *, where: str = "no
 
     The keysets of the result have no private keys.
     """
-    spec = _decode_and_validate(config.content, boot, where=where)
+    spec = _decode_and_validate(config.content, replace_cluster_ca(boot, config.authorities), where=where)
     keysets = {name: Keyset.parse(text, where=f"saved keyset {name}") for name, text in config.public_keysets.items()}
     return spec.with_referenced_data(
         keysets=keysets, secrets=config.secrets, manifests=_rebase_manifests(spec, config.manifests)
     )
+
+
+def replace_cluster_ca(boot: BootConfig, authorities: Mapping[str, bytes]) -> BootConfig:
+    """Return a worker's boot configuration with the cluster CA from `NodeConfig.authorities`, if that has one."""
+    if boot.config_server is None or CLUSTER_CA not in authorities:
+        return boot
+    bundle = Keyset.parse(authorities[CLUSTER_CA], where=f"approved keyset {CLUSTER_CA}").build_trust_bundle()
+    return replace(boot, config_server=replace(boot.config_server, ca_certificates=bundle.decode()))
 
 
 def add_private_keys(spec: NodeSpec, keypairs: BlobReader) -> NodeSpec:
@@ -207,7 +215,7 @@ def add_private_keys(spec: NodeSpec, keypairs: BlobReader) -> NodeSpec:
     Raises:
         VerificationError: If a key does not match its certificate in `spec`.
     """
-    stored = _read_keysets(keypairs, spec.keysets)
+    stored = read_keysets(keypairs, spec.keysets)
     keysets = {
         name: _add_private_key(spec.keysets[name], keyset, spec.keypair_id(name)) for name, keyset in stored.items()
     }
@@ -226,14 +234,14 @@ def _load_from_store(boot: BootConfig, content: bytes, open_reader: OpenBlobs) -
     spec = _decode_and_validate(content, boot, where=boot.config_url)
     keypairs, secrets = get_keyset_and_secret_urls(spec)
     return spec.with_referenced_data(
-        keysets=_read_keysets(open_reader(keypairs), spec.keyset_names),
+        keysets=read_keysets(open_reader(keypairs), spec.keyset_names),
         secrets=_read_secrets(open_reader(secrets), spec),
         manifests=_read_existing(spec.manifest_urls, lambda url: _read_blob_with(url, open_reader)),
     )
 
 
 def _build_copy(content: bytes, spec: NodeSpec) -> NodeConfig:
-    public = {name: _strip_private_keys(keyset).dump() for name, keyset in spec.keysets.items()}
+    public = {name: keyset.dump_public() for name, keyset in spec.keysets.items()}
     return NodeConfig(content=content, secrets=spec.secrets, manifests=spec.manifests, public_keysets=public)
 
 
@@ -249,10 +257,6 @@ def _rebase_manifests(spec: NodeSpec, manifests: Mapping[str, bytes]) -> dict[st
         url: text for url in missing for other, text in manifests.items() if other.endswith(url.removeprefix(base))
     }
     return {**manifests, **rebased}
-
-
-def _strip_private_keys(keyset: Keyset) -> Keyset:
-    return replace(keyset, items=tuple(replace(item, key=None) for item in keyset.items))
 
 
 def _add_private_key(saved: Keyset, stored: Keyset, pinned_id: str) -> Keyset:
@@ -355,8 +359,8 @@ def verify_config_hash(content: bytes, boot: BootConfig) -> None:
             "the boot configuration is missing its last line, NodeupConfigHash: "
             "any version of the node configuration will be accepted"
         )
-    actual_hash = compute_config_hash(content)
-    if boot.config_hash and boot.config_hash != actual_hash:
+    if not matches_user_data(content, boot):
+        actual_hash = compute_config_hash(content)
         raise TransientError(
             (
                 f"nodeup config hash mismatch: {boot.config_url or 'kops-controller'} has {actual_hash}, "
@@ -423,7 +427,7 @@ def read_boot_config_bytes(conf: str, environment: Mapping[str, str]) -> bytes:
         raise TransientError(f"cannot read boot configuration {conf}: {error.strerror}") from error
 
 
-def _read_keysets(store: BlobReader, names: Iterable[str]) -> dict[str, Keyset]:
+def read_keysets(store: BlobReader, names: Iterable[str]) -> dict[str, Keyset]:
     """Return those of the named keysets that exist. A missing keyset is an error only when it is needed for signing."""
 
     def read(name: str) -> Keyset:

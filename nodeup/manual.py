@@ -199,14 +199,19 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         "rotate": """
         # Show the age and expiry of every key, and any rotation in progress
         nodeup rotate
-        """,
-        "rotate encryption-key": """
-        # Preview the rotation, then start or continue it
-        nodeup rotate encryption-key
-        nodeup rotate encryption-key --yes --cluster demo.example.com
 
-        # Return to the previous key
-        nodeup rotate encryption-key abort
+        # Preview the rotation of all keys, then make every node trust new ones
+        nodeup rotate all start
+        nodeup rotate all start --yes --cluster demo.example.com
+
+        # Restart the pods that need it, sign with the new keys, and distrust the old ones
+        nodeup rotate all complete --restart-pods
+
+        # Return to the previous keys
+        nodeup rotate all abort
+
+        # Replace only the key that encrypts Secrets, in one command
+        nodeup rotate encryption-key
 
         # Give the API servers the retired keys again, before you restore an old backup
         nodeup rotate encryption-key reinstate
@@ -235,8 +240,10 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "certs": "some certificates need attention",
         "reset": "there is something to remove, or something could not be removed",
         "rollout": "something was left out, another rollout is unfinished, or this one was paused or aborted",
-        "rotate": "a rotation is unfinished or cannot be checked, an old key still decrypts, or a CA expires soon",
-        "rotate encryption-key": "the command only finished an earlier abort, so there is no new key",
+        "rotate": (
+            "a rotation is unfinished or cannot be checked, or a CA expires soon; with KEYS, clients still have old "
+            "keys, or the command only finished an earlier abort"
+        ),
         "rollout status": "the rollout is not complete",
         "rollout resume": "something was left out, or the rollout was paused or aborted",
     }

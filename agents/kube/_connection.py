@@ -142,7 +142,7 @@ def _parse_proxy_url(text: str) -> SplitResult:
 
 def _build_headers(access: KubeAccess, url: SplitResult) -> list[tuple[str, bytes]]:
     host = url.netloc.encode() if url.netloc.isascii() else url.netloc.encode("idna")
-    headers = [("Host", host), ("Accept", b"application/json"), ("User-Agent", b"node-agents")]
+    headers = [("Host", host), ("Accept", b"application/json, */*"), ("User-Agent", b"node-agents")]
     if access.token:
         headers.append(("Authorization", b"Bearer " + access.token.reveal()))
     elif access.basic_auth:

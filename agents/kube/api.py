@@ -104,6 +104,11 @@ class KubeApi:
         """The URL of the server."""
         return self._server
 
+    @property
+    def access(self) -> KubeAccess:
+        """The CA and the credentials that the client uses now."""
+        return self._credentials.connector.access
+
     def __enter__(self) -> Self:
         return self
 

@@ -47,7 +47,7 @@ def evict_pods(
 
 
 def _remove_pod(api: KubeApi, pod: Pod, ignored_budgets: Collection[str]) -> Pod | None:
-    after = _evict_pod(api, pod)
+    after = evict_pod(api, pod)
     # Both of the API server's messages name the budget. A webhook's denial or a server error must not delete the pod.
     if (
         after is None
@@ -71,7 +71,7 @@ def _has_only_ignored_budgets(api: KubeApi, pod: Pod, ignored: Collection[str]) 
     return bool(budgets) and all(name in ignored for name in budgets)
 
 
-def _evict_pod(api: KubeApi, pod: Pod) -> Pod | None:
+def evict_pod(api: KubeApi, pod: Pod) -> Pod | None:
     """Request an eviction. Return the pod's new state, or None if the pod is already gone."""
     eviction = {
         "apiVersion": "policy/v1",

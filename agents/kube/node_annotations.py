@@ -52,6 +52,10 @@ class KeyUse:
     #: The keys that the node trusts or can decrypt with.
     accepts: tuple[str, ...] = ()
 
+    def matches(self, target: KeyUse) -> bool:
+        """Return True if the node accepts exactly the keys of `target`, and uses no other key than `target` does."""
+        return set(self.accepts) == set(target.accepts) and set(self.uses) <= set(target.uses)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeKeys:

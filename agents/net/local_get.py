@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import socket
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
@@ -52,3 +54,10 @@ def fetch_local_url(url: str, *, within: timedelta, at_most_bytes: int, tls: ssl
             f"{url}: {' '.join(str(error).split()) or type(error).__name__}", code="no-http-answer"
         ) from error
     return content
+
+
+def is_port_closed(port: int) -> bool:
+    """Return True only if this machine refuses a connection to a port. A slow server may still be serving."""
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        return probe.connect_ex(("127.0.0.1", port)) == errno.ECONNREFUSED

@@ -71,7 +71,7 @@ def issue_certificate(
             code="ca-mismatch",
         )
     builder = _prepare_certificate(request, load_private_key(key), not_before, not_after)
-    return _sign(builder, issuer=issuer.subject, key_id=_get_subject_key_id(issuer), key=load_private_key(signer.key))
+    return _sign(builder, issuer=issuer.subject, key_id=get_subject_key_id(issuer), key=load_private_key(signer.key))
 
 
 def create_self_signed_ca(
@@ -187,7 +187,8 @@ def _sign(
     return builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
 
 
-def _get_subject_key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier | None:
+def get_subject_key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier | None:
+    """Return the identifier of a certificate's key, or None if the certificate has none."""
     from cryptography import x509
 
     try:

@@ -19,7 +19,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Self
 
@@ -51,6 +51,15 @@ class KeysetItem:
         Non-integer IDs sort first and are never selected as the newest item.
         """
         return (int(self.id) if _is_integer(self.id) else -1, self.id)
+
+    @property
+    def created_at(self) -> datetime | None:
+        """When kops generated or imported the item, or None if its ID is not a time.
+
+        The certificate is backdated by two days. Source of the ID's format: kops pkg/pki/csr.go, BuildPKISerial.
+        """
+        seconds = (self.age_sort_key[0] >> 32) // 10**9
+        return datetime.fromtimestamp(seconds, UTC) if 10**9 < seconds < 1 << 32 else None
 
     def to_keypair(self) -> Keypair:
         """Return the certificate and key for signing. Raise NotFoundError if either is missing."""
@@ -116,12 +125,20 @@ class Keyset:
             raise NotFoundError(f"keyset {self.name} has no trusted key", code="keyset-no-item")
         return newest
 
+    def is_trusted(self, item_id: str) -> bool:
+        """Return whether the keyset has a trusted certificate with this ID."""
+        return any(item.id == item_id and item.certificate_pem and item.distrusted_at is None for item in self.items)
+
     def build_trust_bundle(self) -> bytes:
         """Return the trusted certificates as a PEM bundle, oldest first."""
         trusted = sorted(
             (item for item in self.items if item.distrusted_at is None), key=lambda item: item.age_sort_key
         )
         return b"".join(item.certificate_pem.rstrip(b"\n") + b"\n" for item in trusted if item.certificate_pem)
+
+    def dump_public(self) -> bytes:
+        """Serialize the keyset without its private keys."""
+        return replace(self, items=tuple(replace(item, key=None) for item in self.items)).dump()
 
     def dump(self) -> bytes:
         """Serialize the keyset as keyset.yaml. The result includes private keys, so the caller must protect it."""

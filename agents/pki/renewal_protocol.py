@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import VerificationError
 from agents.pki.expiry import compute_validity_period, get_issued_lifetime
+from agents.pki.issue import get_subject_key_id
 from agents.pki.keypair import Keypair, allow_long_common_names, is_signed_by, load_certificate, load_private_key
 from agents.secret import Secret
 
@@ -34,37 +35,48 @@ def build_renewal_csr(certificate_pem: bytes, key: Secret) -> bytes:
 
 
 def renew_certificate(
-    certificate_pem: bytes, request_pem: bytes, *, signer: Keypair, now: datetime, node_uid: str = ""
+    certificate_pem: bytes,
+    request_pem: bytes,
+    *,
+    signer: Keypair,
+    now: datetime,
+    node_uid: str = "",
+    trusted: bytes = b"",
 ) -> bytes:
     """Return a renewed copy of a certificate as PEM, valid from `now` for the same lifetime as the original.
 
     If `node_uid` is given, it becomes the copy's only subject alternative name. Pass it only for client certificates.
+    `trusted` is a bundle of other CAs whose certificates `signer` renews, as it must during a rotation.
 
     Raises:
-        VerificationError: If the certificate is not currently valid, was not issued by `signer` or is a CA, or if the
-            request is not signed with the certificate's key.
+        VerificationError: If the certificate is not currently valid, was issued by none of these CAs or is a CA, or if
+            the request is not signed with the certificate's key.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    certificate = load_certificate(certificate_pem)
+    certificate, issuer = load_certificate(certificate_pem), load_certificate(signer.certificate_pem)
     # Verify the signature first, because the certificate's content is safe to parse only after that.
-    if not is_signed_by(certificate_pem, signer.certificate_pem):
+    if not is_signed_by(certificate_pem, signer.certificate_pem + b"\n" + trusted):
         raise VerificationError(f"{certificate.subject.rfc4514_string()} is not signed by this node's CA")
     _validate_renewal(certificate, _load_csr(request_pem), now)
     start, end = compute_validity_period(get_issued_lifetime(certificate_pem), now)
     builder = (
         x509.CertificateBuilder()
         .subject_name(certificate.subject)
-        .issuer_name(certificate.issuer)
+        .issuer_name(issuer.subject)
         .public_key(certificate.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(end)
     )
     for extension in certificate.extensions:
-        if not (node_uid and isinstance(extension.value, x509.SubjectAlternativeName)):
+        if isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            if (key_id := get_subject_key_id(issuer)) is not None:
+                authority = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
+                builder = builder.add_extension(authority, critical=False)
+        elif not (node_uid and isinstance(extension.value, x509.SubjectAlternativeName)):
             builder = builder.add_extension(extension.value, critical=extension.critical)
     if node_uid:
         name = x509.UniformResourceIdentifier(f"{NODE_UID_PREFIX}{node_uid}")

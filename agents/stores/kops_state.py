@@ -46,6 +46,17 @@ class ClusterState:
         """The directory of the keysets."""
         return self._get_store("keyStore", "keypairs") or f"{self._url}/pki"
 
+    @property
+    def discovery_store_url(self) -> str:
+        """The directory in which kops publishes the service account keys, or "" if there is none."""
+        discovery = self._spec.get("serviceAccountIssuerDiscovery")
+        return str(discovery.get("discoveryStore") or "").rstrip("/") if isinstance(discovery, dict) else ""
+
+    @property
+    def is_on_cloud(self) -> bool:
+        """Whether the spec names a cloud provider. kops names none on bare metal."""
+        return self._spec.get("cloudProvider") not in (None, "", "metal", {})
+
     def explain_missing_version(self) -> str:
         """Return the reason why `kubernetes_version` is empty."""
         where = f"{self._url}/cluster-completed.spec"

@@ -18,6 +18,7 @@ class ConfigDocument:
     secrets: Mapping[str, bytes] = field(repr=False)
     manifests: Mapping[str, bytes] = field(repr=False)
     public_keysets: Mapping[str, bytes]
+    authorities: Mapping[str, bytes] = field(default_factory=dict, metadata={"omitempty": True})
 
     @classmethod
     def from_config(cls, config: NodeConfig, **fields: Any) -> Self:
@@ -27,6 +28,7 @@ class ConfigDocument:
             secrets={name: secret.reveal() for name, secret in config.secrets.items()},
             manifests=config.manifests,
             public_keysets=config.public_keysets,
+            authorities=config.authorities,
             **fields,
         )
 
@@ -37,4 +39,5 @@ class ConfigDocument:
             secrets={name: Secret(value) for name, value in self.secrets.items()},
             manifests=self.manifests,
             public_keysets=self.public_keysets,
+            authorities=self.authorities,
         )

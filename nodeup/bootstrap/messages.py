@@ -81,6 +81,8 @@ class NodeConfig:
     #: Each keyset.yaml without its private keys, keyed by name. Set only if the configuration comes from the state
     #: store.
     public_keysets: Mapping[str, bytes] = field(default_factory=dict)
+    #: The same for the CAs of a worker, which then replace the CA in its user data. Only a rollout sets this field.
+    authorities: Mapping[str, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

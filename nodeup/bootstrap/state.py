@@ -18,13 +18,14 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 from agents.codec.documents import parse_json
-from agents.errors import AgentError, NotFoundError, VerificationError
+from agents.errors import AgentError, NotFoundError, VerificationError, none_on_error
 from agents.host.protocol import Host
 from agents.secret import Secret
 from agents.values.timestamps import format_timestamp
@@ -52,6 +53,8 @@ _COMMON_NAMES = {
 #: Certificates signed by a CA other than the cluster's main CA. A worker does not have that CA's certificate and cannot
 #: check the signature.
 _OTHER_SIGNERS = frozenset({"etcd-client-cilium"})
+#: The cluster CA's entry in KeypairIDs, as kops writes it.
+_SIGNER_ID = re.compile(rb'(?m)^  kubernetes-ca: "(\d+)"$')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +79,26 @@ class RequiredCertificates:
 def compute_config_hash(content: bytes) -> str:
     """Return a configuration's hash in the format that user data has, which is SHA-256 in base64."""
     return base64.b64encode(hashlib.sha256(content).digest()).decode()
+
+
+def matches_user_data(content: bytes, boot: BootConfig) -> bool:
+    """Return whether a configuration has the hash in user data, or differs only in which trusted CA signs.
+
+    Without that exception, a worker that is launched just before the promotion of a CA could never join.
+    """
+    if boot.config_hash in {"", compute_config_hash(content)}:
+        return True
+    if boot.config_server is None or (signer := _SIGNER_ID.search(content)) is None:
+        return False
+    from agents.pki.keypair import load_certificates
+
+    bundle = boot.config_server.ca_certificates.encode()
+    # The ID of a key that kops generated is the serial number of its certificate.
+    trusted = [
+        b"%d" % ca.serial_number for ca in none_on_error(VerificationError, lambda: load_certificates(bundle)) or ()
+    ]
+    variants = (content[: signer.start(1)] + other + content[signer.end(1) :] for other in trusted)
+    return signer[1] in trusted and boot.config_hash in map(compute_config_hash, variants)
 
 
 def save_config_copy(host: Host, boot: BootConfig, config: NodeConfig, *, now: datetime) -> None:
@@ -116,7 +139,7 @@ def read_config_copy(host: Host, boot: BootConfig) -> NodeConfig:
             code="bootstrap-copy",
         )
     content = str(copy["nodeupConfig"]).encode(errors="surrogateescape")
-    if boot.config_hash and compute_config_hash(content) != boot.config_hash:
+    if not matches_user_data(content, boot):
         raise VerificationError(
             f"{CONFIG_COPY} does not match the instance's user data, which expects hash {boot.config_hash}",
             code="bootstrap-copy",

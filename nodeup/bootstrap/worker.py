@@ -240,7 +240,7 @@ class WorkerBootstrap:
 
         kops-controller always serves the newest configuration, even to machines that were created for an older one.
         """
-        return not self.boot.config_hash or state.compute_config_hash(config.content) == self.boot.config_hash
+        return state.matches_user_data(config.content, self.boot)
 
     # --- Certificates
 

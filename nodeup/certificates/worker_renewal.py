@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from agents.clock import Clock
-from agents.errors import ConflictError, DeadlineError, RefusedError, SpecError, none_on_error
+from agents.errors import ConflictError, DeadlineError, RefusedError, SpecError, TransientError, none_on_error
 from agents.host.protocol import Host
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
@@ -42,8 +42,10 @@ def can_request_renewal(host: Host, clock: Clock) -> bool:
     return kubelet is not None and get_not_before(kubelet[0]) <= clock.now() < get_not_after(kubelet[0])
 
 
-def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str]) -> None:
+def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str], *, attempt: str = "") -> None:
     """Request renewal of the named certificates and save the results.
+
+    A call with another `attempt` does not reuse the earlier responses, which a previous CA may have signed.
 
     Raises:
         DeadlineError: If no control-plane node responds in time.
@@ -58,7 +60,7 @@ def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str]) -> No
             hint="to request the certificates, run: nodeup apply",
         )
     with KubeApi(read_kubeconfig_access(host, KUBECONFIG)) as api:
-        issued = _request_and_wait(api, clock, current, saved_request.node_name)
+        issued = _request_and_wait(api, clock, current, saved_request.node_name, attempt)
     pairs = {name: (pem, current[name][1]) for name, pem in issued.items()}
     validation = state.validate_certificates(replace(saved_request, names=tuple(sorted(names))), pairs, now=clock.now())
     if validation.defects:
@@ -70,13 +72,23 @@ def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str]) -> No
 
 
 def _request_and_wait(
-    api: KubeApi, clock: Clock, current: Mapping[str, tuple[bytes, Secret]], node: str
+    api: KubeApi, clock: Clock, current: Mapping[str, tuple[bytes, Secret]], node: str, attempt: str
 ) -> dict[str, bytes]:
     """Request renewal of all certificates, wait until all are issued, and return them keyed by name."""
-    requests = {name: _submit_request(api, name, pem, key, node) for name, (pem, key) in current.items()}
+    requests: dict[str, str] = {}
     deadline = clock.monotonic() + RENEWAL_TIMEOUT.total_seconds()
     while True:
-        responses = {name: get_renewal_request(api, request) for name, request in requests.items()}
+        try:
+            requests = requests or {
+                name: _submit_request(api, name, pair, node, attempt) for name, pair in current.items()
+            }
+            responses = {name: get_renewal_request(api, request) for name, request in requests.items()}
+        except TransientError:
+            # protokube repeats a routine renewal, but a rollout would stop because one API server restarts.
+            if not attempt or clock.monotonic() >= deadline:
+                raise
+            clock.sleep(_POLL_INTERVAL)
+            continue
         for name, response in responses.items():
             if response.denied:
                 raise RefusedError(
@@ -100,7 +112,7 @@ def _request_and_wait(
         clock.sleep(_POLL_INTERVAL)
 
 
-def _submit_request(api: KubeApi, name: str, pem: bytes, key: Secret, node: str) -> str:
+def _submit_request(api: KubeApi, name: str, pair: tuple[bytes, Secret], node: str, attempt: str) -> str:
     """Create a renewal request for a certificate unless it already exists, and return the request's name.
 
     A name is public once it has been used, so another client can take it after Kubernetes deletes the request. The next
@@ -108,9 +120,10 @@ def _submit_request(api: KubeApi, name: str, pem: bytes, key: Secret, node: str)
     """
     from agents.pki.renewal_protocol import build_renewal_csr
 
+    pem, key = pair
     csr = build_renewal_csr(pem, key)
     names = (
-        f"{name}-{hmac.digest(key.reveal(), b'%d:%b' % (number, pem), 'sha256').hex()[:32]}"
+        f"{name}-{hmac.digest(key.reveal(), b'%d:%b' % (number, pem + attempt.encode()), 'sha256').hex()[:32]}"
         for number in itertools.count()
     )
     return next(request for request in names if _create_or_reuse_request(api, request, pem, csr, node))

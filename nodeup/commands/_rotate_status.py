@@ -1,11 +1,10 @@
-"""`nodeup rotate` without a subcommand, which shows the age and expiry of every key and any rotation in progress."""
+"""`nodeup rotate` without arguments, which shows the age and expiry of every key and any rotation in progress."""
 
 from __future__ import annotations
 
 import argparse
 import os
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
 from agents.cli.options import get_common_options
@@ -16,13 +15,23 @@ from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.options import open_cluster_api
+from agents.pki.keyset import Keyset
 from agents.values.durations import format_age
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client.selection import resolve_cluster_name
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY, KeyInfo, list_encryption_keys, list_keyset_keys
+from nodeup.cluster.rotation.delegated_trust import has_distrusted_cas
+from nodeup.cluster.rotation.inventory import (
+    ENCRYPTION_KEY,
+    KeyInfo,
+    list_encryption_keys,
+    list_keyset_keys,
+    read_all_keysets,
+)
+from nodeup.cluster.rotation.keysets import find_next_step
 from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
-from nodeup.cluster.rotation.steps import StoredConfig
+from nodeup.cluster.rotation.plan import StoredKeys
+from nodeup.cluster.rotation.steps import Step, StoredConfig
 from nodeup.commands.machine_conf import read_unit_environment
 from nodeup.commands.rollout_control import get_named_cluster
 from nodeup.commands.rollout_start import locate_cluster
@@ -45,14 +54,18 @@ def find_cluster(arguments: argparse.Namespace) -> ClusterLocation:
 def show_keys(arguments: argparse.Namespace) -> ExitCode:
     """Print the keys. The exit code is 2 if a rotation is unfinished or a CA expires soon."""
     cluster, now = find_cluster(arguments), datetime.now(UTC)
-    keys = list_keyset_keys(cluster)
-    findings = list(_describe_keysets(keys, now))
+    keysets, stored = read_all_keysets(cluster), None
+    keys = list_keyset_keys(keysets)
+    findings = [*_describe_expiry(keys, now), *_describe_rotations(keysets)]
     if not (state := cluster.open_state()).kubernetes_version:
         findings.append(f"cannot check the encryption key: {state.explain_missing_version()}")
     elif state.is_encrypted:
         stored = cluster.read_stored_config()
         keys += list_encryption_keys(cluster, stored)
-        findings += _describe_encryption(arguments, cluster, stored)
+        findings += _describe_encryption(stored)
+    rotated = {name: keyset for name, keyset in keysets.items() if len(keyset.items) > 1}
+    if rotated or stored:
+        findings += _describe_cluster(arguments, cluster, StoredKeys(keysets=rotated, encryption=stored))
     rows = [
         (
             key.purpose,
@@ -70,17 +83,19 @@ def show_keys(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.FINDING if findings else ExitCode.OK
 
 
-def _describe_keysets(keys: Sequence[KeyInfo], now: datetime) -> Iterator[str]:
+def _describe_expiry(keys: Sequence[KeyInfo], now: datetime) -> Iterator[str]:
     for key in keys:
         if key.state == "primary" and key.expires and key.expires < now + _EXPIRY_WARNING:
             yield f"{key.purpose} {'expired' if key.expires < now else 'expires'} on {key.expires:%F}"
-    if unfinished := [name for name, count in Counter(key.purpose for key in keys).items() if count > 1]:
-        yield f"a rotation is in progress, because several keys are trusted for {', '.join(unfinished)}"
 
 
-def _describe_encryption(
-    arguments: argparse.Namespace, cluster: ClusterLocation, stored: StoredConfig
-) -> Iterator[str]:
+def _describe_rotations(keysets: Mapping[str, Keyset]) -> Iterator[str]:
+    for step, state in ((Step.PROMOTE, "is staged"), (Step.RETIRE, "signs, but the previous one is still trusted")):
+        if names := ",".join(name for name, keyset in keysets.items() if find_next_step(keyset) is step):
+            yield f"a rotation is in progress: a new key of {names} {state}; run nodeup rotate KEYS complete"
+
+
+def _describe_encryption(stored: StoredConfig) -> Iterator[str]:
     finish = f"to continue, run nodeup rotate {ENCRYPTION_KEY}"
     if steps := stored.remaining_steps:
         yield f"a rotation of {ENCRYPTION_KEY} is in progress, and its next step is to {steps[0].value} a key; {finish}"
@@ -88,11 +103,15 @@ def _describe_encryption(
         spare := [str(key) for key in config.keys if key not in config.writers]
     ):
         yield f"{', '.join(spare)} can still decrypt; to retire all old keys, run nodeup rotate {ENCRYPTION_KEY}"
+
+
+def _describe_cluster(arguments: argparse.Namespace, cluster: ClusterLocation, keys: StoredKeys) -> Iterator[str]:
     try:
         with open_cluster_api(arguments) as api:
-            distribution = observe_distribution(api, cluster, stored)
+            distribution = observe_distribution(api, cluster, keys)
+            if not distribution.is_applied:
+                yield f"the stored keys have not reached {format_names(distribution.lagging) or 'new machines'}"
+            elif has_distrusted_cas(api, keys.keysets):
+                yield "aggregated API servers trust a distrusted CA, as after a restore; run nodeup rotate all repair"
     except AgentError as error:
-        yield f"cannot check the keys of the API servers: {error}"
-        return
-    if not distribution.is_applied:
-        yield f"the secret encryptionconfig has not reached {format_names(distribution.lagging) or 'new machines'}"
+        yield f"cannot check the keys of the nodes: {error}"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from agents.clock import Clock
 from agents.errors import AgentError, BusyError, RefusedError, none_on_error
 from agents.host.protocol import Host
-from nodeup.approval import approve_config, load_running_spec, load_stored_config
+from nodeup.approval import approve_config, keep_approved_authorities, load_running_spec, load_stored_config
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.cluster.rollout.node.applied import has_running_task, refuse_skipped_rotation_step
 from nodeup.cluster.rollout.objects.configuration import compute_revision
@@ -43,6 +43,7 @@ def accept_stored_config(host: Host, clock: Clock, options: SessionOptions) -> N
         config = load_stored_config(source)
     else:
         config = create_bootstrap_client(host, source.boot, options, clock, None).request_current_config()
+        config = keep_approved_authorities(host, source.boot, config)
     spec = open_session(replace(options, candidate=config), clock=clock).spec
     refuse_skipped_rotation_step(host, spec, config)
     _refuse_downgrade(none_on_error(AgentError, lambda: load_running_spec(host, source)), spec)

@@ -36,7 +36,7 @@ from nodeup.cluster.rollout.client.plan import RolloutPlan, find_refusal, format
 from nodeup.cluster.rollout.client.plan_text import format_plan
 from nodeup.cluster.rollout.client.record import can_be_replaced, start_rollout
 from nodeup.cluster.rollout.client.selection import resolve_cluster_name
-from nodeup.cluster.rollout.client.survey import Survey, label_nodes, make_plan, survey_cluster
+from nodeup.cluster.rollout.client.survey import DEFAULT_PREVIEW_TIMEOUT, Survey, label_nodes, make_plan, survey_cluster
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.cluster.rollout.objects.store import read_rollout
@@ -47,7 +47,6 @@ from nodeup.load import load_boot_config
 
 log = logging.getLogger(__name__)
 
-_DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
 #: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
 _ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
 #: The options that decide what a rollout does. The command that confirms a plan repeats them.
@@ -161,7 +160,7 @@ def _make_proposal(
         ignored_budgets=_parse_budget_names(arguments.ignore_budget),
         selected_groups=tuple(arguments.instance_group),
     )
-    timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", _DEFAULT_PREVIEW_TIMEOUT)
+    timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
     if pending_addons:
@@ -183,7 +182,7 @@ def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rol
         text=f"{text}\n",
         refused=refusal,
         is_empty=not plan.rollout.groups,
-        confirm_options=("--revision", proposal.digest, *_repeat_options(arguments)),
+        confirm_options=("--revision", proposal.digest, *repeat_options(arguments, _REPEATED_OPTIONS)),
     )
     if refusal is not None:
         # The error alone would not show the details that the operator needs.
@@ -199,8 +198,9 @@ def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rol
     return code
 
 
-def _repeat_options(arguments: argparse.Namespace) -> Iterator[str]:
-    for option in _REPEATED_OPTIONS:
+def repeat_options(arguments: argparse.Namespace, options: Sequence[str]) -> Iterator[str]:
+    """Yield those of the options that were given, as the operator would type them."""
+    for option in options:
         given = getattr(arguments, option.removeprefix("--").replace("-", "_"))
         for value in filter(None, dict.fromkeys(given) if isinstance(given, list) else [given]):
             yield option if value is True else f"{option} {shlex.quote(value)}"

@@ -1,65 +1,82 @@
-"""The `nodeup rotate` command line, which shows the cluster's keys and replaces its encryption key in place."""
+"""The `nodeup rotate` command line, which shows the cluster's keys and replaces them in place."""
 
 from __future__ import annotations
 
 import argparse
 
 from agents.cli.confirm import add_confirmation_options
-from agents.cli.options import add_common_options, require_nonempty
+from agents.cli.options import require_nonempty
+from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
+from agents.values.durations import parse_human_duration
+
+_KEYSET_ACTIONS = ("start", "promote", "complete", "abort", "repair")
+_ENCRYPTION_ACTIONS = ("start", "abort", "reinstate")
+_SWITCHES = {
+    "--restart-pods": "evict the pods that need the new keys, one of each workload at a time and within its budget",
+    "--ignore-pods": "continue although pods may not trust the new CA",
+    "--ignore-tokens": "continue although the tokens in Secrets become invalid",
+    "--manual-update": "stop for you to run each kops update cluster, as Terraform needs",
+    "--accept-kops-changes": "let kops update cluster also make the other changes it lists",
+    "--skip-rehearsal": "pass this option to each rollout",
+}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the options and the subcommand."""
-    subparsers = parser.add_subparsers(metavar="[KEY]", dest="what")
-    _add_cluster_options(parser)
-    parser.set_defaults(state="", name="", cluster=None)
-
-    text = "replace the key that encrypts Secrets at rest, or continue doing so; shows a plan unless confirmed"
-    # SUPPRESS keeps the values of options that were given before the subcommand.
-    key = subparsers.add_parser("encryption-key", help=text, description=text, argument_default=argparse.SUPPRESS)
-    key.add_argument(
+    """Add the arguments."""
+    parser.add_argument(
+        "keys",
+        nargs="?",
+        type=require_nonempty,
+        metavar="KEYS",
+        help="all, encryption-key, or comma-separated keysets such as service-account, kubernetes-ca or 'etcd-*' "
+        "(default: only list the keys)",
+    )
+    parser.add_argument(
         "action",
         nargs="?",
-        choices=("start", "abort", "reinstate"),
-        default="start",
-        help="start or continue (the default), return to the previous key, or decrypt with the retired keys again",
+        choices=tuple(dict.fromkeys((*_KEYSET_ACTIONS, *_ENCRYPTION_ACTIONS))),
+        metavar="ACTION",
+        help="start (trust new keys), promote (sign with them), complete (promote, then distrust the old ones), abort, "
+        "or repair (after a restore); encryption-key takes all steps at once, or abort or reinstate",
     )
-    key.add_argument(
-        "--key", type=require_nonempty, metavar="NAME", help="rotate to this key, which you added, instead of a new one"
+    for option, text in _SWITCHES.items():
+        parser.add_argument(option, action="store_true", help=text)
+    parser.add_argument("--soak", metavar="DURATION", help="pass this option to each rollout")
+    parser.add_argument(
+        "--key", type=require_nonempty, metavar="NAME", help="rotate to this encryption key, which you added"
     )
-    key.add_argument(
-        "--manual-update", action="store_true", help="stop for you to run each kops update cluster, as Terraform needs"
-    )
-    key.add_argument(
-        "--accept-kops-changes",
-        action="store_true",
-        help="let kops update cluster also make the other changes it lists",
-    )
-    key.add_argument("--soak", metavar="DURATION", help="pass this option to each rollout")
-    key.add_argument("--skip-rehearsal", action="store_true", help="pass this option to each rollout")
-    add_confirmation_options(key, subject="whose key is replaced")
-    _add_cluster_options(key)
-    add_common_options(key)
-    parser.set_defaults(key="", soak="", plan=False, yes=False)
-    parser.set_defaults(manual_update=False, accept_kops_changes=False, skip_rehearsal=False)
-
-
-def run(arguments: argparse.Namespace) -> ExitCode:
-    """Show the keys, or rotate the selected one."""
-    if arguments.what is None:
-        from nodeup.commands._rotate_status import show_keys
-
-        return show_keys(arguments)
-    from nodeup.commands._rotate_encryption_key import rotate_encryption_key
-
-    return rotate_encryption_key(arguments)
-
-
-def _add_cluster_options(parser: argparse.ArgumentParser) -> None:
+    add_confirmation_options(parser, subject="whose keys are replaced")
     parser.add_argument("--state", metavar="URL", help="kops' state store (default: KOPS_STATE_STORE or ~/.kops.yaml)")
     parser.add_argument(
         "--name", metavar="CLUSTER", help="the cluster (default: KOPS_CLUSTER_NAME, or the kubeconfig's cluster)"
     )
     add_kubeconfig_option(parser)
+    parser.set_defaults(state="", name="")
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    """Show the keys, or rotate the selected ones."""
+    _validate(arguments)
+    if arguments.keys is None:
+        from nodeup.commands._rotate_status import show_keys
+
+        return show_keys(arguments)
+    from nodeup.commands._rotate_keys import rotate_keys
+
+    return rotate_keys(arguments)
+
+
+def _validate(arguments: argparse.Namespace) -> None:
+    keys, action = arguments.keys, arguments.action
+    is_encryption = keys == "encryption-key"
+    if keys in _KEYSET_ACTIONS or (keys is None and (arguments.yes or arguments.restart_pods)):
+        raise SpecError("no keys are selected", code="usage", hint=f"for example: nodeup rotate all {keys or 'start'}")
+    allowed = _ENCRYPTION_ACTIONS if is_encryption else _KEYSET_ACTIONS
+    if keys is not None and action not in allowed and not (is_encryption and action is None):
+        raise SpecError(f"nodeup rotate {keys} needs one of these actions: {', '.join(allowed)}", code="usage")
+    if arguments.key and not (is_encryption and action in {None, "start"}):
+        raise SpecError("--key can only be used to start or continue a rotation of encryption-key", code="usage")
+    if arguments.soak:
+        parse_human_duration(arguments.soak, where="--soak")

@@ -32,6 +32,11 @@ _READ_ONCE_FLAGS = frozenset(
 )  # fmt: skip
 #: The components reload these files. But a file that is mounted on its own keeps its old content when it is replaced.
 _RELOADED_FLAGS = frozenset({"--client-ca-file", "--requestheader-client-ca-file"})
+#: Cilium reloads its client certificate for etcd, but etcd's client library reads the CA only once.
+_CILIUM_READERS = tuple(
+    ReadOnceContainer(pod="cilium", container=name, files=("/etc/kubernetes/pki/cilium/etcd-ca.crt",))
+    for name in ("cilium-agent", "cilium-operator")
+)
 
 
 def find_planned_read_once_containers(plan: Collection[AnyResource]) -> tuple[ReadOnceContainer, ...]:
@@ -42,7 +47,8 @@ def find_planned_read_once_containers(plan: Collection[AnyResource]) -> tuple[Re
         for path, content in files.items()
         if path.startswith(f"{MANIFESTS}/") and isinstance(content, LiteralContent)
     ]
-    return tuple(find_read_once_containers_in_manifests(manifests, files.keys()))
+    cilium = (reader for reader in _CILIUM_READERS if files.keys() >= set(reader.files))
+    return (*find_read_once_containers_in_manifests(manifests, files.keys()), *cilium)
 
 
 def find_read_once_containers_in_manifests(
@@ -67,6 +73,10 @@ def _find_read_once_containers_in_pod(pod: Section, files: Collection[str]) -> I
             path for flag, _, path in flags if flag in _READ_ONCE_FLAGS or (flag in _RELOADED_FLAGS and path in mounts)
         }
         if paths := sorted(path for path in read_once if path in files):
+            port = next((value for flag, _, value in flags if flag == "--secure-port" and value.isdecimal()), "0")
             yield ReadOnceContainer(
-                pod=pod.section("metadata").text("name"), container=container.text("name"), files=tuple(paths)
+                pod=pod.section("metadata").text("name"),
+                container=container.text("name"),
+                files=tuple(paths),
+                api_port=int(port) if container.text("name") == "kube-apiserver" else 0,
             )

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 from agents.errors import DeadlineError, TransientError
 from agents.host.protocol import Host
+from agents.net.local_get import is_port_closed
 from nodeup.cri.container import RunningContainer
 from nodeup.paths import MANIFESTS
 from nodeup.resources.protocol import RunContext
@@ -32,6 +34,9 @@ log = logging.getLogger(__name__)
 
 #: Same as the default termination grace period of a pod.
 _GRACE = timedelta(seconds=30)
+#: The time that an API server's requests get after its port was closed. Kubernetes' objective for a write is a second.
+API_REQUEST_GRACE = timedelta(seconds=3)
+_PORT_POLL_INTERVAL = timedelta(milliseconds=500)
 #: Maximum wait for kubelet to restart a stopped container. kubelet polls every second and does not need to pull the
 #: image.
 _RESTART_TIMEOUT = timedelta(minutes=1)
@@ -50,6 +55,8 @@ class ReadOnceContainer:
     pod: str
     container: str
     files: tuple[str, ...]
+    #: The port of an API server, or 0 for any other container.
+    api_port: int = 0
 
     @property
     def manifest(self) -> str:
@@ -92,13 +99,16 @@ class ContainerRestarts:
             DeadlineError: If kubelet does not restart a container in time.
         """
         self._wait_for_replacements(host, context)
-        for old in self.find_outdated(host, list_running_containers(host), context):
+        ports = {reader.container: reader.api_port for reader in self.readers if reader.api_port}
+        outdated = self.find_outdated(host, list_running_containers(host), context)
+        # The API server goes first, because its clients may exit during its restart and then need none of their own.
+        for old in sorted(outdated, key=lambda container: (container.container not in ports, container.pod)):
             log.info(
                 "restarting container %s of pod %s: a file that it reads only at startup has changed",
                 old.container,
                 old.pod,
             )
-            _stop_container(host, old)
+            _stop_container(host, old, ports.get(old.container, 0))
             _wait_for_restart(host, context, old)
 
     def _wait_for_replacements(self, host: Host, context: RunContext) -> None:
@@ -170,17 +180,28 @@ def connect_to_runtime(host: Host) -> ContainerRuntimeClient | None:
     return ContainerRuntimeClient(host.local_path(endpoint.path))
 
 
-def _stop_container(host: Host, old: RunningContainer) -> None:
+def _stop_container(host: Host, old: RunningContainer, api_port: int) -> None:
     runtime = connect_to_runtime(host)
     if runtime is None:
         return
     with runtime:
         try:
+            if api_port and not is_port_closed(api_port):
+                _stop_api_server(runtime, old, api_port)
             runtime.stop_and_remove_container(old.id, grace=_GRACE)
         except TransientError:
             # kubelet also stops and removes containers, for example after a failed liveness probe.
             if any(candidate.id == old.id for candidate in runtime.list_running_containers()):
                 raise
+
+
+def _stop_api_server(runtime: ContainerRuntimeClient, old: RunningContainer, port: int) -> None:
+    """Stop an API server, and kill it soon after it has closed its port, because its watches never end."""
+    with ThreadPoolExecutor(max_workers=1) as thread:
+        stopping = thread.submit(runtime.stop_container, old.id, grace=_GRACE)
+        while not wait([stopping], timeout=_PORT_POLL_INTERVAL.total_seconds()).done:
+            if is_port_closed(port) and not wait([stopping], timeout=API_REQUEST_GRACE.total_seconds()).done:
+                runtime.stop_container(old.id, grace=timedelta())
 
 
 def _wait_for_restart(host: Host, context: RunContext, old: RunningContainer) -> None:

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.host.protocol import Host
+from nodeup.approval import read_approved_authorities
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.bootstrap.retry_loop import BootstrapDependencies
 from nodeup.bootstrap.tokens import IdentitySources, create_authenticator
 from nodeup.bootstrap.worker import WorkerBootstrap
 from nodeup.facts.machine_identity import read_hostname
+from nodeup.load import replace_cluster_ca
 from nodeup.session.options import SessionOptions
 from nodeup.spec.boot import BootConfig
 
@@ -36,6 +38,7 @@ def create_bootstrap_client(
         return WorkerBootstrap(host=host, boot=boot, now=clock.now, means=None)
     from agents.clouds.select import create_metadata_client
 
+    boot = replace_cluster_ca(boot, read_approved_authorities(host, boot))
     machine = IdentitySources(
         host=host,
         metadata=create_metadata_client(boot.cloud.value, options.environment, host),

@@ -6,7 +6,7 @@ are close to expiry are signed immediately.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from agents.kube.renewals import RenewalRequest
@@ -41,11 +41,16 @@ def find_denial_reason(request: RenewalRequest, certificate: CertificateFacts) -
 
 
 def select_requests_to_sign(
-    requests: Sequence[RenewalRequest], ends: Mapping[str, CertificateFacts], now: datetime
+    requests: Sequence[RenewalRequest],
+    ends: Mapping[str, CertificateFacts],
+    now: datetime,
+    *,
+    urgent: Collection[str] = (),
 ) -> tuple[RenewalRequest, ...]:
     """Return the pending renewal requests that should be processed now.
 
-    The `ends` argument maps each request's name to the certificate that it would renew.
+    The `ends` argument maps each request's name to the certificate that it would renew. The requests named in
+    `urgent` do not wait for other nodes.
     """
     waiting = sorted(
         (request for request in requests if request.is_pending),
@@ -56,7 +61,11 @@ def select_requests_to_sign(
     # Use the absolute difference, because the node that approved the last request may have a different clock.
     if last is None or abs(now - last) >= NODE_RENEWAL_SPACING:
         node = waiting[0].node if waiting else ""
-    return tuple(request for request in waiting if request.node == node or _is_urgent(ends[request.name], now))
+    return tuple(
+        request
+        for request in waiting
+        if request.node == node or request.name in urgent or _is_urgent(ends[request.name], now)
+    )
 
 
 def _is_urgent(certificate: CertificateFacts, now: datetime) -> bool:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 
 from agents.clock import Clock
 from agents.errors import AgentError, ConflictError, NotFoundError, SpecError, VerificationError, none_on_error
 from agents.host.protocol import Host
+from agents.host.reading import read_bytes_if_exists
 from agents.kube.api import ApiServerUnreachableError, KubeApi
 from agents.kube.renewals import RenewalRequest, list_renewal_requests, respond_to_renewal_request
 from agents.pki.keypair import Keypair, is_signed_by, load_private_key
@@ -25,6 +27,18 @@ _CA_DIRECTORY = "/etc/kubernetes/kops-controller"
 _KUBERNETES_CA = "kubernetes-ca"
 #: This CA exists only in clusters in which Cilium has a dedicated etcd.
 _CILIUM_CA = "etcd-clients-ca-cilium"
+#: The places where nodeup writes all trusted certificates of each CA, depending on the distribution.
+_BUNDLES = {
+    _KUBERNETES_CA: ("/srv/kubernetes/ca.crt", "/etc/srv/kubernetes/ca.crt"),
+    _CILIUM_CA: ("/etc/kubernetes/pki/cilium/etcd-ca.crt",),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Authority:
+    signer: Keypair
+    #: The signer's certificate, and during a rotation also the previous or the next one.
+    trusted: bytes
 
 
 def process_renewal_requests(host: Host, api: KubeApi, clock: Clock) -> int:
@@ -48,7 +62,8 @@ def process_renewal_requests(host: Host, api: KubeApi, clock: Clock) -> int:
                     ),
                 )
     readable = [item for item in requests if item.name in certificates]
-    while chosen := select_requests_to_sign(readable, certificates, clock.now()):
+    urgent = {item.name for item in readable if item.is_pending and _changes_issuer(host, item.certificate)}
+    while chosen := select_requests_to_sign(readable, certificates, clock.now(), urgent=urgent):
         handlers = [
             partial(_process_request, host, api, request, certificates[request.name], clock) for request in chosen
         ]
@@ -112,16 +127,18 @@ def _process_request(
 
 
 def _sign_request(host: Host, api: KubeApi, request: RenewalRequest, clock: Clock, *, node_uid: str = "") -> bool:
-    signer = next((ca for ca in _load_signing_cas(host) if is_signed_by(request.certificate, ca.certificate_pem)), None)
-    if signer is None:
-        return _deny_request(
-            api, request, "the certificate's CA is not a current signing CA of this cluster; replace the machine"
-        )
+    if (ca := _find_authority(host, request.certificate)) is None:
+        return _deny_request(api, request, "the certificate's CA is not trusted by this cluster; replace the machine")
     # Check the local CA key first. A bad local key must not deny a request that another control-plane node can sign.
-    load_private_key(signer.key)
+    load_private_key(ca.signer.key)
     try:
         issued = renew_certificate(
-            request.certificate, request.request, signer=signer, now=clock.now(), node_uid=node_uid
+            request.certificate,
+            request.request,
+            signer=ca.signer,
+            now=clock.now(),
+            node_uid=node_uid,
+            trusted=ca.trusted,
         )
     except VerificationError as error:
         return _deny_request(api, request, str(error))
@@ -157,7 +174,17 @@ def _read_registration(api: KubeApi, name: str) -> NodeRegistration | None:
     return NodeRegistration(uid=str(metadata["uid"]), created=created)
 
 
-def _load_signing_cas(host: Host) -> Iterator[Keypair]:
+def _changes_issuer(host: Host, certificate: bytes) -> bool:
+    """Return True if a renewal moves the certificate to another CA. A rollout then sets the pace of the nodes."""
+    ca = none_on_error(AgentError, lambda: _find_authority(host, certificate))
+    return ca is not None and not is_signed_by(certificate, ca.signer.certificate_pem)
+
+
+def _find_authority(host: Host, certificate: bytes) -> _Authority | None:
+    return next((ca for ca in _load_signing_cas(host) if is_signed_by(certificate, ca.trusted)), None)
+
+
+def _load_signing_cas(host: Host) -> Iterator[_Authority]:
     """Yield the signing CAs of this cluster.
 
     Raises:
@@ -169,7 +196,9 @@ def _load_signing_cas(host: Host) -> Iterator[Keypair]:
         yield cilium_ca
 
 
-def _load_ca(host: Host, name: str) -> Keypair:
-    return Keypair(
+def _load_ca(host: Host, name: str) -> _Authority:
+    signer = Keypair(
         certificate_pem=host.read(f"{_CA_DIRECTORY}/{name}.crt"), key=Secret(host.read(f"{_CA_DIRECTORY}/{name}.key"))
     )
+    bundles = filter(None, (read_bytes_if_exists(host, path) for path in _BUNDLES[name]))
+    return _Authority(signer=signer, trusted=signer.certificate_pem + b"\n" + next(bundles, b""))

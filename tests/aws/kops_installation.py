@@ -47,8 +47,8 @@ from tests.machines.harness.shell import host
 from tests.support.conda_forge import conda_forge
 
 KOPS = os.environ.get("KOPS", "")
-#: The executable paths that the addon manifests use as container commands.
-_IDLE_PROGRAMS = ("cluster-proportional-autoscaler", "bin/aws-ebs-csi-driver")
+#: The executable paths that the addon manifests and the tests use as container commands.
+_IDLE_PROGRAMS = ("cluster-proportional-autoscaler", "bin/aws-ebs-csi-driver", "api-client")
 
 
 class KopsInstallation:

@@ -19,8 +19,12 @@ class ApiError(Exception):
 class KubernetesApi:
     def __init__(self, address: str, credentials: Path) -> None:
         self.address = address
-        self._tls = ssl.create_default_context(cafile=str(credentials / "ca.crt"))
-        self._tls.load_cert_chain(credentials / "client.crt", credentials / "client.key")
+        self.load_credentials(credentials)
+
+    def load_credentials(self, directory: Path) -> None:
+        tls = ssl.create_default_context(cafile=str(directory / "ca.crt"))
+        tls.load_cert_chain(directory / "client.crt", directory / "client.key")
+        self._tls = tls
 
     def request(self, method: str, path: str, body: object = None) -> dict[str, Any]:
         """Send one request on a new connection and return the response. PATCH is a JSON merge patch."""

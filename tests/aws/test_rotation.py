@@ -6,29 +6,30 @@ The tests are steps that build on each other. A client writes to the API through
 from __future__ import annotations
 
 import base64
-import os
-import signal
-import subprocess
+import json
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from agents.exit_codes import ExitCode
+from nodeup.bootstrap.approved import TRIAL_FILE
 from tests.aws.cluster import Cluster, running_cluster
-from tests.aws.installation import CLUSTER
+from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
+from tests.aws.region.account import REGION
 from tests.aws.test_rollouts import assert_healthy
-from tests.kubernetes.programs import kubernetes_programs
-from tests.support.etcd_binaries import ROOT, etcd_binaries
+from tests.aws.workstation import Workstation
+from tests.machines.harness.shell import eventually
 from tests.support.kube_api_server import write_encryption_config
 
 pytestmark = [
     pytest.mark.machine,
     pytest.mark.slow,
-    pytest.mark.timeout(3000),
+    pytest.mark.timeout(3600),
     pytest.mark.skipif(not KOPS, reason="needs the real kops: set KOPS and KOPS_PROGRAMS (docs/design/testing.md)"),
 ]
 
@@ -37,109 +38,194 @@ YES = ("--yes", "--cluster", CLUSTER)
 QUICKLY = (*YES, "--soak", "0", "--accept-kops-changes")
 SECRETS = "/api/v1/namespaces/default/secrets"
 PASSWORD = {"password": base64.b64encode(b"hunter2").decode()}
+DISCOVERY_BUCKET = "kops-discovery"
+CLIENT_IMAGE = "registry.k8s.io/api-client:1"
 
 
 class EncryptedInstallation(KopsInstallation):
-    """One control-plane node, or three if ROTATION_CONTROL_PLANES is 3, and one worker."""
+    """Three control-plane nodes and two workers, with encryption at rest and a published JWKS."""
 
     def create(self) -> None:
         self.use_release(self.version)
-        self.create_spec(workers=1)
+        self.create_spec(workers=2)
+        location = {"LocationConstraint": REGION}
+        self._region.client("s3").create_bucket(Bucket=DISCOVERY_BUCKET, CreateBucketConfiguration=location)
         with self.editing("cluster") as spec:
             spec["encryptionConfig"] = True
+            spec["serviceAccountIssuerDiscovery"] = {"discoveryStore": f"s3://{DISCOVERY_BUCKET}/{CLUSTER}"}
+        with self.editing("instancegroup", WORKER_GROUP) as spec:
+            spec |= {"maxSize": 4, "rollingUpdate": {"maxUnavailable": 2}}
         path = write_encryption_config(self._bed.directory / "encryption.json", b"a")
         self.kops("create", "secret", "encryptionconfig", f"--filename={path}")
-        if os.environ.get("ROTATION_CONTROL_PLANES") == "3":
-            self.grow_control_plane()
-        else:
-            self.update()
-
-
-@dataclass
-class Workstation:
-    cluster: Cluster
-    kops: KopsInstallation
-
-    def start(self, program: str, *words: object) -> subprocess.Popen[str]:
-        print(f"\n$ {program} {' '.join(map(str, words))}", flush=True)
-        environment = {
-            **self.kops.environment,
-            "KUBECONFIG": str(self.cluster.kubeconfig),
-            "PYTHONPATH": str(ROOT),
-            "PATH": f"{self.kops.program.parent}:{kubernetes_programs()}:{etcd_binaries()}:{os.environ['PATH']}",
-        }
-        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        return self.cluster.region.start(ROOT / ".venv/bin" / program, *words, environment=environment, **streams)
-
-    def run(self, program: str, *words: object, expected: int = ExitCode.OK, kill_at: str = "") -> str:
-        """Run a command to its end, or until it prints `kill_at`, and return its output."""
-        started, lines = time.time(), []
-        with self.start(program, *words) as process:
-            for line in process.stdout:
-                print(f"{time.time() - started:4.0f} {line}", end="", flush=True)
-                lines.append(line)
-                if kill_at and kill_at in line:
-                    process.kill()
-        print(f"longest time without a write: {self.cluster.writer.longest_gap(started):.1f} s")
-        assert process.returncode == (-signal.SIGKILL if kill_at else expected)
-        return "".join(lines)
+        self._push(CLIENT_IMAGE)
+        self.grow_control_plane()
 
 
 @pytest.fixture(scope="module")
 def workstation(executable: Path) -> Iterator[Workstation]:
     with running_cluster(executable, EncryptedInstallation) as cluster:
-        cluster.wait_until_healthy(within=900)
-        cluster.wait_for_reports()
-        boots = list_boots(cluster)
-        yield Workstation(cluster, cluster.installation)
-        assert list_boots(cluster) == boots
+        yield prepare(cluster)
+
+
+def prepare(cluster: Cluster) -> Workstation:
+    """Wait for the cluster, and start two pods that are ready only while they can call the API."""
+    cluster.wait_until_healthy(within=900)
+    cluster.wait_for_reports()
+    workstation, labels = Workstation(cluster, cluster.installation), {"app": "client"}
+    probe = {"httpGet": {"port": 8080}, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 10}
+    container = {"name": "client", "image": CLIENT_IMAGE, "command": ["/api-client"], "readinessProbe": probe}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    spec = {"replicas": 2, "selector": {"matchLabels": labels}, "template": template}
+    cluster.api.request(
+        "POST", "/apis/apps/v1/namespaces/default/deployments", {"metadata": {"name": "client"}, "spec": spec}
+    )
+    workstation.run("kubectl", "create", "pdb", "client", "--selector=app=client", "--min-available=1")
+    assert_pods_reach_api(workstation)
+    return workstation
+
+
+def assert_pods_reach_api(workstation: Workstation) -> None:
+    workstation.run("kubectl", "rollout", "status", "deployment/client", "--timeout=2m")
 
 
 def list_boots(cluster: Cluster) -> dict[str, str]:
     return {name: node["status"]["nodeInfo"]["bootID"] for name, node in cluster.nodes().items()}
 
 
-def test_encryption_key_is_replaced_after_an_interruption_and_history_stays_readable(workstation: Workstation) -> None:
+def list_keys(workstation: Workstation) -> set[str]:
+    """Return the trusted keys. No rotation may be in progress."""
+    items = json.loads(workstation.run("nodeup", "rotate", "--json"))["items"]
+    return {item["id"] for item in items if item["state"] != "retired"}
+
+
+def launch_worker(cluster: Cluster) -> None:
+    cluster.region.client("autoscaling").set_desired_capacity(
+        AutoScalingGroupName=f"{WORKER_GROUP}.{CLUSTER}", DesiredCapacity=len(cluster.instances(WORKER_GROUP)) + 1
+    )
+
+
+def cut_power(cluster: Cluster, name: str, *, after: str) -> None:
+    """Cut and restore the power of a machine as soon as the shell condition `after` holds on it."""
+    hypervisor = cluster.region.hypervisor
+    hypervisor.machines[name].run(f"until {after}; do sleep 0.2; done", timeout=900)
+    hypervisor.cut_power(name)
+    hypervisor.restore_power(name)
+
+
+def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation) -> None:
     cluster, run = workstation.cluster, workstation.run
+    rotate = partial(run, "nodeup", "rotate", "all")
+    metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}
+    cluster.api.request("POST", SECRETS, {"metadata": metadata, "type": "kubernetes.io/service-account-token"})
+    boots, keys = list_boots(cluster), list_keys(workstation)
+    assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
+    assert "was started" in rotate("complete", *QUICKLY, expected=ExitCode.REFUSED)
+
+    started = time.time()
+    assert "default/client-" in rotate("start", *QUICKLY)
+    assert "does not trust the new CA" in rotate("complete", *QUICKLY, expected=ExitCode.REFUSED)
+    workstation.export_kubeconfig()
+    refusal = rotate("complete", *QUICKLY, "--restart-pods", expected=ExitCode.REFUSED)
+    assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
+    workstation.export_kubeconfig()
+    run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
+    rotate("complete", *QUICKLY)
+    print(
+        f"rotation: {time.time() - started:.0f} s, at most {cluster.writer.longest_gap(started):.1f} s without a write"
+    )
+
+    assert (list_boots(cluster), list_keys(workstation) & keys) == (boots, set())
+    assert_pods_reach_api(workstation)
+    assert_healthy(cluster)
+
+
+def test_rotation_that_was_started_by_hand_is_promoted_and_aborted(workstation: Workstation) -> None:
+    rotate, keys = partial(workstation.run, "nodeup", "rotate", "kubernetes-ca"), list_keys(workstation)
+    workstation.kops.kops("create", "keypair", "kubernetes-ca")
+    assert "kops update cluster --yes" in rotate("promote", *QUICKLY, "--manual-update", expected=ExitCode.REFUSED)
+    workstation.kops.update()
+    workstation.export_kubeconfig()
+    rotate("promote", *QUICKLY, "--restart-pods")
+
+    assert "undone" in rotate("abort", *QUICKLY)
+
+    assert list_keys(workstation) == keys
+    assert_pods_reach_api(workstation)
+    assert_healthy(workstation.cluster)
+
+
+def test_rotation_survives_power_cuts_and_joining_workers(workstation: Workstation) -> None:
+    cluster, run = workstation.cluster, workstation.run
+    rotate, join = partial(run, "nodeup", "rotate", "all"), partial(launch_worker, cluster)
     for name in ("kept", "deleted"):
         cluster.api.request("POST", SECRETS, {"metadata": {"name": name}, "data": PASSWORD})
     run("etcd-manager", "backup-now")
-    (old_backup,) = run("etcd-manager", "verify-backup", "--encrypted-with").splitlines()[-1].split()[:1]
+    workstation.old_backup = run("etcd-manager", "verify-backup", "--encrypted-with").splitlines()[-1].split()[0]
     cluster.api.request("DELETE", f"{SECRETS}/deleted")
-    run("nodeup", "rotate")
-    run("nodeup", "rotate", "encryption-key")
-    print(workstation.kops.kops("update", "cluster")[:3000])
-    assert "would also change" in run("nodeup", "rotate", "encryption-key", *YES, expected=ExitCode.REFUSED)
+    old_admin = workstation.kubeconfig.with_name("old")
+    token = workstation.run("kubectl", "create", "token", "default", "--duration=3h").strip()
+    server, worker = cluster.instances("control-plane")[1].id, cluster.instances(WORKER_GROUP)[0].id
 
-    run("nodeup", "rotate", "encryption-key", *QUICKLY, kill_at="Making key")
+    # The first two workers get their user data from before the update, and their configuration from after it.
+    rotate("start", *QUICKLY, on={"running kops update": join}, kill_at="applying the configuration")
     assert "in progress" in run("nodeup", "rotate", expected=ExitCode.FINDING)
-    run("nodeup", "rotate", "encryption-key", *QUICKLY)
+    rotate("start", *QUICKLY)
+    workstation.export_kubeconfig()
+    old_admin.write_bytes(workstation.kubeconfig.read_bytes())
+    endpoint = (
+        f"--server=https://{cluster.api.address}",
+        f"--certificate-authority={cluster.kubeconfig.parent}/ca.crt",
+    )
+    old_logins = [(f"--kubeconfig={old_admin}",), ("--kubeconfig=/dev/null", *endpoint, f"--token={token}")]
+    for login in old_logins:
+        run("kubectl", *login, "get", "--raw=/api")
 
-    assert "retired" in run("nodeup", "rotate")
-    for instance in cluster.instances("control-plane"):
-        keys = cluster.inspect(
-            instance, "cat /proc/$(pgrep -xo kube-apiserver)/root/srv/kubernetes/*/encryptionconfig.yaml"
-        )
-        assert ("name: key-" in keys, "name: one" in keys) == (True, False)
-    assert cluster.api.request("GET", f"{SECRETS}/kept")["data"] == PASSWORD
+    with ThreadPoolExecutor() as pool:
+        is_half_updated = f"test -e {TRIAL_FILE} -a /var/lib/kubelet/kubeconfig -nt {TRIAL_FILE}"
+        cuts = [pool.submit(cut_power, cluster, name, after=is_half_updated) for name in (server, worker)]
+        rotate("promote", *QUICKLY, "--restart-pods", on={"running kops update": join})
+        for cut in cuts:
+            cut.result()
+    workstation.export_kubeconfig()
+    rotate("complete", *QUICKLY, "--restart-pods", "--ignore-tokens", on={"applying the configuration": join})
+
+    for login in old_logins:
+        assert "You must be logged in" in run("kubectl", *login, "get", "--raw=/api", expected=1)
+    # This worker's user data has only a distrusted CA.
+    boot = list_boots(cluster)[worker]
+    cut_power(cluster, worker, after="true")
+    eventually(lambda: list_boots(cluster).get(worker, boot) != boot, within=300, what="the worker to return", every=2)
+    cluster.wait_until_healthy()
+    assert len(cluster.nodes()) == 8
     run("etcd-manager", "undelete", "secret/deleted", "-n", "default", *YES)
-    assert cluster.api.request("GET", f"{SECRETS}/deleted")["data"] == PASSWORD
-    restore = ("etcd-manager", "restore-backup", old_backup, "--discard-newer")
-    assert "reinstate" in run(*restore, *YES, expected=ExitCode.REFUSED)
+    assert [cluster.api.request("GET", f"{SECRETS}/{name}")["data"] for name in ("kept", "deleted")] == [PASSWORD] * 2
+    assert_pods_reach_api(workstation)
     assert_healthy(cluster)
 
+
+def test_backup_from_before_the_rotation_gives_a_working_cluster(workstation: Workstation) -> None:
+    run = workstation.run
+    restore = ("etcd-manager", "restore-backup", workstation.old_backup, "--discard-newer", *YES)
+    assert "reinstate" in run(*restore, expected=ExitCode.REFUSED)
     run("nodeup", "rotate", "encryption-key", "reinstate", *QUICKLY)
-    assert "reinstate" not in run(*restore, "--plan")
+
+    assert "nodeup rotate all repair" in run(*restore)
+
+    workstation.cluster.wait_until_healthy()
+    run("nodeup", "rotate", "all", "repair", *QUICKLY, "--restart-pods", "--ignore-tokens")
+    assert workstation.cluster.api.request("GET", f"{SECRETS}/deleted")["data"] == PASSWORD
+    assert_pods_reach_api(workstation)
+    workstation.kops.validate()
 
 
-def test_rotation_with_manual_updates_is_aborted(workstation: Workstation) -> None:
-    run, manually = workstation.run, ("--manual-update", *QUICKLY)
-    assert "kops update cluster --yes" in run(
-        "nodeup", "rotate", "encryption-key", *manually, expected=ExitCode.REFUSED
-    )
-    workstation.kops.update()
+def test_encryption_key_alone_is_aborted_and_then_replaced(workstation: Workstation) -> None:
+    rotate = partial(workstation.run, "nodeup", "rotate", "encryption-key")
+    assert "kops update cluster --yes" in rotate("--manual-update", *QUICKLY, expected=ExitCode.REFUSED)
+    assert "undone" in rotate("abort", *QUICKLY)
 
-    assert "undone" in run("nodeup", "rotate", "encryption-key", "abort", *QUICKLY)
+    rotate(*QUICKLY)
 
-    run("nodeup", "rotate")
-    assert_healthy(workstation.cluster)
+    for instance in workstation.cluster.instances("control-plane"):
+        command = "cat /proc/$(pgrep -xo kube-apiserver)/root/srv/kubernetes/*/encryptionconfig.yaml"
+        assert workstation.cluster.inspect(instance, command).count("name: ") == 1
+    workstation.run("nodeup", "rotate")

@@ -3,6 +3,7 @@
 //	pause                       holds a pod's namespaces
 //	kube-apiserver-healthcheck  proxies the kubelet's HTTP probes to an API server that requires client certificates
 //	hello                       a web server that responds with its host name
+//	api-client                  is ready while it can call the API with its service account
 //	idle                        only passes the health checks of kops' addons, and also runs under their names
 package main
 
@@ -23,7 +24,7 @@ import (
 
 func main() {
 	programs := map[string]func() error{
-		"pause": pause, "kube-apiserver-healthcheck": healthcheck, "hello": hello,
+		"pause": pause, "kube-apiserver-healthcheck": healthcheck, "hello": hello, "api-client": apiClient,
 		"idle": idle, "cluster-proportional-autoscaler": idle, "aws-ebs-csi-driver": idle,
 	}
 	name := filepath.Base(os.Args[0])
@@ -100,6 +101,33 @@ func hello() error {
 	http.HandleFunc("/", func(response http.ResponseWriter, _ *http.Request) { fmt.Fprintln(response, "hello from", name) })
 	fmt.Println(name, "listens")
 	return http.ListenAndServe(":8080", nil)
+}
+
+// apiClient reads the CA once and the token for every request, as client-go does. It never reuses a connection.
+func apiClient() error {
+	const directory = "/var/run/secrets/kubernetes.io/serviceaccount/"
+	pem, err := os.ReadFile(directory + "ca.crt")
+	if err != nil {
+		return err
+	}
+	settings := &tls.Config{RootCAs: x509.NewCertPool()}
+	settings.RootCAs.AppendCertsFromPEM(pem)
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: settings, DisableKeepAlives: true}}
+	go http.ListenAndServe(":8080", http.HandlerFunc(func(response http.ResponseWriter, probe *http.Request) {
+		token, _ := os.ReadFile(directory + "token")
+		url := "https://" + os.Getenv("KUBERNETES_SERVICE_HOST") + "/api"
+		request, _ := http.NewRequestWithContext(probe.Context(), http.MethodGet, url, nil)
+		request.Header.Set("Authorization", "Bearer "+string(token))
+		answer, err := client.Do(request)
+		if err != nil {
+			log.Print(err)
+			response.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		answer.Body.Close()
+		response.WriteHeader(answer.StatusCode)
+	}))
+	return pause()
 }
 
 // idle responds with 200 on the ports that kops' addons are probed on.

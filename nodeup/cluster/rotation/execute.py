@@ -1,50 +1,59 @@
-"""Perform a rotation of the encryption key. Each step starts from what is observed, so any step can be repeated."""
+"""Perform a rotation. Each step starts from what is observed, so any step can be repeated.
+
+check the nodes and the clients ─► change the keys with kops ─► kops update cluster ─► rollout
+"""
 
 from __future__ import annotations
 
-import base64
-import logging
-import secrets
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import assert_never
+from dataclasses import dataclass, field
+from typing import Protocol
 
-from agents.cli.progress import StepReporter
+from agents.clock import Clock, SystemClock
 from agents.errors import ConflictError, RefusedError
 from agents.kube.api import KubeApi
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.values.names import format_names
-from nodeup.cluster.rotation._etcd_usage import read_used_keys
-from nodeup.cluster.rotation._rewrite import rewrite_objects
+from nodeup.cluster.rollout.client.survey import Survey
+from nodeup.cluster.rotation._encryption import change_config, rewrite_and_verify
+from nodeup.cluster.rotation._proof import prove_keysets
+from nodeup.cluster.rotation.clients import ClientOptions, Clients, Obstacle
+from nodeup.cluster.rotation.delegated_trust import remove_distrusted_cas
+from nodeup.cluster.rotation.distribution import Distribution
+from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.kops import Kops
-from nodeup.cluster.rotation.observe import ClusterLocation, Distribution, observe_distribution
-from nodeup.cluster.rotation.steps import (
-    Rotation,
-    Step,
-    StoredConfig,
-    find_keys_still_needed,
-    format_stored_config,
-    list_retiring_keys,
-    list_steps,
-)
+from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
+from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, describe_step
+from nodeup.cluster.rotation.retry import retry_transient
+from nodeup.cluster.rotation.steps import Step, StoredConfig, format_stored_config
 
-log = logging.getLogger(__name__)
-
-_LOGGED_FAILURES = 20
-#: The only size that all local providers accept.
-_KEY_BYTES = 32
+#: A machine that was launched before `kops update cluster` may join after the first rollout.
+_ROLLOUTS_PER_STEP = 2
 
 
 class UpdateNeededError(RefusedError):
-    """The secret is stored, and the operator must run `kops update cluster` before the rotation can continue."""
+    """The keys are stored, and the operator must run `kops update cluster` before the rotation can continue."""
 
     code = "kops-update-needed"
 
 
+class Rollouts(Protocol):
+    """The rollouts of the cluster."""
+
+    def run(self, groups: Sequence[str], *, is_urgent: bool) -> None:
+        """Update these instance groups, without a rehearsal if it is urgent. Raise an error if the rollout stops."""
+
+    def wait(self, *, abort: bool = False) -> None:
+        """Follow or abort the rollout in progress, if there is one. Raise an error if it does not end."""
+
+    def require_not_stopped(self) -> None:
+        """Raise an error if the last rollout stopped, which it can do even after it has updated every node."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyRotator:
-    """The rotation of one cluster's encryption key."""
+    """The rotation of one cluster's keys."""
 
     cluster: ClusterLocation
     api: KubeApi
@@ -53,134 +62,185 @@ class KeyRotator:
     is_update_manual: bool
     #: True if that command may also make the other changes that its dry run lists.
     accepts_kops_changes: bool = False
-    #: Finishes any rollout in progress, then updates these instance groups. Raises an error if a rollout stops.
-    roll_out: Callable[[Sequence[str]], None]
+    client_options: ClientOptions = field(default_factory=ClientOptions)
+    rollouts: Rollouts
     report: Callable[[str], None]
+    clock: Clock = field(default_factory=SystemClock)
 
-    def rotate(self, stored: StoredConfig, rotation: Rotation) -> None:
-        """Take all remaining steps, and return once every API server has the result. `stored` is what the plan saw."""
-        if rotation.is_aborted and (reversed_config := stored.config.promote_keys(rotation.keeps)) != stored.config:
-            # Every API server still has the old keys, so this need not wait for a promotion that may be stuck.
+    def rotate(self, plan: RotationPlan) -> StoredKeys:
+        """Take the steps of a plan, and return the keys once every node has them."""
+        keys = plan.keys
+        if plan.action is Action.ABORT and plan.steps:
             self._require_no_pending_update()
-            self.report("Making the previous key encrypt again")
-            stored = self._store(stored, format_stored_config(reversed_config, rotation))
-        while True:
-            distribution = self._distribute(stored)
-            if not (steps := list_steps(stored.config, rotation)):
-                return
-            self._require_no_other_changes(distribution)
-            changed = self._prepare(steps[0], stored, rotation, distribution)
-            stored = self._store(stored, format_stored_config(changed, rotation))
+            self.rollouts.wait(abort=bool(self._observe(keys).lagging))
+        for step in plan.steps:
+            keys = self._take_step(plan, step, keys)
+        self._distribute(keys)
+        if not plan.steps and plan.action is not Action.REPAIR:
+            self._finish_interrupted_update()
+        if keys.keysets:
+            self._prove(keys)
+            retry_transient(self.clock, lambda: remove_distrusted_cas(self.api, keys.keysets))
+        return self._require_unchanged(keys)
 
     def reinstate(self, stored: StoredConfig, config: EncryptionConfig) -> None:
         """Store a configuration that adds the retired keys, and roll it out. Only the rollout needs an API server."""
+        keys = StoredKeys(encryption=stored)
         if config != stored.config:
-            self._require_no_pending_update()
-            stored = self._store(stored, format_stored_config(config, None))
-        self._distribute(stored)
+            keys = self._store(keys, (), format_stored_config(config, None))
+        # Fail at once if the API is down, because the operator then has to apply the change on the nodes.
+        observe_distribution(self.api, self.cluster, keys)
+        self._distribute(keys)
 
-    def _prepare(
-        self, step: Step, stored: StoredConfig, rotation: Rotation, distribution: Distribution
-    ) -> EncryptionConfig:
-        """Do what must precede a step, and return the configuration after the step."""
-        config = stored.config
-        match step:
-            case Step.ADD:
-                self.report(f"Adding key {rotation.new}, which only decrypts for now")
-                return config.add_key(rotation.new, lambda: base64.b64encode(secrets.token_bytes(_KEY_BYTES)).decode())
-            case Step.PROMOTE:
-                self.report(f"Making key {rotation.new} encrypt")
-                return config.promote_keys(rotation.keeps)
-            case Step.RETIRE:
-                remaining = config.keep_keys(rotation.keeps)
-                self._rewrite_and_verify(config, remaining, distribution)
-                # An API server that appeared meanwhile may have written with another key.
-                self._require_applied(observe_distribution(self.api, self.cluster, stored))
-                name = self.cluster.open_state().save_retired_config(stored.content)
-                retiring = ", ".join(map(str, list_retiring_keys(config, rotation)))
-                self.report(f"Retiring {retiring}; the kops secret {name} keeps a copy for old backups")
-                return remaining
-            case _:
-                assert_never(step)
-
-    def _rewrite_and_verify(self, config: EncryptionConfig, remaining: EncryptionConfig, found: Distribution) -> None:
-        self.report("Rewriting the encrypted objects")
-        progress = StepReporter()
-        result = rewrite_objects(self.api, config.resources, lambda count: progress.show(f"rewrote {count} objects"))
-        progress.show("")
-        self.report(
-            f"Rewrote {result.rewritten} objects; checking a new backup of etcd {', '.join(found.etcd_clusters)}"
+    def get_clients(self, keys: StoredKeys, changes: Sequence[KeysetChange], *, is_abort: bool = False) -> Clients:
+        """Return the cluster's clients before these changes."""
+        return Clients(
+            api=self.api,
+            clock=self.clock,
+            cluster=self.cluster,
+            options=self.client_options,
+            keys=keys,
+            changes=changes,
+            is_abort=is_abort,
         )
-        used = read_used_keys(found.etcd_clusters, cluster=self.cluster.name, state=self.cluster.state_store)
-        for failure in (*result.failures[:_LOGGED_FAILURES], *result.unavailable_apis[:_LOGGED_FAILURES]):
-            log.warning("cannot rewrite: %s", failure)
-        if needed := find_keys_still_needed(used, remaining):
-            causes = (
-                f"; {len(result.failures)} requests failed, such as: {result.failures[0]}" if result.failures else ""
-            )
-            raise RefusedError(
-                f"etcd still has values that are encrypted with {', '.join(needed)}, so no key was retired{causes}",
-                code="encryption-key-in-use",
-                hint="fix or delete the objects that cannot be rewritten, and run this command again; etcd-manager "
-                "browse lists the stored keys",
-            )
-        if result.failures:
-            log.warning("no value needs an old key, but objects that were not rewritten may be stored unencrypted")
 
-    def _store(self, previous: StoredConfig, content: Secret) -> StoredConfig:
-        """Replace the secret, and let kops publish it."""
-        self._require_unchanged(previous.content)
-        self.kops.store_encryption_config(content)
-        stored = self._require_unchanged(content)
+    def _take_step(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> StoredKeys:
+        changes, is_abort = plan.list_changes(step), plan.action is Action.ABORT
+        # Every node still trusts the previous keys, so an abort does not wait for a step that may be stuck.
+        if not is_abort or (step is Step.RETIRE and not self._observe(keys).has_signers):
+            self._distribute(keys)
+        self.report(f"\n== {' '.join(describe_step(plan, step))}")
+        if not is_abort:
+            _require_no_other_changes(self._observe(keys))
+        if changes and step is not Step.ADD:
+            clients = self.get_clients(keys, changes, is_abort=is_abort)
+            clients.restart_pods(self.report)
+            _require_no_obstacles(clients.find_obstacles())
+        secret = self._prepare_secret(plan, step, keys)
+        if keys.keysets and not is_abort:
+            self._prove(keys)
+        return self._store(keys, changes, secret)
+
+    def _prepare_secret(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> Secret | None:
+        """Do what must precede a step of the encryption key, and return the secret after it, or None for no change."""
+        if step not in plan.encryption_steps or not (plan.encryption and (stored := keys.encryption)):
+            return None
+        changed = change_config(stored.config, plan.encryption, step)
+        if step is Step.RETIRE:
+            etcd_clusters = self._observe(keys).etcd_clusters
+            rewrite_and_verify(self.api, self.cluster, (stored.config, changed), etcd_clusters, self.report)
+            # An API server that appeared meanwhile may have written with another key.
+            if not (distribution := self._observe(keys)).has_signers:
+                _require_applied(distribution)
+            name = self.cluster.open_state().save_retired_config(stored.content)
+            self.report(f"the kops secret {name} keeps the retired keys for old backups")
+        return format_stored_config(changed, plan.encryption)
+
+    def _store(self, keys: StoredKeys, changes: Sequence[KeysetChange], secret: Secret | None) -> StoredKeys:
+        """Change the keys, and let kops publish them."""
+        self._require_no_pending_update()
+        self._require_unchanged(keys)
+        for change in changes:
+            self.kops.change_keyset(change)
+        if secret is not None:
+            self.kops.store_encryption_config(secret)
+        stored = self.cluster.read_again(keys)
+        has_secret = secret is None or (stored.encryption and stored.encryption.content.reveal() == secret.reveal())
+        if not has_secret or not all(change.is_done(stored.keysets[change.keyset]) for change in changes):
+            raise _build_conflict()
         if not self.is_update_manual:
+            self.report("running kops update cluster")
             self.kops.update_cluster()
         return stored
 
-    def _distribute(self, stored: StoredConfig) -> Distribution:
-        """Return once every API server has the secret."""
-        distribution = observe_distribution(self.api, self.cluster, stored)
+    def _distribute(self, keys: StoredKeys) -> None:
+        """Return once every node reports the keys, and new machines get them too."""
+        self.rollouts.wait()
+        distribution = self._publish(keys)
+        for _ in range(_ROLLOUTS_PER_STEP):
+            if distribution.lagging:
+                self.rollouts.run(distribution.groups, is_urgent=distribution.refuses_new_workers)
+                distribution = self._observe(keys)
+        _require_applied(distribution)
+        self.rollouts.require_not_stopped()
+
+    def _publish(self, keys: StoredKeys) -> Distribution:
+        distribution = self._observe(keys)
+        if not distribution.is_published and distribution.skipped_step:
+            raise distribution.skipped_step
+        if not distribution.is_published and self.accepts_kops_changes and not self.is_update_manual:
+            self.kops.update_cluster()
+            distribution = self._observe(keys)
         if not distribution.is_published:
-            # kops' dry run now shows the secret's hash, so other pending changes can no longer be ruled out.
+            # kops' dry run now shows the keys, so other pending changes can no longer be ruled out.
             raise UpdateNeededError(
-                "the secret encryptionconfig is stored, but kops has not published it yet",
+                "the keys are stored, but kops has not published them yet",
                 hint=f"run {self.kops.update_command} (with Terraform, add --target=terraform and apply the result), "
                 "then run this command again",
             )
-        if distribution.lagging:
-            self.roll_out(distribution.groups)
-            distribution = observe_distribution(self.api, self.cluster, stored)
-            self._require_applied(distribution)
         return distribution
 
-    def _require_no_other_changes(self, distribution: Distribution) -> None:
-        if distribution.outdated:
-            raise RefusedError(
-                f"a rollout would also apply other changes to {format_names(distribution.outdated)}",
-                code="kops-changes-pending",
-                hint="review and apply them with nodeup rollout, and run this command again",
-            )
+    def _finish_interrupted_update(self) -> None:
+        """Cover an update that wrote the nodes' configuration, but not the user data of new machines."""
+        if self.accepts_kops_changes and not self.is_update_manual:
+            self.kops.update_cluster()
         self._require_no_pending_update()
+
+    def _prove(self, keys: StoredKeys) -> None:
+        self.report("checking what every node trusts and presents")
+
+        def observe() -> Survey:
+            return _require_applied(self._observe(keys)).survey
+
+        names = tuple(keys.keysets)
+        retry_transient(
+            self.clock, lambda: prove_keysets(self.api, self.clock, observe, cluster=self.cluster.name, names=names)
+        )
+
+    def _observe(self, keys: StoredKeys) -> Distribution:
+        return retry_transient(self.clock, lambda: observe_distribution(self.api, self.cluster, keys))
 
     def _require_no_pending_update(self) -> None:
         if not (self.is_update_manual or self.accepts_kops_changes):
             self.kops.require_no_pending_changes()
 
-    def _require_unchanged(self, content: Secret) -> StoredConfig:
-        stored = self.cluster.read_stored_config()
-        if stored.content.reveal() != content.reveal():
-            raise ConflictError(
-                "another command has changed the secret encryptionconfig",
-                code="encryption-config-changed",
-                hint="let that command finish, then check nodeup rotate",
-            )
-        return stored
+    def _require_unchanged(self, keys: StoredKeys) -> StoredKeys:
+        if self.cluster.read_again(keys) != keys:
+            raise _build_conflict()
+        return keys
 
-    @staticmethod
-    def _require_applied(distribution: Distribution) -> None:
-        if not distribution.is_applied:
-            raise RefusedError(
-                f"the keys of the API server on {format_names(distribution.lagging) or 'new machines'} differ from the "
-                "secret encryptionconfig",
-                code="api-server-unknown",
-                hint="check nodeup rollout --plan, and run this command again",
-            )
+
+def _require_no_other_changes(distribution: Distribution) -> None:
+    if distribution.outdated:
+        raise RefusedError(
+            f"a rollout would also apply other changes to {format_names(distribution.outdated)}",
+            code="kops-changes-pending",
+            hint="review and apply them with nodeup rollout, and run this command again",
+        )
+
+
+def _require_no_obstacles(obstacles: Sequence[Obstacle]) -> None:
+    if obstacles:
+        raise RefusedError(
+            f"this step was not started, because {'; '.join(map(str, obstacles))}",
+            code="rotation-clients",
+            hint=f"{'; '.join(item.fix for item in obstacles)}; then run this command again (--plan lists all names)",
+        )
+
+
+def _require_applied(distribution: Distribution) -> Distribution:
+    if not distribution.is_applied:
+        raise RefusedError(
+            f"the keys of {format_names(distribution.lagging) or 'new machines'} differ from the state store",
+            code="rotation-unproven",
+            hint="nodeup rollout --plan shows the cause; fix it, and run this command again",
+        )
+    return distribution
+
+
+def _build_conflict() -> ConflictError:
+    return ConflictError(
+        "another command has changed the keys in the state store",
+        code="keys-changed",
+        hint="let that command finish, then check nodeup rotate",
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime
@@ -33,15 +33,23 @@ class KeyInfo:
     expires: datetime | None = None
 
 
-def list_keyset_keys(cluster: ClusterLocation) -> list[KeyInfo]:
-    """Return the trusted keys of all keysets. Raise NotFoundError if there are none."""
+def read_all_keysets(cluster: ClusterLocation) -> dict[str, Keyset]:
+    """Return all keysets by name. Raise NotFoundError if there are none."""
     store = open_store(f"{cluster.open_state().key_store_url}/private", environment=cluster.environment)
     paths = sorted(entry.key for entry in store.list() if entry.key.endswith("/keyset.yaml"))
     if not paths:
         raise NotFoundError(f"found no keysets in {store.url}", hint="check --state and --name")
     with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="keysets") as pool:
         keysets = pool.map(lambda path: Keyset.parse(store.read(path), where=f"{store.url}/{path}"), paths)
-        return [key for path, keyset in zip(paths, keysets, strict=True) for key in _describe(path, keyset)]
+        found = {path.partition("/")[0]: keyset for path, keyset in zip(paths, keysets, strict=True)}
+    # When kops changes a keyset that has a legacy name, it stores a copy under the current name.
+    superseded = {old for name, old in LEGACY_KEYSETS.items() if name in found}
+    return {name: keyset for name, keyset in found.items() if name not in superseded}
+
+
+def list_keyset_keys(keysets: Mapping[str, Keyset]) -> list[KeyInfo]:
+    """Return the trusted keys of the keysets."""
+    return [key for name, keyset in keysets.items() for key in _describe(name, keyset)]
 
 
 def list_encryption_keys(cluster: ClusterLocation, stored: StoredConfig) -> list[KeyInfo]:
@@ -66,8 +74,7 @@ def read_retired_configs(cluster: ClusterLocation) -> list[EncryptionConfig]:
     return [EncryptionConfig.parse(content, where=f"the secret {name}") for name, content in retired.items()]
 
 
-def _describe(path: str, keyset: Keyset) -> Iterator[KeyInfo]:
-    name = path.partition("/")[0]
+def _describe(name: str, keyset: Keyset) -> Iterator[KeyInfo]:
     # Tokens are verified with the bare public key, so the expiry of its certificate has no effect.
     can_expire = name not in {SERVICE_ACCOUNT, LEGACY_KEYSETS[SERVICE_ACCOUNT]}
     for item in keyset.items:
@@ -77,6 +84,6 @@ def _describe(path: str, keyset: Keyset) -> Iterator[KeyInfo]:
                 purpose=name,
                 id=item.id,
                 state="primary" if item.id == keyset.primary.id else "trusted",
-                created=facts.not_before if facts else None,
+                created=item.created_at or (facts.not_before if facts else None),
                 expires=facts.not_after if facts and can_expire else None,
             )

@@ -1,4 +1,4 @@
-"""Run kops, which owns the secret `encryptionconfig` and the configuration that refers to it."""
+"""Run kops, which owns the keysets, the secret `encryptionconfig` and the configuration that refers to them."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ from dataclasses import dataclass
 from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.secret import Secret
 from agents.values.names import format_names
+from nodeup.cluster.rotation.keysets import KeysetChange
+from nodeup.cluster.rotation.steps import Step
 
 #: The output of a dry run if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
 _NO_CHANGES = "No changes need to be applied"
 _QUOTED_LINES = 5
+_VERBS = {Step.ADD: "create", Step.PROMOTE: "promote", Step.RETIRE: "distrust"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,8 +36,12 @@ class Kops:
         """Replace the secret. The keys go through a pipe, and never into a file."""
         self._run("create", "secret", "encryptionconfig", "--force", "--filename=-", stdin=content.reveal())
 
+    def change_keyset(self, change: KeysetChange) -> None:
+        """Create, promote or distrust keys. With explicit IDs, kops cannot choose others than the plan did."""
+        self._run(_VERBS[change.step], "keypair", change.keyset, *(item.id for item in change.items))
+
     def update_cluster(self) -> None:
-        """Write the secret's hash into the nodes' configuration and launch templates."""
+        """Write the keys into the nodes' configuration and launch templates."""
         self._run("update", "cluster", "--yes", "--create-kube-config=false")
 
     def require_no_pending_changes(self) -> None:
@@ -42,7 +49,7 @@ class Kops:
         if _NO_CHANGES not in (preview := self._run("update", "cluster")):
             tasks = format_names(re.findall(r"(?m)^  (\S+/\S+)", preview)) or "other things"
             raise RefusedError(
-                f"this step was not started, because kops update cluster would also change {tasks}",
+                f"the rotation does not continue, because kops update cluster would also change {tasks}",
                 code="kops-changes-pending",
                 hint="review them with kops update cluster, and check KOPS_BASE_URL and the version of kops; if kops "
                 "lists them after every update, add --accept-kops-changes; with Terraform, add --manual-update",

@@ -1,25 +1,31 @@
-"""Compare the secret `encryptionconfig` with kops' node configurations and with the keys of each API server."""
+"""Read the keys of a cluster from its state store and from its Nodes."""
 
 from __future__ import annotations
 
-import base64
-import hashlib
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 
-from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import NotFoundError, RefusedError
+from agents.errors import NotFoundError, RefusedError, TransientError
 from agents.kube.api import KubeApi
+from agents.pki.keyset import Keyset
 from agents.stores.kops_state import ClusterState
+from agents.stores.url import open_store
 from agents.values.names import format_names
-from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.selection import resolve_cluster_name
-from nodeup.cluster.rollout.client.survey import Survey, survey_cluster
+from nodeup.cluster.rollout.client.survey import survey_cluster
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-from nodeup.cluster.rollout.keys.fingerprints import describe_encryption
+from nodeup.cluster.rollout.keys.fingerprints import (
+    WORKER_KEYSETS,
+)
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.cluster.rotation.distribution import Distribution, compare_keys, get_reported_keys
+from nodeup.cluster.rotation.keysets import ALL, select_keysets
+from nodeup.cluster.rotation.plan import StoredKeys
+from nodeup.cluster.rotation.retry import PATIENCE
 from nodeup.cluster.rotation.steps import StoredConfig, parse_stored_config
-from nodeup.spec.section import Section
+from nodeup.load import read_keysets
+from nodeup.spec.node import build_missing_keyset_error
 
 #: Every running API server keeps its address in this object, whether or not it has a Node.
 _API_SERVER_ENDPOINTS = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes"
@@ -56,72 +62,86 @@ class ClusterLocation:
             )
         return parse_stored_config(content)
 
+    def read_keysets(self, names: Collection[str]) -> dict[str, Keyset]:
+        """Return the named keysets. Raise NotFoundError if one is missing."""
+        keysets = read_keysets(open_store(self.open_state().key_store_url, environment=self.environment), names)
+        if missing := sorted(set(names) - keysets.keys()):
+            raise build_missing_keyset_error(missing[0], "the control plane uses it")
+        return keysets
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Distribution:
-    """The progress of one version of the secret from the state store to the API servers."""
-
-    #: The instance groups that run API servers.
-    groups: tuple[str, ...]
-    etcd_clusters: tuple[str, ...]
-    #: True if `kops update cluster` has written the secret's hash into the configuration of these groups.
-    is_published: bool
-    #: The nodes whose API servers have other keys, or the same keys in another order.
-    lagging: tuple[str, ...]
-    #: The nodes that do not run their group's configuration, for whatever reason.
-    outdated: tuple[str, ...]
-
-    @property
-    def is_applied(self) -> bool:
-        """Whether all API servers have the secret, and new machines get it too."""
-        return self.is_published and not self.lagging
+    def read_again(self, keys: StoredKeys) -> StoredKeys:
+        """Return the same selection of keys as the state store has it now."""
+        return StoredKeys(
+            keysets=self.read_keysets(keys.keysets), encryption=keys.encryption and self.read_stored_config()
+        )
 
 
-def observe_distribution(api: KubeApi, cluster: ClusterLocation, stored: StoredConfig) -> Distribution:
-    """Compare the secret with the configurations and the nodes. Raise RefusedError if an API server is unknown."""
+def read_selected_keys(api: KubeApi, cluster: ClusterLocation, selector: str) -> StoredKeys:
+    """Return the selected keysets among those that the API servers trust. "all" adds a local encryption key.
+
+    Raises:
+        RefusedError: On bare metal, where the control plane cannot read a new private key from the state store.
+    """
+    state = cluster.open_state()
+    if not state.kubernetes_version:
+        raise NotFoundError(state.explain_missing_version(), hint="check --state and --name")
+    if not state.is_on_cloud:
+        raise RefusedError(
+            "cannot rotate keysets on bare metal, because each control-plane machine has its own copy of the keys",
+            code="nothing-to-rotate",
+            hint='see "Rotate CAs and keys" in docs/how-to/rollouts.md',
+        )
+    known = {
+        name for node in _list_servers(api, list_nodes(api), cluster.name) for name in get_reported_keys(node).keysets
+    }
+    stored = cluster.read_stored_config() if selector == ALL and state.is_encrypted else None
+    return StoredKeys(
+        keysets=cluster.read_keysets(select_keysets(selector, known)),
+        encryption=stored if stored and stored.config.writers else None,
+    )
+
+
+def observe_distribution(api: KubeApi, cluster: ClusterLocation, keys: StoredKeys) -> Distribution:
+    """Compare the keys with the configurations and the nodes.
+
+    Raises:
+        RefusedError: If the keys of a node are unknown.
+        TransientError: The same, if that node has only just joined.
+    """
     nodes = list_nodes(api)
-    resolve_cluster_name(cluster.name, nodes)
-    servers = [node for node in nodes if node.is_control_plane or node.is_api_server]
-    _require_known_servers(servers, running=len(api.get(_API_SERVER_ENDPOINTS).get("endpoints") or ()))
-    requested = sorted({node.applied.instance_group for node in servers if node.applied})
+    servers = _list_servers(api, nodes, cluster.name)
+    concerns_workers = not keys.keysets.keys().isdisjoint(WORKER_KEYSETS)
+    requested = () if concerns_workers else {node.applied.instance_group for node in servers if node.applied}
     survey = survey_cluster(
         api, nodes, source=cluster.url, cluster=cluster.name, requested=requested, environment=cluster.environment
     )
-    return _compare(stored, survey, servers, cluster.name)
+    selected = tuple(node for node in survey.nodes if concerns_workers or node.is_control_plane or node.is_api_server)
+    _require_known(
+        [node for node in selected if node.group not in survey.groups or not get_reported_keys(node).keysets]
+    )
+    return compare_keys(keys, replace(survey, selected=selected), cluster.name)
 
 
-def _require_known_servers(servers: list[ClusterNode], *, running: int) -> None:
-    if silent := [node.name for node in servers if node.applied is None or node.applied.keys is None]:
-        raise RefusedError(
-            f"the keys of the API server on {format_names(silent)} are unknown",
-            code="api-server-unknown",
-            hint="check protokube there, or upgrade the agents with nodeup rollout --agents URL",
-        )
+def _list_servers(api: KubeApi, nodes: Sequence[ClusterNode], cluster: str) -> list[ClusterNode]:
+    resolve_cluster_name(cluster, nodes)
+    servers = [node for node in nodes if node.is_control_plane or node.is_api_server]
+    _require_known([node for node in servers if not get_reported_keys(node).keysets])
+    running = len(api.get(_API_SERVER_ENDPOINTS).get("endpoints") or ())
     if running > len(servers) or not servers:
         raise RefusedError(
             f"{running} API servers are running, but only {len(servers)} have a Node, so the keys of one are unknown",
-            code="api-server-unknown",
+            code="rotation-unproven",
             hint="wait until kubectl get nodes lists every control-plane machine, and run this command again",
         )
+    return servers
 
 
-def _compare(stored: StoredConfig, survey: Survey, servers: list[ClusterNode], cluster: str) -> Distribution:
-    content, groups = stored.content.reveal(), survey.groups
-    # Source: kops upup/pkg/fi/cloudup/apply_cluster.go.
-    digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).decode()
-    expected = describe_encryption(content, cluster)
-    revisions = {name: group.target.revision for name, group in groups.items()}
-    reports = {node.name: node.applied for node in servers if node.applied}
-    etcds = (etcd for group in groups.values() for etcd in group.cluster_spec.sections("etcdClusters"))
-    return Distribution(
-        groups=tuple(groups),
-        etcd_clusters=tuple(dict.fromkeys(("main", *(etcd.text("name") for etcd in etcds)))),
-        is_published=all(_get_secret_hash(group) == digest for group in groups.values()),
-        lagging=tuple(name for name, one in reports.items() if not one.keys or one.keys.encryption != expected),
-        outdated=tuple(name for name, one in reports.items() if one.revision != revisions.get(one.instance_group)),
-    )
-
-
-def _get_secret_hash(group: StoredGroup) -> str:
-    document = as_mapping(load_yaml(group.config.content, where="nodeup config"), where="nodeup config")
-    return Section("", document).section("APIServerConfig").text("EncryptionConfigSecretHash")
+def _require_known(unknown: Sequence[ClusterNode]) -> None:
+    if unknown:
+        is_joining = all(node.was_created_after(datetime.now(UTC) - PATIENCE) for node in unknown)
+        raise (TransientError if is_joining else RefusedError)(
+            f"the keys or the instance group of {format_names([node.name for node in unknown])} are unknown",
+            code="rotation-unproven",
+            hint="see nodeup rollout --plan; check protokube there, upgrade the agents with nodeup rollout --agents "
+            "URL, or delete the Node if its machine is gone",
+        )

@@ -27,7 +27,7 @@ _KEY_NAME = "key-%Y%m%dT%H%M%SZ"
 
 
 class Step(Enum):
-    """A change of the secret."""
+    """A change of the secret, or of a keyset."""
 
     ADD = "add"
     PROMOTE = "promote"

@@ -45,12 +45,17 @@ class Balancers:
     def addresses(self, dns_name: str) -> list[str]:
         return self._addresses.get(dns_name, [])
 
+    def provision(self) -> None:
+        """Create the interfaces of new load balancers, before moto reports them as active. The account is locked."""
+        self._release_interfaces()
+        for balancer in self._account.elb.load_balancers.values():
+            if balancer.dns_name.lower() not in self._addresses:
+                self._provision(balancer)
+
     def reconcile(self) -> None:
         with self._account.lock:
-            self._release_interfaces()
+            self.provision()
             for balancer in self._account.elb.load_balancers.values():
-                if balancer.dns_name.lower() not in self._addresses:
-                    self._provision(balancer)
                 for listener in balancer.listeners.values():
                     group = listener.default_actions[0].data["TargetGroupArn"]
                     for address in self._addresses[balancer.dns_name.lower()]:

@@ -9,6 +9,7 @@ import json
 import re
 import ssl
 import tempfile
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from pathlib import Path
@@ -39,6 +40,8 @@ class Endpoint:
         #: Public files that are served without a signature, by "HOST/PATH".
         self.files: dict[str, bytes] = {}
         self.public_access = PublicAccess()
+        #: The function to call after each request to a service, while the account is still locked.
+        self.after_request: dict[str, Callable[[], None]] = {}
 
     def respond(self, call: Call, client: str) -> Response:
         if (content := self.files.get(f"{call.host}{call.path}")) is not None:
@@ -51,6 +54,8 @@ class Endpoint:
             except AwsError as error:
                 return _error_response(call, service, error, bucket_headers)
             response = self._call_moto(call, signer)
+            if signer.service in self.after_request:
+                self.after_request[signer.service]()
         return Response(response.status, response.body, {**response.headers, **bucket_headers})
 
     def _authorize(self, call: Call, *, is_bucket: bool) -> Signer:

@@ -81,6 +81,11 @@ class Hypervisor:
         self._powerless.add(instance_id)
         self.machines[instance_id].power_cut()
 
+    def restore_power(self, instance_id: str) -> None:
+        """Boot a machine again after `cut_power`."""
+        self.machines[instance_id].start()
+        self._powerless.discard(instance_id)
+
     def close(self) -> None:
         self._closing.set()
         for thread in self._threads.values():

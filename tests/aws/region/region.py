@@ -47,6 +47,7 @@ class Region:
         self.account = Account()
         self.endpoint = Endpoint(self.account)
         self.balancers = Balancers(self.account, bed.network)
+        self.endpoint.after_request["elasticloadbalancing"] = self.balancers.provision
         self.hypervisor = Hypervisor(self.account, bed, self._authority.certificate_pem)
         #: The CA that signs the certificates of the mock's endpoints.
         self.ca_file = bed.directory / "aws-ca.crt"

@@ -5,31 +5,31 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
-from agents.kube.node_annotations import NodeKeys
+from agents.kube.api import Document
+from agents.kube.node_annotations import KeyUse, NodeKeys
 from agents.pki.keyset import Keyset
 from agents.values.timestamps import format_second
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.selection import SkippedNodes
 from nodeup.cluster.rollout.keys.conflicts import KeyChange, KeyStep, find_key_changes
-from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT, describe_keys, fingerprint_certificate
+from nodeup.cluster.rollout.keys.fingerprints import (
+    SERVICE_ACCOUNT,
+    WORKER_KEYSETS,
+    describe_keys,
+    describe_keyset,
+)
+from nodeup.cluster.rollout.keys.tokens import compute_token_deadline
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.cluster.rollout.objects.record import GroupTarget
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.boot import Role
 from nodeup.spec.node import CLUSTER_CA
 
-_WORKER_KEYSETS = (CLUSTER_CA, "etcd-clients-ca-cilium")
 _MAX_LISTED_NODES = 3
-#: A pod's default token lasts an hour, and the kubelet replaces it at 80% of that. The rest is for the pod to read it.
-#: Source: kubernetes pkg/kubelet/token/token_manager.go, requiresRefresh.
-_TOKEN_REFRESH_TIME = timedelta(hours=1)
 #: The settings in a preview that select a signer or encryption keys.
 _KEY_SETTINGS = re.compile(r"KeypairIDs\..+|secrets\[encryptionconfig\]|.*\.encryptionProviderConfig", re.IGNORECASE)
-_REPLACE_WORKERS = (
-    "replace these workers with kops rolling-update cluster --instance-group-roles=node --yes "
-    "(on bare metal, drain them, run nodeup reset and enroll them again)"
-)
 _UPGRADE_AGENTS = "upgrade their agents first (nodeup rollout --agents URL), or use kops rolling-update"
 
 
@@ -50,14 +50,14 @@ def find_key_violations(
     violations = []
     for change in _find_changes(stored, nodes, updated):
         if change.blockers:
-            violations.append(f"{change.describe(_list_nodes(change.blockers))}: {_explain_fix(change, workers)}")
-        concerns_workers = not change.purpose.is_encryption and change.purpose.name in _WORKER_KEYSETS
+            violations.append(f"{change.describe(_list_nodes(change.blockers))}: {_explain_fix(change)}")
+        concerns_workers = not change.purpose.is_encryption and change.purpose.name in WORKER_KEYSETS
         if silent := [node.name for node in unknown if concerns_workers or node.name not in workers]:
             violations.append(_describe_unknown(silent))
     previews = previews or {}
     if silent := [n.name for n in unknown if n.name in previews and _changes_keys(previews[n.name], stored[n.group])]:
         violations.append(_describe_unknown(silent))
-    return tuple(dict.fromkeys(violations))
+    return tuple(dict.fromkeys((*violations, *_find_unready_signers(stored, nodes, updated))))
 
 
 def drops_token_key(stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], updated: Collection[str]) -> bool:
@@ -66,14 +66,15 @@ def drops_token_key(stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNo
     return any(change.step is KeyStep.DROP and change.purpose.name == SERVICE_ACCOUNT for change in changes)
 
 
-def find_token_violations(nodes: Sequence[ClusterNode], now: datetime) -> tuple[str, ...]:
+def find_token_violations(nodes: Sequence[ClusterNode], pods: Iterable[Document], now: datetime) -> tuple[str, ...]:
     """Return why it is too early to distrust a service account key. `nodes` has all Nodes of the cluster."""
     reports = (_get_keys(node) for node in nodes if not _is_worker(node))
     since = max((keys.token_signer_since for keys in reports if keys and keys.token_signer_since), default=None)
-    if since is None or now >= since + _TOKEN_REFRESH_TIME:
+    deadlines = (compute_token_deadline(pod, since) for pod in pods) if since else ()
+    if (deadline := max(filter(None, deadlines), default=now)) <= now:
         return ()
     reason = f"a key of {SERVICE_ACCOUNT} would be distrusted, but pods may still hold tokens that it has signed"
-    return (f"{reason}: wait until {format_second(since + _TOKEN_REFRESH_TIME)}, when the kubelets have replaced them",)
+    return (f"{reason}: wait until {format_second(deadline)}, when the kubelets have replaced them",)
 
 
 def find_unfinished_key_changes(
@@ -94,12 +95,13 @@ def find_unfinished_key_changes(
         )
     # If no group with an API server is selected, the control plane's present CA is the one that workers need.
     references = targets.values() or [keys for node in nodes if not _is_worker(node) and (keys := _get_keys(node))]
-    if stale := tuple(node.name for node in nodes if node.group in stored and _lacks_cluster_ca(node, references)):
+    without_ca = {name for name, group in stored.items() if CLUSTER_CA not in group.target.keysets}
+    if stale := tuple(node.name for node in nodes if node.group in without_ca and _lacks_cluster_ca(node, references)):
         unfinished.append(
             SkippedNodes(
                 nodes=stale,
-                reason=f"{CLUSTER_CA} has changed, but a worker keeps the CAs and certificates that it joined with",
-                fix=_REPLACE_WORKERS,
+                reason=f"{CLUSTER_CA} has changed, but its keyset is unreadable or does not match the configuration",
+                fix="run kops update cluster --yes, and nodeup rollout with credentials that may read the key store",
             )
         )
     return tuple(unfinished)
@@ -112,8 +114,7 @@ def _find_changes(
     changing = [node for node in nodes if node.name in updated and node.name in before]
     targets = {name: describe_keys(stored[name].config) for name in {node.group for node in changing}}
     after = {
-        node.name: _predict_keys(before[node.name], targets[node.group], stored[node.group].target.role)
-        for node in changing
+        node.name: _predict_keys(before[node.name], targets[node.group], stored[node.group].target) for node in changing
     }
     return find_key_changes(before, after)
 
@@ -126,26 +127,39 @@ def _is_worker(node: ClusterNode) -> bool:
     return not (node.is_control_plane or node.is_api_server)
 
 
-def _predict_keys(present: NodeKeys, target: NodeKeys, role: Role) -> NodeKeys:
-    """Return a node's keys after its update. A worker keeps its certificates, and the cluster CA in its user data."""
-    if role is not Role.NODE:
-        return target
-    keysets = {
-        name: use if name == CLUSTER_CA else replace(use, accepts=target.keysets.get(name, use).accepts)
+def _predict_keys(present: NodeKeys, configured: NodeKeys, group: GroupTarget) -> NodeKeys:
+    """Return a node's keys after its update. A worker that gets no CAs keeps its cluster CA and its certificates."""
+    if group.role is not Role.NODE:
+        return configured
+    kept = {
+        name: use if name == CLUSTER_CA else replace(use, accepts=configured.keysets.get(name, use).accepts)
         for name, use in present.keysets.items()
     }
-    return NodeKeys(keysets=keysets)
+    return NodeKeys(keysets={**kept, **group.keysets})
 
 
-def _explain_fix(change: KeyChange, workers: Collection[str]) -> str:
+def _find_unready_signers(
+    stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], updated: Collection[str]
+) -> Iterator[str]:
+    """Yield the keysets in which workers need a new signer that some control-plane node would not have."""
+    needed = {
+        (name, target.uses)
+        for node in nodes
+        if node.name in updated and (keys := _get_keys(node))
+        for name, target in stored[node.group].target.keysets.items()
+        if not set(keys.keysets.get(name, target).uses) <= set(target.uses)
+    }
+    others = {n.name: keys for n in nodes if n.is_control_plane and n.name not in updated and (keys := _get_keys(n))}
+    for name, signer in sorted(needed):
+        if unready := [node for node, keys in others.items() if keys.keysets.get(name, KeyUse()).uses != signer]:
+            yield f"workers need certificates from the promoted key of {name}: first update {_list_nodes(unready)}"
+
+
+def _explain_fix(change: KeyChange) -> str:
     is_promotion = change.step is KeyStep.PROMOTE
     if change.purpose.is_encryption:
         position = "lists the new key last" if is_promotion else "lists the new key first and keeps the old one"
         return f"first roll out an encryptionconfig that {position}, on all API servers"
-    if all(name in workers for name in change.blockers) and (change.purpose.name == CLUSTER_CA or not is_promotion):
-        # After `kops update cluster`, a new worker asks for the promoted key, which kops-controller does not have yet.
-        undo = "promote the previous key again" if is_promotion else "trust the key again"
-        return f"{undo}, run kops update cluster --yes, and {_REPLACE_WORKERS}"
     if is_promotion:
         return "promote the previous key again, run kops update cluster --yes, and update all nodes first"
     return "trust the key again, run kops update cluster --yes, and finish the promotion on all nodes first"
@@ -168,10 +182,7 @@ def _describe_unknown(names: Sequence[str]) -> str:
 def _find_pending_keysets(group: StoredGroup, target: NodeKeys) -> Iterator[str]:
     """Yield the keysets that were changed after the last `kops update cluster`."""
     for name, keyset in _parse_keysets(group).items():
-        items = [item for item in keyset.items if item.certificate_pem and item.distrusted_at is None]
-        trusted = {item.id: fingerprint_certificate(item.certificate_pem) for item in items}
-        use = target.keysets.get(name)
-        if use and (set(use.accepts) != set(trusted.values()) or trusted.get(keyset.primary.id) not in use.uses):
+        if (use := target.keysets.get(name)) and not use.matches(describe_keyset(keyset)):
             yield name
 
 
@@ -184,7 +195,7 @@ def _lacks_cluster_ca(node: ClusterNode, references: Iterable[NodeKeys]) -> bool
     wanted = [keys.keysets[CLUSTER_CA] for keys in references if CLUSTER_CA in keys.keysets]
     if not _is_worker(node) or (keys := _get_keys(node)) is None or (own := keys.keysets.get(CLUSTER_CA)) is None:
         return False
-    return any(set(own.accepts) != set(use.accepts) or not set(own.uses) <= set(use.uses) for use in wanted)
+    return not all(map(own.matches, wanted))
 
 
 def _list_nodes(names: Sequence[str]) -> str:

@@ -29,7 +29,7 @@ _MAX_NODES_ASKED = 2
 _RETRY_DELAY = timedelta(seconds=1)
 
 
-def collect_previews(
+def collect_previews(  # noqa: PLR0913
     api: KubeApi,
     clock: Clock,
     draft: Rollout,
@@ -37,6 +37,7 @@ def collect_previews(
     cohorts: Sequence[Cohort],
     *,
     timeout: timedelta,
+    checked_keysets: tuple[str, ...] = (),
 ) -> tuple[CohortPreview, ...]:
     """Return one preview for each cohort. The nodes work in parallel, and each has `timeout` to respond.
 
@@ -49,7 +50,7 @@ def collect_previews(
             for index, cohort in enumerate(cohorts)
             if attempt < len(cohort.nodes) and (index not in previews or previews[index].preview is None)
         }
-        tasks = {index: _build_task(draft, groups[node.group], node) for index, node in asked.items()}
+        tasks = {index: _build_task(draft, groups[node.group], node, checked_keysets) for index, node in asked.items()}
         with ExitStack() as cleanup:
             for index, node in asked.items():
                 cleanup.callback(_withdraw_preview, api, node, tasks[index])
@@ -61,7 +62,7 @@ def collect_previews(
     return tuple(previews[index] for index in range(len(cohorts)))
 
 
-def _build_task(draft: Rollout, group: StoredGroup, node: ClusterNode) -> Task:
+def _build_task(draft: Rollout, group: StoredGroup, node: ClusterNode, checked_keysets: tuple[str, ...]) -> Task:
     return Task(
         id=f"preview-{secrets.token_hex(8)}",
         kind=TaskKind.PREVIEW,
@@ -71,6 +72,7 @@ def _build_task(draft: Rollout, group: StoredGroup, node: ClusterNode) -> Task:
         revision=group.target.revision,
         agents=draft.agents,
         reboot=draft.reboot,
+        checked_keysets=checked_keysets,
     )
 
 

@@ -8,19 +8,23 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from agents.clock import SystemClock
-from agents.errors import AgentError, NotFoundError, SpecError
+from agents.errors import AccessError, AgentError, NotFoundError, SpecError
 from agents.kube.api import KubeApi
+from agents.kube.node_annotations import KeyUse
+from agents.stores.kops_state import ClusterState
 from agents.stores.url import open_blob, open_store
 from agents.values.versions import Version
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.client._documents import read_object
 from nodeup.cluster.rollout.client._metal import MetalCluster, generate_configs
 from nodeup.cluster.rollout.client.groups import StoredGroup, resolve_max_unavailable
+from nodeup.cluster.rollout.keys.fingerprints import WORKER_KEYSETS, describe_keys, describe_keyset, parse_keysets
 from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.cluster.rollout.objects.record import GroupTarget
-from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config
+from nodeup.load import PARALLEL_READS, decode_node_config, load_group_config, read_keysets
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
 from nodeup.spec.etcd_manifest import EtcdManifest, read_etcd_manifest
+from nodeup.spec.node import CLUSTER_CA, NodeSpec
 from nodeup.spec.section import Section
 
 log = logging.getLogger(__name__)
@@ -158,9 +162,15 @@ def _describe_group(
         )
     manifests = [read_etcd_manifest(node.manifest(url), where=url) for url in node.config.texts("etcdManifests")]
     max_unavailable = resolve_max_unavailable(cluster.spec, spec)
+    if boot.role is Role.NODE:
+        config = replace(config, authorities=_read_authorities(cluster, node, environment))
     return StoredGroup(
         target=GroupTarget(
-            name=boot.instance_group, role=boot.role, revision=compute_revision(config), max_unavailable=max_unavailable
+            name=boot.instance_group,
+            role=boot.role,
+            revision=compute_revision(config),
+            max_unavailable=max_unavailable,
+            keysets=_describe_worker_keysets(config),
         ),
         config=config,
         kubernetes_version=node.kubernetes_version,
@@ -172,6 +182,31 @@ def _describe_group(
             Version.parse(image.versions[-1]) for item in manifests if item.static is None for image in item.images
         ),
     )
+
+
+def _read_authorities(cluster: _Cluster, node: NodeSpec, environment: Mapping[str, str]) -> dict[str, bytes]:
+    """Return a worker's keysets without private keys. kops puts the cluster CA only into a worker's user data."""
+    store = open_store(ClusterState(cluster.url, environment).key_store_url, environment=environment)
+    try:
+        keysets = read_keysets(store, [name for name in WORKER_KEYSETS if name in node.keypair_ids])
+    except AccessError as error:
+        log.warning("instance group %s keeps its CAs: %s", node.boot.instance_group, error)
+        return {}
+    # If the signer is distrusted already, `kops update cluster` has not run, and the worker still needs that CA.
+    is_usable = all(keyset.is_trusted(node.keypair_id(name)) for name, keyset in keysets.items())
+    return {name: keyset.dump_public() for name, keyset in keysets.items() if is_usable}
+
+
+def _describe_worker_keysets(config: NodeConfig) -> dict[str, KeyUse]:
+    if not config.authorities:
+        return {}
+    stored = {name: describe_keyset(keyset) for name, keyset in parse_keysets(config).items()}
+    # The bundle of any other CA is part of the configuration.
+    configured = describe_keys(config).keysets
+    return {
+        name: use if name == CLUSTER_CA else replace(use, accepts=configured.get(name, use).accepts)
+        for name, use in stored.items()
+    }
 
 
 def _read_etcd_version(manifest: EtcdManifest, environment: Mapping[str, str]) -> Version | None:

@@ -75,6 +75,7 @@ def compute_plan_digest(groups: Iterable[StoredGroup], agents: AgentsRelease | N
             group.target.revision,
             group.target.max_unavailable,
             may_drain(group),
+            *(use.accepts for _, use in sorted(group.target.keysets.items())),
         )
         for group in groups
     )

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from textwrap import shorten
 
 from agents.errors import RefusedError
+from agents.kube.api import Document
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client._budgets import BudgetProblem
 from nodeup.cluster.rollout.client._keys import (
@@ -139,11 +140,12 @@ def build_plan(  # noqa: PLR0913
     *,
     marks: Mapping[str, NodeMarks] | None = None,
     edited: tuple[str, ...] = (),
+    pods: Iterable[Document] = (),
 ) -> RolloutPlan:
     """Return the plan for `draft`, which has all selected groups and the machine settings of the previous rollout.
 
     `draft.needs_rehearsal` is False if the operator skips the rehearsal. `marks` has the Nodes' labels and taints,
-    and `edited` the specs that kops has not processed.
+    and `edited` the specs that kops has not processed. `pods` is read only if a service account key is distrusted.
     """
     previews, unreachable = _split_unreachable(previews, nodes)
     members: dict[str, list[ClusterNode]] = {name: [] for name in stored}
@@ -181,7 +183,7 @@ def build_plan(  # noqa: PLR0913
         held_back=find_held_back_groups(stored),
         key_violations=(
             *find_key_violations(stored, nodes, updated, {name: item for name, item in updated.items() if item}),
-            *(find_token_violations(nodes, draft.started) if invalidates_tokens else ()),
+            *(find_token_violations(nodes, pods, draft.started) if invalidates_tokens else ()),
         ),
         invalidates_tokens=invalidates_tokens,
         edited_specs=edited,

@@ -21,11 +21,20 @@ from nodeup.cluster.rollout.client._spec_edits import find_edited_fields, is_clu
 from nodeup.cluster.rollout.client._state_store import read_groups
 from nodeup.cluster.rollout.client.groups import StoredGroup, has_autoscaler, is_managed_by_karpenter
 from nodeup.cluster.rollout.client.plan import CohortPreview, RolloutPlan, build_plan
-from nodeup.cluster.rollout.client.selection import find_cohorts, find_skipped_nodes, select_group_names, select_nodes
+from nodeup.cluster.rollout.client.selection import (
+    Cohort,
+    find_cohorts,
+    find_skipped_nodes,
+    select_group_names,
+    select_nodes,
+)
+from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES
 from nodeup.cluster.rollout.objects.addons import find_outdated_pods, needs_drain, note_outdated_addons
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.load import PARALLEL_READS
+
+DEFAULT_PREVIEW_TIMEOUT = timedelta(minutes=2)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,8 +95,24 @@ def make_plan(
     skipped += tuple(
         find_leftovers(api, previous, [node for node in survey.selected if node.name not in listed], marks)
     )
-    plan = build_plan(draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs)
+    pods = api.iter_objects("/api/v1/pods")
+    plan = build_plan(
+        draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs, pods=pods
+    )
     return _check_pods(api, plan, survey, marks)
+
+
+def preview_each_node(
+    api: KubeApi, clock: Clock, survey: Survey, *, cluster: str, checked_keysets: tuple[str, ...]
+) -> Iterator[CohortPreview]:
+    """Ask every selected node how it differs from its group's configuration and keysets. No rollout may be running."""
+    draft = Rollout(id="", cluster=cluster, started=clock.now(), groups=())
+    cohorts = [Cohort(group=node.group, revision="", nodes=(node,)) for node in survey.selected]
+    for start in range(0, len(cohorts), MAX_ACTIVE_NODES):
+        batch = cohorts[start : start + MAX_ACTIVE_NODES]
+        yield from collect_previews(
+            api, clock, draft, survey.groups, batch, timeout=DEFAULT_PREVIEW_TIMEOUT, checked_keysets=checked_keysets
+        )
 
 
 def label_nodes(api: KubeApi, survey: Survey, rollout: Rollout) -> None:

@@ -7,6 +7,7 @@ import hashlib
 import json
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError, none_on_error
@@ -21,9 +22,12 @@ from nodeup.cluster.rollout.keys.encryption import (
     find_encryption_file,
     parse_encryption_keys,
 )
+from nodeup.spec.node import CLUSTER_CA
 from nodeup.spec.section import Section
 
 SERVICE_ACCOUNT = "service-account"
+#: The only keysets that concern a worker.
+WORKER_KEYSETS = (CLUSTER_CA, "etcd-clients-ca-cilium")
 #: 48 bits. Fingerprints only tell a cluster's few keys apart, and authenticate nothing.
 _LENGTH = 12
 _PEM_BLOCK = re.compile(rb"-----BEGIN [A-Z ]+-----([A-Za-z0-9+/=\s]+)-----END [A-Z ]+-----")
@@ -40,7 +44,7 @@ def describe_keys(
     Raises:
         VerificationError: If a certificate is corrupt.
     """
-    document = Section("", as_mapping(load_yaml(config.content, where="nodeup config"), where="nodeup config"))
+    document = _parse_document(config)
     if bundles is None:
         bundles = {name: text.encode() for name, text in document.text_map("CAs").items()}
     keysets = {}
@@ -63,9 +67,35 @@ def describe_keys(
     return NodeKeys(keysets=keysets, encryption=describe_encryption(content, document.text("ClusterName")))
 
 
+def parse_keysets(config: NodeConfig) -> dict[str, Keyset]:
+    """Return the keysets of a configuration, each with the key that KeypairIDs selects as its primary.
+
+    A keyset that lacks this key, or distrusts it, is left out.
+    """
+    selected, keysets = _parse_document(config).text_map("KeypairIDs"), {}
+    for name, text in {**config.public_keysets, **config.authorities}.items():
+        keyset = Keyset.parse(text, where=f"keyset {name}")
+        if keyset.is_trusted(selected.get(name, "")):
+            keysets[name] = replace(keyset, primary_id=selected[name])
+    return keysets
+
+
+def describe_keyset(keyset: Keyset) -> KeyUse:
+    """Return the keys of a node that has every change of a keyset."""
+    trusted = (item for item in keyset.items if item.certificate_pem and item.distrusted_at is None)
+    return KeyUse(
+        uses=(fingerprint_certificate(keyset.primary.certificate_pem),),
+        accepts=tuple(fingerprint_certificate(item.certificate_pem) for item in trusted),
+    )
+
+
 def fingerprint_certificate(pem: bytes) -> str:
     """Return the fingerprint of a certificate's public key."""
     return _digest(export_certificate_key_der(pem))
+
+
+def _parse_document(config: NodeConfig) -> Section:
+    return Section("", as_mapping(load_yaml(config.content, where="nodeup config"), where="nodeup config"))
 
 
 def _find_signer(config: NodeConfig, document: Section, name: str) -> tuple[str, ...]:

@@ -18,13 +18,11 @@ from agents.host.protocol import Host
 from nodeup.cluster.rollout.node._health_checks import PodManifest, is_outdated
 from nodeup.cluster.rollout.node._own_node import OwnNode
 from nodeup.cri.container import StaticPod
-from nodeup.resources.container_restart import connect_to_runtime
+from nodeup.resources.container_restart import API_REQUEST_GRACE, connect_to_runtime
 
 log = logging.getLogger(__name__)
 
 API_SERVER = "kube-apiserver"
-#: The time that running requests get after the port was closed. Kubernetes' objective for a write is one second.
-_REQUEST_GRACE = timedelta(seconds=3)
 
 
 class ApiServerShutdown:
@@ -49,7 +47,7 @@ class ApiServerShutdown:
         closed = outdated if outdated and self._is_port_closed() else ()
         self._closed_since = {container: self._closed_since.get(container, now) for container in closed}
         for container, since in self._closed_since.items():
-            if now - since >= _REQUEST_GRACE.total_seconds():
+            if now - since >= API_REQUEST_GRACE.total_seconds():
                 self._kill(container)
 
     def _is_port_closed(self) -> bool:

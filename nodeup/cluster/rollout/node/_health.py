@@ -30,6 +30,7 @@ from nodeup.cluster.rollout.node._messages import append_log_cause
 from nodeup.cluster.rollout.node._own_node import OwnNode
 from nodeup.cluster.rollout.node._static_pods import read_container_log, read_pod_manifests, run_probe
 from nodeup.cluster.rollout.node._trial_steps import Baseline
+from nodeup.cluster.rollout.node._worker_certificates import read_bootstrap_files
 from nodeup.cri.container import StaticPod
 from nodeup.engine.probe import probe_endpoint
 from nodeup.engine.undo_records import read_last_run_id
@@ -80,7 +81,13 @@ def measure_baseline(host: Host, clock: Clock, node: OwnNode) -> Baseline:
     for name, problem in failing.items():
         log.warning("the health gate will ignore a problem that exists before the change: %s %s", name, problem)
     units = tuple(read_started_units(host)[0])
-    return Baseline(last_run=read_last_run_id(host), failing=tuple(failing), units=units, pods=pods)
+    return Baseline(
+        last_run=read_last_run_id(host),
+        failing=tuple(failing),
+        units=units,
+        pods=pods,
+        bootstrap_files=read_bootstrap_files(host),
+    )
 
 
 def await_health(

@@ -13,7 +13,9 @@ from agents.host.protocol import FileKind, Host
 from nodeup.approval import load_running_spec
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY
+from nodeup.cluster.rollout.keys.fingerprints import parse_keysets
 from nodeup.cluster.rollout.node._etcd_gate import read_etcd_sizes, read_etcd_version
+from nodeup.cluster.rollout.node._key_check import check_running_keys
 from nodeup.cluster.rollout.node._preview_downloads import download_assets, download_images
 from nodeup.cluster.rollout.node._preview_rules import (
     NodeChange,
@@ -82,6 +84,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         restarts += _iter_agent_units(session)
     if (omitted := len(resources) - _MAX_RESOURCES) > 0:
         resources[_MAX_RESOURCES:] = [f"{omitted} more"]
+    checked = {name: keyset for name, keyset in parse_keysets(config).items() if name in task.checked_keysets}
     return Preview(
         settings=compare_settings(current, session.spec, architecture=session.facts.architecture),
         resources=tuple(resources),
@@ -100,6 +103,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         etcd_versions=dict(_iter_etcd_versions(session.host, change.current)),
         labels=current.kubelet.text_map("nodeLabels"),
         taints=read_list_items(current.kubelet, "taints"),
+        key_problems=check_running_keys(session.host, current, checked) if checked else None,
     )
 
 
@@ -143,6 +147,7 @@ def _observe_change(session: NodeSession, current: NodeSpec, options: SessionOpt
         saved_certificates=frozenset(
             name.removesuffix(".crt") for name in _list_directory(host, BOOTSTRAP_DIRECTORY) if name.endswith(".crt")
         ),
+        known_signers=frozenset(parse_keysets(session.config)),
         missing_devices=frozenset(volume.device for volume in volumes if host.stat(volume.device) is None),
         occupied_paths=frozenset(volume.path for volume in volumes if _would_hide_files(volume, session)),
         kernel_limits=dict(_iter_kernel_limits(host)),

@@ -47,6 +47,8 @@ class NodeChange:
     pods: int = 0
     #: The names of the certificates that the machine has received from kops-controller.
     saved_certificates: frozenset[str] = frozenset()
+    #: The keysets whose signing certificate comes with the candidate, so that a worker can renew its own with it.
+    known_signers: frozenset[str] = frozenset()
     #: The candidate's volume devices that the machine does not have.
     missing_devices: frozenset[str] = frozenset()
     #: The candidate's volume paths at which mounting the volume would hide files.

@@ -6,7 +6,6 @@ without regard to disruption budgets. Source: github.com/kubernetes/kubernetes/p
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 
@@ -32,7 +31,6 @@ _DEFAULT_THRESHOLDS: Mapping[str, Mapping[str, str]] = {
     "evictionSoft": {},
 }
 _RESERVATIONS = ("kubeReserved", "systemReserved")
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 
 def find_disruptive_values(change: NodeChange) -> Iterator[str]:
@@ -51,9 +49,6 @@ def find_disruptive_values(change: NodeChange) -> Iterator[str]:
     if added := sorted(list_packages(new) - list_packages(old)):
         yield f"new packages may replace drivers or libraries that pods use: {', '.join(added)}"
     yield from find_sysctl_reasons(change)
-    for name, bundle in sorted(old.certificate_authorities.items()):
-        if set(_CERTIFICATE.findall(bundle)) - set(_CERTIFICATE.findall(new.certificate_authorities.get(name, b""))):
-            yield f"a certificate of {name} is no longer trusted, and running pods may depend on it"
 
 
 def _find_admission_reasons(change: NodeChange) -> Iterator[str]:

@@ -52,6 +52,8 @@ _SAFE_SETTINGS = (
     *("manifests", "staticManifests", "etcdManifests", "EtcdClusterNames", "Assets[etcd*]", "secrets", "configStore"),
     *("channels", "channelsManifest", "ApiserverAdditionalIPs", "ServiceNodePortRange", "DNSZone"),
     "discoveryServiceWithUniverse",
+    # Pods get the cluster CA from a ConfigMap, not from their node. See `find_notes` for a change of the signer.
+    "CAs",
     # Settings of the cloud controllers. Source: `nodeup.planners.cloud_config`.
     *("disableSecurityGroupIngress", "elbSecurityGroup", "nlbSecurityGroupMode", "nodeTags", "multizone"),
     # Services of the machine. Source: `nodeup.planners.update_service`, `.ntp` and `.lifecycle`.
@@ -65,7 +67,7 @@ _SAFE_SETTINGS = (
 _CHECKED_SETTINGS = (
     # `_preview_drain`, `_preview_sysctls` and `_preview_cluster`
     *("KubernetesVersion", "Assets[kubelet]", "APIServerConfig", "ControlPlaneConfig", "KubeProxy"),
-    *("CAs", "SysctlParameters", "packages"),
+    *("SysctlParameters", "packages"),
     *_under("KubeletConfig", "kubeReserved systemReserved evictionHard evictionSoft maxPods taints"),
     *_under("KubeletConfig", "topologyManagerPolicy allowedUnsafeSysctls"),
     # `_preview_reboot`

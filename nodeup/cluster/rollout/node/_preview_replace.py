@@ -50,7 +50,7 @@ def _find_certificate_reasons(change: NodeChange) -> Iterator[str]:
         yield f"kops-controller issues certificates only to new nodes, and this node needs {', '.join(missing)}"
     old_ids = dict(old.keypair_ids)
     for signer, keypair_id in new.keypair_ids:
-        if old_ids.get(signer, keypair_id) != keypair_id:
+        if old_ids.get(signer, keypair_id) != keypair_id and signer not in change.known_signers:
             yield f"the signing key of {signer} changes, and kops-controller issues certificates only to new nodes"
 
 

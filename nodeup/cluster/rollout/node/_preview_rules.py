@@ -20,6 +20,7 @@ from nodeup.cluster.rollout.node._preview_drain import find_disruptive_values
 from nodeup.cluster.rollout.node._preview_known_settings import find_unknown_settings
 from nodeup.cluster.rollout.node._preview_reboot import find_reboot_reasons
 from nodeup.cluster.rollout.node._preview_replace import find_replace_reasons
+from nodeup.spec.node import CLUSTER_CA
 
 __all__ = [
     "NodeChange",
@@ -54,6 +55,8 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
         if old.kubelet.text(key, default) != new.kubelet.text(key, default)
     ]
     notes += find_cluster_notes(change)
+    if new.api_server and old.keypair_ids.get(CLUSTER_CA) != new.keypair_ids.get(CLUSTER_CA):
+        notes.append("pods that started before the promoted CA was trusted lose the API: nodeup rotate lists them")
     # See `_preview_drain` for the admission of running pods.
     if lost := sorted(old.kubelet.text_map("nodeLabels").items() - new.kubelet.text_map("nodeLabels").items()):
         labels = ", ".join(map("=".join, lost))
@@ -77,7 +80,8 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
 def _find_unknown_effects(change: NodeChange) -> Iterator[str]:
     old, new = change.current.spec, change.candidate.spec
     # A node without a hash reads the state store's newest configuration, so the two may be the same document.
-    if (change.restarts_kubelet or change.restarts_runtime) and not old.boot.config_hash and old.config == new.config:
+    is_same = (old.config, old.certificate_authorities) == (new.config, new.certificate_authorities)
+    if (change.restarts_kubelet or change.restarts_runtime) and not old.boot.config_hash and is_same:
         unit = "the kubelet" if change.restarts_kubelet else "containerd"
         yield f"{unit} restarts, and its previous settings are unknown without a hash in user data"
     if paths := find_unknown_settings(change):

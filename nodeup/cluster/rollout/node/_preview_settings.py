@@ -11,7 +11,7 @@ from nodeup.assets.catalog import AssetSource, parse_source
 from nodeup.cluster.rollout.objects.task import SettingChange
 from nodeup.explain.leaves import DocumentLeaf, iter_leaves
 from nodeup.resources.asset_url import strip_url_query
-from nodeup.spec.node import NodeSpec
+from nodeup.spec.node import CLUSTER_CA, NodeSpec
 from nodeup.spec.section import Section
 
 #: Limits that keep a preview readable, and far below the size limit of the Secret that holds it.
@@ -76,6 +76,8 @@ def _iter_settings(spec: NodeSpec, architecture: str) -> Iterator[_Setting]:
     config = spec.config
     for leaf in iter_leaves(dict(config.with_fields(dict.fromkeys(_NAMED_LISTS)).fields)):
         yield _describe_leaf(leaf, spec.unknown_fields)
+    if spec.boot.config_server is not None:
+        yield _Setting(f"CAs.{CLUSTER_CA}", spec.boot.config_server.ca_certificates.split())
     for entry in config.section("Assets").texts(architecture):
         yield _describe_download("Assets", parse_source(entry))
     for image in config.section("images").sections(architecture):

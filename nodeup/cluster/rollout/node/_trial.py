@@ -35,6 +35,7 @@ from nodeup.cluster.rollout.node._trial_steps import (
     start_attempt,
     start_rollback,
 )
+from nodeup.cluster.rollout.node._worker_certificates import reissue_certificates, restore_bootstrap_files
 from nodeup.cluster.rollout.node.agents_upgrade import commit_agents, install_agents, restore_agents
 from nodeup.cluster.rollout.node.applied import TRIAL_APPLIED_FILE, publish_trial
 from nodeup.cluster.rollout.objects.configuration import unpack_configuration
@@ -144,6 +145,8 @@ class Trial:
     def _apply(self, journal: Journal) -> Journal:
         self.report("applying the configuration" + (f", attempt {journal.attempts}" if journal.attempts > 1 else ""))
         self.host.remove(TRIAL_APPLIED_FILE)
+        config = unpack_configuration(journal.configuration, revision=journal.task.revision)
+        reissue_certificates(self.host, self.clock, config, task=journal.task.id)
         self._write_approval(TRIAL_FILE, journal, boot_id=journal.boot_id)
         install_agents(self.host, journal.task)
         if (failure := self.machine.apply_trial()) is not None:
@@ -185,6 +188,7 @@ class Trial:
         self._end_trial()
         # The executable comes first, so that the restored units restart with it.
         restore_agents(self.host)
+        restore_bootstrap_files(self.host, journal.baseline.bootstrap_files)
         if not self._has_changed(journal):
             return finish(journal, TaskPhase.FAILED, "no file or unit was changed")
         self.report(f"rolling back: {journal.outcome.message}" if journal.outcome else "rolling back")

@@ -61,6 +61,8 @@ class Baseline:
     units: tuple[str, ...] = ()
     #: The digest of each static pod's manifest and the pod's UID, by the pod's name.
     pods: Mapping[str, str] = field(default_factory=dict)
+    #: A worker's saved certificates and their request, by path. The history of runs does not cover them.
+    bootstrap_files: Mapping[str, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -118,7 +118,7 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
 
 
 def _read_keys(session: NodeSession) -> NodeKeys:
-    """Return the keys in effect. A worker has its CA from user data, and its certificates from when it joined."""
+    """Return the keys in effect. A worker's certificates can have another issuer than its configuration selects."""
     names = (name for step in session.planned if isinstance(step, BootstrapCertificates) for name in step.names)
     return describe_keys(
         session.config,

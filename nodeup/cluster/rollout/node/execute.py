@@ -24,7 +24,7 @@ from agents.kube.node_annotations import (
     parse_task_status,
 )
 from agents.redaction import is_credential_name
-from nodeup.approval import pin_saved_config, read_origin
+from nodeup.approval import keep_approved_authorities, pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.node._etcd_gate import find_etcd_obstacle
@@ -168,6 +168,7 @@ class _Executor:
                 f"{boot.instance_group} of {cluster}, so nothing was changed"
             )
             return Outcome(phase=TaskPhase.REFUSED, message=message)
+        config = keep_approved_authorities(self.host, boot, config)
         if task.kind in {TaskKind.PREPARE, TaskKind.APPLY}:
             # Reject the configuration before the node is drained, and before the journal is written.
             refuse_skipped_rotation_step(self.host, decode_node_config(boot, config), config)

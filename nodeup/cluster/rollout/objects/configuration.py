@@ -24,9 +24,10 @@ def compute_revision(config: NodeConfig) -> str:
     """Return the hexadecimal SHA-256 of a configuration together with its secrets, manifests and CA certificates.
 
     The formatting of the configuration does not count. On bare metal, kops-controller sends workers as JSON what the
-    state store has as YAML.
+    state store has as YAML. A worker's `authorities` do not count either, because a new machine and earlier releases
+    do not have them. `GroupTarget.keysets` covers them.
     """
-    document = replace(ConfigDocument.from_config(config), content=_normalize(config.content))
+    document = replace(ConfigDocument.from_config(config), content=_normalize(config.content), authorities={})
     return hashlib.sha256(json.dumps(encode(document), sort_keys=True).encode()).hexdigest()
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from agents.kube.node_annotations import (
     TASK_ANNOTATION,
     AppliedConfiguration,
+    KeyUse,
     TaskStatus,
     get_annotation,
     parse_applied_configuration,
@@ -152,9 +153,16 @@ def has_configuration(node: ClusterNode, group: GroupTarget, rollout: Rollout) -
     return (
         applied is not None
         and applied.revision == group.revision
+        and has_keysets(node, group.keysets)
         and (rollout.agents is None or applied.agents_digest == rollout.agents.digests.get(node.architecture))
         and not needs_requested_reboot(node, rollout)
     )
+
+
+def has_keysets(node: ClusterNode, targets: Mapping[str, KeyUse]) -> bool:
+    """Return False if a node reports other keys for any of these keysets."""
+    reported = node.applied.keys.keysets if node.applied and node.applied.keys else {}
+    return all(reported[name].matches(target) for name, target in targets.items() if name in reported)
 
 
 def needs_requested_reboot(node: ClusterNode, rollout: Rollout) -> bool:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
 
+from agents.kube.node_annotations import KeyUse
 from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT, AgentsRelease
 from nodeup.spec.boot import Role
 
@@ -77,6 +78,8 @@ class GroupTarget:
     #: The revisions that the group's nodes had when the plan was made. A node with another one may be newer than the
     #: target, and is left alone. If this is empty, all revisions are updated.
     source_revisions: tuple[str, ...] = ()
+    #: The CAs that a worker must trust and have its certificates from, by keyset. The revision does not cover them.
+    keysets: Mapping[str, KeyUse] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

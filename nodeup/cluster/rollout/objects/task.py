@@ -50,6 +50,8 @@ class Task:
     agents: AgentsRelease | None = None
     reboot: bool = False
     health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
+    #: The keysets that a preview compares with what the node's running servers trust and present.
+    checked_keysets: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +88,8 @@ class Preview:
     #: The labels and taints in the node's current configuration. A taint has the form "key=value:Effect".
     labels: Mapping[str, str] = field(default_factory=dict)
     taints: tuple[str, ...] = ()
+    #: The differences from each of `Task.checked_keysets` that the node has. None if the node made no such check.
+    key_problems: Mapping[str, tuple[str, ...]] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

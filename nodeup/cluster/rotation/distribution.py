@@ -1,0 +1,143 @@
+"""Compare the stored keys with kops' node configurations, and with the keys that each node reports. No I/O."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from agents.codec.documents import as_mapping, load_yaml
+from agents.errors import RefusedError
+from agents.kube.node_annotations import KeyUse, NodeKeys
+from agents.values.names import format_names
+from nodeup.cluster.rollout.client.groups import StoredGroup
+from nodeup.cluster.rollout.client.survey import Survey
+from nodeup.cluster.rollout.keys.conflicts import KeyStep, find_key_changes
+from nodeup.cluster.rollout.keys.fingerprints import (
+    SERVICE_ACCOUNT,
+    WORKER_KEYSETS,
+    describe_encryption,
+    describe_keys,
+    describe_keyset,
+)
+from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.cluster.rotation.plan import StoredKeys
+from nodeup.cluster.rotation.steps import StoredConfig
+from nodeup.spec.boot import Role
+from nodeup.spec.node import CLUSTER_CA
+from nodeup.spec.section import Section
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Distribution:
+    """The progress of one version of the keys from the state store to the nodes."""
+
+    #: Its selected nodes and its groups are those that have any of the keys.
+    survey: Survey
+    #: True if `kops update cluster` has written the keys into the configuration of these groups.
+    is_published: bool
+    #: The nodes that report other keys.
+    lagging: tuple[str, ...]
+    #: True if all nodes and configurations sign and encrypt with the primary keys, whatever else they trust.
+    has_signers: bool
+    #: True if no kops-controller has the CA that new workers ask for.
+    refuses_new_workers: bool
+    #: The error if a key was promoted or distrusted before the nodes were ready for that, or None.
+    skipped_step: RefusedError | None
+
+    @property
+    def groups(self) -> tuple[str, ...]:
+        """The instance groups that have any of the keys."""
+        return tuple(self.survey.groups)
+
+    @property
+    def etcd_clusters(self) -> tuple[str, ...]:
+        """The names of the etcd clusters."""
+        etcds = (etcd for group in self.survey.groups.values() for etcd in group.cluster_spec.sections("etcdClusters"))
+        return tuple(dict.fromkeys(("main", *(etcd.text("name") for etcd in etcds))))
+
+    @property
+    def outdated(self) -> tuple[str, ...]:
+        """The nodes that do not run their group's configuration, for whatever reason."""
+        nodes, groups = self.survey.selected, self.survey.groups
+        return tuple(n.name for n in nodes if n.applied and n.applied.revision != groups[n.group].target.revision)
+
+    @property
+    def is_applied(self) -> bool:
+        """Whether all nodes have the keys, and new machines get them too."""
+        return self.is_published and not self.lagging
+
+
+def get_reported_keys(node: ClusterNode) -> NodeKeys:
+    """Return the keys that a node reports. They are empty if it reports none."""
+    return (node.applied.keys if node.applied else None) or NodeKeys()
+
+
+def compare_keys(keys: StoredKeys, survey: Survey, cluster: str) -> Distribution:
+    """Compare the keys with the groups and the selected nodes of a survey."""
+    expected = NodeKeys(
+        keysets={name: describe_keyset(keyset) for name, keyset in keys.keysets.items()},
+        encryption=describe_encryption(keys.encryption.content.reveal(), cluster) if keys.encryption else {},
+    )
+    reports = {node.name: get_reported_keys(node) for node in survey.selected}
+    groups = survey.groups.values()
+    configured = [_describe_group(group) for group in groups]
+    has_secret = keys.encryption is None or all(
+        _get_secret_hash(group) == _hash_secret(keys.encryption)
+        for group in groups
+        if group.target.role is not Role.NODE
+    )
+    for_workers = NodeKeys(keysets={name: use for name, use in expected.keysets.items() if name in WORKER_KEYSETS})
+    return Distribution(
+        survey=survey,
+        is_published=has_secret and all(_has_keys(found, expected) for found in configured),
+        lagging=tuple(name for name, found in reports.items() if not _has_keys(found, expected)),
+        has_signers=all(_has_signers(found, expected) for found in (*configured, *reports.values())),
+        refuses_new_workers=not any(
+            _has_signers(get_reported_keys(n), for_workers) for n in survey.selected if n.is_control_plane
+        ),
+        skipped_step=next(_find_skipped_steps(expected, reports), None),
+    )
+
+
+def _describe_group(group: StoredGroup) -> NodeKeys:
+    if group.target.role is not Role.NODE:
+        return describe_keys(group.config)
+    # A worker's target lacks the cluster CA if its configuration selects a distrusted key.
+    return NodeKeys(keysets={CLUSTER_CA: KeyUse(), **group.target.keysets})
+
+
+def _has_keys(found: NodeKeys, expected: NodeKeys) -> bool:
+    has_encryption = (
+        not expected.encryption or SERVICE_ACCOUNT not in found.keysets or found.encryption == expected.encryption
+    )
+    return has_encryption and all(found.keysets.get(name, use).matches(use) for name, use in expected.keysets.items())
+
+
+def _has_signers(found: NodeKeys, expected: NodeKeys) -> bool:
+    pairs = ((found.keysets, expected.keysets), (found.encryption, expected.encryption))
+    return all(set(own.get(name, use).uses) <= set(use.uses) for own, wanted in pairs for name, use in wanted.items())
+
+
+def _find_skipped_steps(expected: NodeKeys, reports: Mapping[str, NodeKeys]) -> Iterator[RefusedError]:
+    after = {name: replace(found, keysets={**found.keysets, **expected.keysets}) for name, found in reports.items()}
+    for change in find_key_changes(reports, after):
+        if change.blockers:
+            verb = "promote" if change.step is KeyStep.PROMOTE else "trust"
+            yield RefusedError(
+                f"the key store has skipped a step: {change.describe(format_names(change.blockers))}",
+                code="rotation-order",
+                hint=f"do not run kops update cluster; run kops {verb} keypair {change.purpose.name} ID with the "
+                "previous key from kops get keypairs --distrusted, and then this command again",
+            )
+
+
+def _hash_secret(stored: StoredConfig) -> str:
+    # Source: kops upup/pkg/fi/cloudup/apply_cluster.go.
+    return base64.urlsafe_b64encode(hashlib.sha256(stored.content.reveal()).digest()).decode()
+
+
+def _get_secret_hash(group: StoredGroup) -> str:
+    document = as_mapping(load_yaml(group.config.content, where="nodeup config"), where="nodeup config")
+    return Section("", document).section("APIServerConfig").text("EncryptionConfigSecretHash")

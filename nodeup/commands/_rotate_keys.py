@@ -1,0 +1,167 @@
+"""`nodeup rotate KEYS`, which shows the plan of a rotation and performs it after a confirmation."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+
+from agents.cli.confirm import CommandPlan, require_confirmed_cluster, show_plan_or_confirm
+from agents.cli.options import get_common_options
+from agents.cli.output import print_result
+from agents.codec.encode import encode
+from agents.errors import RefusedError, TransientError
+from agents.exit_codes import ExitCode
+from agents.kube.options import open_cluster_api
+from nodeup.cluster.rotation.clients import ClientOptions, Clients, Obstacle
+from nodeup.cluster.rotation.execute import KeyRotator
+from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY, read_retired_configs
+from nodeup.cluster.rotation.kops import Kops
+from nodeup.cluster.rotation.observe import observe_distribution, read_selected_keys
+from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, plan_encryption_rotation, plan_rotation
+from nodeup.cluster.rotation.steps import Step, StoredConfig, choose_abort, choose_rotation
+from nodeup.cluster.rotation.text import describe_outcome, format_obstacles, list_notes, list_plan_steps
+from nodeup.commands._rotate_rollouts import RolloutCommand
+from nodeup.commands._rotate_status import find_cluster
+from nodeup.commands.rollout_start import repeat_options
+
+#: The options that the command which confirms a plan repeats.
+_REPEATED_OPTIONS = (
+    *("--key", "--soak", "--accept-kops-changes", "--manual-update", "--skip-rehearsal"),
+    *("--restart-pods", "--ignore-pods", "--ignore-tokens"),
+)
+
+
+def rotate_keys(arguments: argparse.Namespace) -> ExitCode:
+    """Show the plan, or perform it. The exit code is 0 only once every node has the result."""
+    cluster = find_cluster(arguments)
+    require_confirmed_cluster(arguments, cluster.name)
+    stored = cluster.read_stored_config() if arguments.keys == ENCRYPTION_KEY else None
+    with open_cluster_api(arguments) as api:
+        rotator = KeyRotator(
+            cluster=cluster,
+            api=api,
+            kops=Kops(cluster=cluster.name, state=cluster.state_store),
+            is_update_manual=arguments.manual_update,
+            accepts_kops_changes=arguments.accept_kops_changes,
+            client_options=ClientOptions(
+                restarts_pods=arguments.restart_pods,
+                ignores_pods=arguments.ignore_pods,
+                ignores_tokens=arguments.ignore_tokens,
+            ),
+            rollouts=RolloutCommand(arguments, api, cluster),
+            report=lambda text: print(text, file=sys.stderr, flush=True),
+        )
+        if stored is None:
+            return _rotate_keysets(arguments, rotator)
+        return (_reinstate if arguments.action == "reinstate" else _rotate_encryption_key)(arguments, rotator, stored)
+
+
+def _rotate_keysets(arguments: argparse.Namespace, rotator: KeyRotator) -> ExitCode:
+    keys = read_selected_keys(rotator.api, rotator.cluster, arguments.keys)
+    plan = plan_rotation(keys, Action(arguments.action), rotator.clock.now())
+
+    def describe() -> CommandPlan:
+        distribution = observe_distribution(rotator.api, rotator.cluster, keys)
+        is_checked = distribution.is_applied and plan.action is not Action.START
+        obstacles = _get_first_clients(rotator, plan).find_obstacles() if is_checked else []
+        steps = list_plan_steps(plan, distribution)
+        return _build_command_plan(arguments, rotator, steps, list_notes(plan, distribution), obstacles)
+
+    if (code := show_plan_or_confirm(arguments, rotator.cluster.name, describe)) is not None:
+        return code
+    keys = rotator.rotate(plan)
+    is_final = plan.action not in {Action.START, Action.PROMOTE}
+    rest = (
+        replace(plan, keys=keys, changes=(), encryption_steps=())
+        if is_final
+        else plan_rotation(keys, Action.COMPLETE, rotator.clock.now())
+    )
+    clients = _get_first_clients(rotator, rest)
+    clients.restart_pods(rotator.report)
+    obstacles = clients.find_obstacles()
+    lines = [*describe_outcome(plan, keys, arguments.keys), *format_obstacles(obstacles)]
+    document = {
+        "cluster": rotator.cluster.name,
+        "action": plan.action.value,
+        "keysets": {name: keyset.primary.id for name, keyset in keys.keysets.items()},
+        "obstacles": [encode(obstacle) for obstacle in obstacles],
+    }
+    print_result(get_common_options(arguments), "KeyRotation", document, "\n".join(lines))
+    return ExitCode.FINDING if is_final and obstacles else ExitCode.OK
+
+
+def _get_first_clients(rotator: KeyRotator, plan: RotationPlan) -> Clients:
+    changes = next(filter(None, map(plan.list_changes, Step)), [])
+    return rotator.get_clients(plan.keys, changes, is_abort=plan.action is Action.ABORT)
+
+
+def _rotate_encryption_key(arguments: argparse.Namespace, rotator: KeyRotator, stored: StoredConfig) -> ExitCode:
+    distribution = observe_distribution(rotator.api, rotator.cluster, StoredKeys(encryption=stored))
+    if arguments.action == "abort":
+        rotation = choose_abort(stored)
+    else:
+        rotation = choose_rotation(
+            stored, is_applied=distribution.is_applied, key=arguments.key or "", now=rotator.clock.now()
+        )
+    plan = plan_encryption_rotation(stored, rotation)
+    shown = _build_command_plan(arguments, rotator, list_plan_steps(plan, distribution))
+    if (code := show_plan_or_confirm(arguments, rotator.cluster.name, shown)) is not None:
+        return code
+    rotator.rotate(plan)
+    _print_encryption(arguments, rotator, f"The rotation is {'undone' if rotation.is_aborted else 'complete'}")
+    # The operator asked for a new key, but the command only finished an earlier abort.
+    return ExitCode.FINDING if rotation.is_aborted and arguments.action != "abort" else ExitCode.OK
+
+
+def _reinstate(arguments: argparse.Namespace, rotator: KeyRotator, stored: StoredConfig) -> ExitCode:
+    if not (retired := read_retired_configs(rotator.cluster)):
+        raise RefusedError(f"cluster {rotator.cluster.name} has no retired encryption key", code="nothing-to-rotate")
+    config = stored.config.add_readers(retired)
+    readers = ", ".join(str(key) for key in config.keys if key not in config.writers)
+    shown = _build_command_plan(arguments, rotator, [f"Let every API server decrypt with {readers}."])
+    if (code := show_plan_or_confirm(arguments, rotator.cluster.name, shown)) is not None:
+        return code
+    try:
+        rotator.reinstate(stored, config)
+    except TransientError as error:
+        error.hint = (
+            "run this command again; if the API stays down and nodeup rotate lists the keys as trusted, see "
+            '"Apply a change while the cluster is down" in docs/incidents.md'
+        )
+        raise
+    _print_encryption(arguments, rotator, "The retired keys decrypt again, until the next rotation")
+    return ExitCode.OK
+
+
+def _build_command_plan(
+    arguments: argparse.Namespace,
+    rotator: KeyRotator,
+    steps: Sequence[str],
+    notes: Sequence[str] = (),
+    obstacles: Sequence[Obstacle] = (),
+) -> CommandPlan:
+    name = rotator.cluster.name
+    update = "stops for you to run kops update cluster" if arguments.manual_update else "runs kops update cluster --yes"
+    lines = [
+        f"Change the keys of cluster {name}:",
+        *(f"  {number}. {step}" for number, step in enumerate(steps, start=1)),
+        f"Each change of the keys {update}, and then a rollout restarts the components that use them.",
+        *notes,
+        *format_obstacles(obstacles),
+    ]
+    return CommandPlan(
+        kind="KeyRotationPlan",
+        document={"cluster": name, "steps": steps, "notes": notes, "obstacles": [encode(item) for item in obstacles]},
+        text="\n".join(lines) if steps else f"The keys of cluster {name} need no change.",
+        is_empty=not steps,
+        confirm_options=tuple(repeat_options(arguments, _REPEATED_OPTIONS)),
+    )
+
+
+def _print_encryption(arguments: argparse.Namespace, rotator: KeyRotator, outcome: str) -> None:
+    writers = [str(key) for key in rotator.cluster.read_stored_config().config.writers]
+    text = f"{outcome}. Every API server encrypts with {', '.join(writers)}."
+    document = {"cluster": rotator.cluster.name, "primary": writers}
+    print_result(get_common_options(arguments), "KeyRotation", document, text)
