@@ -24,6 +24,7 @@ from etcdmanager.backups.verifying.verify import (
 )
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.recovery._encryption_check import check_keys_are_readable, read_keys_after_rotation
+from etcdmanager.recovery._keyset_check import warn_about_distrusted_keys
 from etcdmanager.recovery.point_in_time import PointInTimePlan
 from etcdmanager.recovery.restore_checks import RestoreCheckResult, RestoreOverrides, check_restore
 from etcdmanager.recovery.upstream_restore import check_upstream_version
@@ -168,6 +169,7 @@ def plan_restore(
     if readable is not None and verified.survey is not None and not overrides.anyway:
         refusal = check_keys_are_readable(verified.survey.encrypted_with, readable)
         checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
+    warn_about_distrusted_keys(target, listed.taken_at)
     return RestorePlan(
         target=target,
         listed=listed,

@@ -115,6 +115,7 @@ ALLOWED_IMPORTERS = {
     "psutil": (
         "agents/**",
         "nodeup/facts/observe.py",
+        "nodeup/cluster/rollout/node/_key_check.py",
         "protokube/**",
         "etcdmanager/member/**",
         "etcdmanager/backups/stalls.py",

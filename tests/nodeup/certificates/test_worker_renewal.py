@@ -161,7 +161,7 @@ def test_renewal_is_refused_if_issuing_ca_was_removed() -> None:
         scene = RenewalSetup(cluster, server.url, clock, signer="2")
         clock.meanwhile = scene.process_requests
 
-        with pytest.raises(RefusedError, match="is not a current signing CA of this cluster") as raised:
+        with pytest.raises(RefusedError, match="is not trusted by this cluster") as raised:
             renew_through_cluster(scene.worker, clock, NAMES)
 
     assert "replace the machine" in raised.value.hint

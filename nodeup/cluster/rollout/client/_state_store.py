@@ -186,7 +186,10 @@ def _describe_group(
 
 def _read_authorities(cluster: _Cluster, node: NodeSpec, environment: Mapping[str, str]) -> dict[str, bytes]:
     """Return a worker's keysets without private keys. kops puts the cluster CA only into a worker's user data."""
-    store = open_store(ClusterState(cluster.url, environment).key_store_url, environment=environment)
+    # The operator may reach the state store by another URL than the nodes do.
+    url = ClusterState(cluster.url, environment).key_store_url
+    is_default = url == f"{cluster.boot.config_base.rstrip('/')}/pki"
+    store = open_store(f"{cluster.url}/pki" if is_default else url, environment=environment)
     try:
         keysets = read_keysets(store, [name for name in WORKER_KEYSETS if name in node.keypair_ids])
     except AccessError as error:

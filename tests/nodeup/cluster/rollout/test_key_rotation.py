@@ -165,7 +165,7 @@ def test_promotion_is_refused_while_a_worker_has_the_old_user_data(store: Store,
     (violation,) = store.promote(CA).update().check([*servers, worker], updated)
 
     assert "not trusted on worker:" in violation
-    assert "kops rolling-update cluster" in violation
+    assert "update all nodes first" in violation
 
 
 def test_distrust_is_refused_while_a_worker_presents_a_certificate_of_the_old_key(store: Store) -> None:
@@ -177,14 +177,16 @@ def test_distrust_is_refused_while_a_worker_presents_a_certificate_of_the_old_ke
     assert "still in use on worker:" in violation
 
 
-def plan_update(store: Store, keys: NodeKeys, *, minutes: int) -> RolloutPlan:
+def plan_update(store: Store, keys: NodeKeys, *, minutes: int, pod_age: int = 1) -> RolloutPlan:
     """Plan the update of cp-a, which was booted with its keys. cp-b reports `keys`."""
     nodes = [make_node("cp-a", replace(keys, token_signer_since=None)), make_node("cp-b", keys)]
     draft = Rollout(
         id="r", cluster="demo", started=NOW + timedelta(minutes=minutes), groups=(store.groups["cp"].target,)
     )
     cohort = CohortPreview(group="cp", revision="old", nodes=("cp-a",), previewed_on="cp-a", preview=Preview())
-    return build_plan(draft, store.groups, nodes, [cohort], ())
+    volume = {"projected": {"sources": [{"serviceAccountToken": {"expirationSeconds": 3600}}]}}
+    pod = {"spec": {"volumes": [volume]}, "status": {"startTime": (NOW - timedelta(minutes=pod_age)).isoformat()}}
+    return build_plan(draft, store.groups, nodes, [cohort], (), pods=[pod])
 
 
 def test_service_account_key_stays_trusted_until_the_kubelets_have_replaced_its_tokens(store: Store) -> None:
@@ -198,6 +200,7 @@ def test_service_account_key_stays_trusted_until_the_kubelets_have_replaced_its_
     (violation,) = plan_update(store, promoted, minutes=59).key_violations
 
     assert "wait until 2026-01-01T01:00:00Z" in violation
+    assert plan_update(store, promoted, minutes=2, pod_age=-1).key_violations == ()
     later = plan_update(store, promoted, minutes=60)
     assert (later.key_violations, "tokens in Secrets" in format_plan(later, source="")) == ((), True)
     for previous in (None, booted):
@@ -212,7 +215,7 @@ def test_promotion_that_broke_the_workers_can_be_undone(store: Store) -> None:
     assert "still in use on cp-a, cp-b" in store.distrust(CA).update().check([*servers, worker])[0]
 
 
-def test_staging_is_unfinished_until_the_workers_are_replaced(store: Store) -> None:
+def test_staging_is_unfinished_if_the_workers_get_no_keysets(store: Store) -> None:
     nodes = store.boot_all()
     assert find_unfinished_key_changes(store.groups, nodes) == ()
     staged = store.stage(CA).update().boot_all()

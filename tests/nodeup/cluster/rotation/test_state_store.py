@@ -27,6 +27,7 @@ from nodeup import cli
 from nodeup.cluster.rotation.execute import KeyRotator
 from nodeup.cluster.rotation.kops import Kops
 from nodeup.cluster.rotation.observe import ClusterLocation
+from nodeup.cluster.rotation.plan import plan_encryption_rotation
 from nodeup.cluster.rotation.steps import StoredConfig, choose_abort, choose_rotation, format_stored_config
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
 from tests.nodeup.cluster.rotation.test_steps import IDENTITY, NEW, NOW, parse, provider, take_step, write
@@ -147,11 +148,11 @@ def test_abort_does_not_let_kops_apply_other_changes(store: Path, monkeypatch: p
             api=api,
             kops=Kops(cluster=CLUSTER, state=str(store.parent)),
             is_update_manual=False,
-            roll_out=print,
+            rollouts=None,
             report=print,
         )
         with pytest.raises(RefusedError, match="would also change"):
-            rotator.rotate(stored, choose_abort(stored))
+            rotator.rotate(plan_encryption_rotation(stored, choose_abort(stored)))
 
     assert (store / "calls").read_text() == f"update cluster --name={CLUSTER} --state={store.parent}\n"
 
@@ -177,7 +178,7 @@ def test_status_follows_a_rotation_and_shows_no_secret(store: Path, show_keys: C
     secret = re.search(r"secret: (\S+)", rotate(store).content.reveal().decode())[1]
     code, text = show_keys()
     assert re.findall(r"(?m)^encryption-key +(\S+) +(\w+)", text) == [(NEW, "primary"), ("key1", "retired")]
-    assert (code, "cannot check the keys of the API servers" in text) == (ExitCode.FINDING, True)
+    assert (code, "cannot check the keys of the nodes" in text) == (ExitCode.FINDING, True)
     assert ("can still decrypt" in text, secret in text) == (False, False)
 
     reinstate(store)

@@ -117,7 +117,13 @@ def site(tmp_path: Path) -> Iterator[Site]:
     (store / CA).write_bytes(
         replace(keyset, items=(replace(keyset.primary, certificate_pem=controller.ca_pem),)).dump()
     )
-    edit_section(store / "cluster-completed.spec", "spec", configBase=str(store), masterPublicName=CONTROLLER)
+    edit_section(
+        store / "cluster-completed.spec",
+        "spec",
+        configBase=str(store),
+        keyStore=f"{store}/pki",
+        masterPublicName=CONTROLLER,
+    )
     with controller.serve(CONTROLLER, PORT), cluster.serve() as server, KubeApi(KubeAccess(server=server.url)) as api:
         yield Site(store, tmp_path, cluster, api)
 

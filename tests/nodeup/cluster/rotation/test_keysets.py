@@ -1,0 +1,146 @@
+"""Tests for the steps that a rotation derives from keysets, wherever an earlier command was interrupted."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from agents.errors import NotFoundError, RefusedError
+from agents.pki.keyset import Keyset, KeysetItem
+from agents.secret import Secret
+from nodeup.cluster.rotation.keysets import KeysetChange, select_keysets
+from nodeup.cluster.rotation.plan import Action, StoredKeys, plan_rotation
+from nodeup.cluster.rotation.steps import Step
+from tests.nodeup.cluster.rotation.test_steps import IDENTITY, parse, provider, take_step, write
+
+NAMES = ("etcd-clients-ca", "kubernetes-ca", "service-account")
+
+
+class KeyStore:
+    """Changes keysets, and refuses to, as kops' cmd/kops/{create,promote,distrust}_keypair.go do."""
+
+    def __init__(self) -> None:
+        self.now = datetime(2026, 1, 1, tzinfo=UTC)
+        self.keysets = {name: Keyset(name=name, primary_id=self._new().id, items=(self._new(),)) for name in NAMES}
+
+    @property
+    def trusted(self) -> set[tuple[str, str]]:
+        return {(name, i.id) for name, keyset in self.keysets.items() for i in keyset.items if not i.distrusted_at}
+
+    def run(self, action: Action, *, commands: int | None = None, names: tuple[str, ...] = NAMES) -> None:
+        plan = plan_rotation(StoredKeys(keysets={name: self.keysets[name] for name in names}), action, self.now)
+        for change in [change for step in plan.steps for change in plan.list_changes(step)][:commands]:
+            assert not change.is_done(self.keysets[change.keyset])
+            self.change(change)
+            assert change.is_done(self.keysets[change.keyset])
+
+    def change(self, change: KeysetChange) -> None:
+        self.now += timedelta(seconds=1)
+        keyset = self.keysets[change.keyset]
+        if change.step is Step.ADD:
+            keyset = replace(keyset, items=(*keyset.items, self._new()))
+        elif change.step is Step.PROMOTE:
+            assert keyset.is_trusted(change.items[0].id)
+            keyset = replace(keyset, primary_id=change.items[0].id)
+        else:
+            assert keyset.primary not in change.items
+            items = (replace(item, distrusted_at=self.now) if item in change.items else item for item in keyset.items)
+            keyset = replace(keyset, items=tuple(items))
+        self.keysets[change.keyset] = keyset
+
+    def _new(self) -> KeysetItem:
+        return KeysetItem(id=str(int(self.now.timestamp()) * 10**9 << 32), certificate_pem=b"pem", key=Secret(b"key"))
+
+
+@pytest.fixture(params=[None, Action.COMPLETE, Action.ABORT], ids=["new", "rotated before", "aborted before"])
+def store(request: pytest.FixtureRequest) -> KeyStore:
+    store = KeyStore()
+    if request.param:
+        store.run(Action.START)
+        store.run(request.param)
+    return store
+
+
+@pytest.mark.parametrize("commands", range(7))
+def test_interrupted_rotation_leaves_one_new_key_in_each_keyset(store: KeyStore, commands: int) -> None:
+    before = store.trusted
+    for action in (Action.START, Action.COMPLETE):
+        store.run(action, commands=commands)
+        store.run(action)
+
+    assert (len(store.trusted), store.trusted & before) == (len(NAMES), set())
+
+
+@pytest.mark.parametrize("promoted", [0, 1, 3])
+@pytest.mark.parametrize("commands", [1, 4, 6])
+def test_interrupted_abort_returns_to_the_previous_keys(store: KeyStore, promoted: int, commands: int) -> None:
+    before = store.trusted
+    store.run(Action.START)
+    store.run(Action.PROMOTE, commands=promoted)
+
+    store.run(Action.ABORT, commands=commands)
+    store.run(Action.ABORT)
+
+    assert store.trusted == before
+    with pytest.raises(RefusedError, match="was started"):
+        store.run(Action.COMPLETE)
+
+
+def test_half_started_rotation_can_be_aborted_but_not_completed(store: KeyStore) -> None:
+    before = store.trusted
+    store.run(Action.START, commands=1)
+
+    with pytest.raises(RefusedError, match="no rotation of kubernetes-ca, service-account was started"):
+        store.run(Action.COMPLETE)
+    store.run(Action.ABORT)
+
+    assert store.trusted == before
+
+
+@pytest.mark.parametrize("commands", [4, 6])
+def test_abort_is_refused_once_a_key_is_distrusted(store: KeyStore, commands: int) -> None:
+    store.run(Action.START)
+    store.run(Action.COMPLETE, commands=commands)
+
+    with pytest.raises(RefusedError, match="distrusted"):
+        store.run(Action.ABORT)
+
+
+def test_start_does_not_mistake_a_forgotten_promotion_for_a_new_key(store: KeyStore) -> None:
+    for action in (Action.START, Action.PROMOTE):
+        store.run(action, names=("service-account",))
+
+    with pytest.raises(RefusedError) as raised:
+        store.run(Action.START)
+
+    assert raised.value.hint == "run nodeup rotate service-account complete"
+
+
+def test_imported_certificate_stays_trusted_and_a_spare_key_does_not(store: KeyStore) -> None:
+    ca = store.keysets["kubernetes-ca"]
+    store.keysets[ca.name] = replace(ca, items=(*ca.items, KeysetItem(id="0", certificate_pem=b"imported")))
+    store.run(Action.START)
+    store.change(KeysetChange(step=Step.ADD, keyset=ca.name))
+
+    store.run(Action.COMPLETE)
+
+    assert {key for name, key in store.trusted if name == ca.name} == {"0", store.keysets[ca.name].items[-1].id}
+
+
+def test_encryption_key_takes_the_same_steps_as_the_keysets() -> None:
+    store, stored = KeyStore(), parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
+    for action, step in zip((Action.START, Action.PROMOTE, Action.COMPLETE), Step, strict=True):
+        plan = plan_rotation(StoredKeys(keysets=store.keysets, encryption=stored), action, store.now)
+        assert (plan.steps, plan.encryption_steps) == ([step], (step,))
+        store.run(action)
+        stored = take_step(stored, plan.encryption)
+        assert plan_rotation(StoredKeys(keysets=store.keysets, encryption=stored), action, store.now).steps == []
+
+
+def test_keysets_are_selected_by_name_or_pattern() -> None:
+    assert select_keysets("all", NAMES) == list(NAMES)
+    assert select_keysets("service-account, etcd-*", NAMES) == ["etcd-clients-ca", "service-account"]
+    with pytest.raises(NotFoundError, match="no keyset 'ca'"):
+        select_keysets("service-account,ca", NAMES)
