@@ -57,6 +57,23 @@ CONSUMERS: Mapping[str, tuple[CertificateConsumer, ...]] = MappingProxyType(
     }
 )
 
+#: The end of the path of each certificate that a container reads only at startup. A rollback has no plan to ask.
+_PATH_ENDINGS = {
+    "kube-apiserver-healthcheck": "/kube-apiserver-healthcheck/secrets/client.crt",
+    "kops-controller": "/kops-controller/kops-controller.crt",
+    "aws-iam-authenticator": "/aws-iam-authenticator/cert.pem",
+    **{
+        name: f"/var/lib/{name}/kubeconfig"
+        for name in ("kops", "kube-controller-manager", "kube-proxy", "kube-router", "kube-scheduler")
+    },
+}
+
+
+def find_certificate_readers(paths: Collection[str]) -> tuple[ReadOnceContainer, ...]:
+    """Like `find_containers_to_restart`, for any changed files."""
+    files = [(name, path) for name, ending in _PATH_ENDINGS.items() for path in paths if path.endswith(ending)]
+    return find_containers_to_restart(files)
+
 
 def find_containers_to_restart(files: Collection[tuple[str, str]]) -> tuple[ReadOnceContainer, ...]:
     """Return the containers that must be restarted to load the given certificate files.

@@ -47,17 +47,17 @@ def find_planned_read_once_containers(plan: Collection[AnyResource]) -> tuple[Re
         for path, content in files.items()
         if path.startswith(f"{MANIFESTS}/") and isinstance(content, LiteralContent)
     ]
-    cilium = (reader for reader in _CILIUM_READERS if files.keys() >= set(reader.files))
-    return (*find_read_once_containers_in_manifests(manifests, files.keys()), *cilium)
+    return tuple(find_read_once_containers_in_manifests(manifests, files.keys()))
 
 
 def find_read_once_containers_in_manifests(
     manifests: Iterable[bytes], files: Collection[str]
 ) -> Iterator[ReadOnceContainer]:
-    """Yield the containers in these manifests that read any of `files` only at startup.
+    """Yield the containers of Cilium and of these manifests that read any of `files` only at startup.
 
     Invalid manifests are skipped, because kubelet does not create pods from them.
     """
+    yield from (reader for reader in _CILIUM_READERS if all(path in files for path in reader.files))
     for text in manifests:
         with suppress(SpecError):
             yield from _find_read_once_containers_in_pod(

@@ -37,9 +37,9 @@ _GRACE = timedelta(seconds=30)
 #: The time that an API server's requests get after its port was closed. Kubernetes' objective for a write is a second.
 API_REQUEST_GRACE = timedelta(seconds=3)
 _PORT_POLL_INTERVAL = timedelta(milliseconds=500)
-#: Maximum wait for kubelet to restart a stopped container. kubelet polls every second and does not need to pull the
-#: image.
-_RESTART_TIMEOUT = timedelta(minutes=1)
+#: Maximum wait for kubelet to restart a stopped container. A restarted kubelet first sets up the pod's volumes again,
+#: and backs off for up to two minutes if the API server is still starting.
+_RESTART_TIMEOUT = timedelta(minutes=3)
 #: kubelet keeps a pod if a changed manifest means the same. It reads manifests every 20 s, and a pod may take 30 s to
 #: stop, so a container that still runs after this time is not going to be replaced.
 _REPLACEMENT_TIMEOUT = timedelta(seconds=90)
@@ -100,9 +100,16 @@ class ContainerRestarts:
         """
         self._wait_for_replacements(host, context)
         ports = {reader.container: reader.api_port for reader in self.readers if reader.api_port}
-        outdated = self.find_outdated(host, list_running_containers(host), context)
-        # The API server goes first, because its clients may exit during its restart and then need none of their own.
-        for old in sorted(outdated, key=lambda container: (container.container not in ports, container.pod)):
+        static = {reader.container for reader in self.readers if host.stat(reader.manifest) is not None}
+
+        def rank(old: RunningContainer) -> tuple[bool, bool, bool]:
+            # The API server and its health check go first. kubelet needs them to start any pod that is not static.
+            return old.container not in ports, not old.pod.startswith("kube-apiserver-"), old.container not in static
+
+        for old in sorted(self.find_outdated(host, list_running_containers(host), context), key=rank):
+            # A client of the API server may have exited meanwhile, and kubelet may be removing its container.
+            if old not in list_running_containers(host):
+                continue
             log.info(
                 "restarting container %s of pod %s: a file that it reads only at startup has changed",
                 old.container,

@@ -13,6 +13,7 @@ from agents.host.distribution import parse_os_release
 from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
 from nodeup.assets.cache import CACHE_DIRECTORY, AssetCache
+from nodeup.certificates.consumers import find_certificate_readers
 from nodeup.engine.converge import ConvergeResult, converge
 from nodeup.engine.graph import StepGraph
 from nodeup.engine.journal import ActionJournal, DigestCache
@@ -109,7 +110,7 @@ def read_unit_state(host: Host, changed: Collection[str] = ()) -> CurrentUnitSta
     return CurrentUnitState(
         inputs=inputs,
         running=frozenset(running),
-        readers=tuple(find_read_once_containers_in_manifests(manifests, changed)),
+        readers=(*find_certificate_readers(changed), *find_read_once_containers_in_manifests(manifests, changed)),
         hooks=hooks,
     )
 

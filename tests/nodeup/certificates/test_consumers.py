@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from agents.pki.keyset import Keyset, KeysetItem
 from agents.secret import Secret
-from nodeup.certificates.consumers import CONSUMERS, find_containers_to_restart
+from nodeup.certificates.consumers import CONSUMERS, find_certificate_readers, find_containers_to_restart
 from nodeup.certificates.inventory import find_certificate_locations
 from nodeup.planners import plan
 from nodeup.planners.context import PlanContext, Profile
@@ -64,6 +64,7 @@ def test_pods_that_do_not_reload_certificates_are_restarted_except_apiserver() -
     )
 
     readers = find_containers_to_restart([(place.name, place.path) for place in found])
+    assert find_certificate_readers([place.path for place in found]) == readers
 
     files = {reader.container: reader.files for reader in readers}
     assert files["kops-controller"] == ("/etc/kubernetes/kops-controller/kops-controller.crt",)

@@ -327,3 +327,15 @@ def test_killed_apply_can_be_rolled_back() -> None:
 def rollback_ignoring_power_cut(machine: Machine, target: str) -> None:
     with suppress(PowerCutError):
         rollback(machine, target)
+
+
+def test_rollback_restarts_container_that_read_restored_certificate(machine: Machine) -> None:
+    path = "/var/lib/kube-scheduler/kubeconfig"
+    for content in ("1\n", "2\n"):
+        machine.apply(make_file_resource(path, content))
+
+    runs = read_runs(machine.host)
+    graph = plan_rollback(machine.host, runs, select_rollback_target(runs, ""))
+
+    reader = ReadOnceContainer(pod="kube-scheduler", container="kube-scheduler", files=(path,))
+    assert ContainerRestarts(readers=(reader,)) in graph.steps

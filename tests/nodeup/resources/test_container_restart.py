@@ -1,8 +1,11 @@
 from __future__ import annotations
 
 import os
+import socket
 import tempfile
+import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -16,6 +19,7 @@ from nodeup.resources.revert import FileRevert, SavedVersion
 from tests.fakes.clock import FakeClock
 from tests.fakes.cri_runtime import FakeRuntime
 from tests.fakes.run_context import run_context
+from tests.support.ports import free_port
 from tests.support.simulated_machine import make_file_resource
 
 CERTIFICATE = "/etc/kubernetes/kops-controller/kops-controller.crt"
@@ -159,3 +163,48 @@ def test_file_then_manifest_then_restart_is_the_order_in_applies_and_rollbacks()
 
     for graph, kind in ((applied, "file"), (undone, "former")):
         assert [item.id for item in graph.steps] == [f"{kind}:{CERTIFICATE}", f"{kind}:{API_SERVER.manifest}", step.id]
+
+
+def test_api_server_restarts_first_and_pods_that_need_it_last(host: RootedHost, runtime: FakeRuntime) -> None:
+    write_certificate(host, NOW - timedelta(minutes=1))
+    pods = {"api": "kube-apiserver", "check": "kube-apiserver", "static": "kube-proxy", "daemon": "kops-controller"}
+    readers = [
+        ReadOnceContainer(pod=pod, container=name, files=(CERTIFICATE,), api_port=free_port() * (name == "api"))
+        for name, pod in pods.items()
+    ]
+    for reader in reversed(readers):
+        runtime.add(reader.container, pod=f"{reader.pod}-a", container=reader.container, began=NOW - timedelta(days=1))
+    for reader in readers[:3]:
+        host.write(reader.manifest, b"")
+        os.utime(host.local_path(reader.manifest), (0, 0))
+
+    ContainerRestarts(readers=tuple(readers)).apply(
+        host, run_context(host, clock=clock_with_uptime(timedelta(days=2))), None
+    )
+
+    assert runtime.told[1::2] == [f"remove {name}" for name in pods]
+
+
+@pytest.mark.extended
+def test_api_server_that_has_closed_its_port_is_killed(host: RootedHost) -> None:
+    listener, killed = socket.create_server(("127.0.0.1", 0)), threading.Event()
+
+    class RuntimeWithWatches(FakeRuntime):
+        def stop(self, request, context):
+            listener.close()
+            if request.timeout:
+                killed.wait(request.timeout)
+            else:
+                killed.set()
+            return super().stop(request, context)
+
+    runtime, reader = RuntimeWithWatches(restarts_at=NOW), replace(STEP.readers[0], api_port=listener.getsockname()[1])
+    write_certificate(host, NOW - timedelta(minutes=1))
+    runtime.add("old", pod=POD, container=reader.container, began=NOW - timedelta(days=1))
+
+    with runtime.serve(Path(host.local_path("/run/containerd/containerd.sock"))):
+        ContainerRestarts(readers=(reader,)).apply(
+            host, run_context(host, clock=clock_with_uptime(timedelta(days=2))), None
+        )
+
+    assert (killed.is_set(), runtime.told[-1]) == (True, "remove old")
