@@ -106,7 +106,7 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/object_history/undelete/test_real_cluster.py \
 		tests/etcdmanager/object_history/undelete/test_never_destroys.py \
 		tests/nodeup/cluster/rollout/*/test_real_api_server.py tests/nodeup/cluster/removal/test_real_api_server.py \
-		tests/nodeup/cluster/rotation/test_real_api_server.py \
+		tests/nodeup/cluster/rotation/test_real_*.py \
 		tests/protokube/watch/test_real_api_server.py tests/etcdmanager/recording/test_real_api_server.py \
 		tests/agents/kube/test_real_api_server.py tests/agents/kube/test_kubeconfig_forms.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"

@@ -21,6 +21,8 @@ _SECRET = "encryptionconfig"  # noqa: S105 - a name
 #: Each secret with this prefix is the whole file from just before a rotation removed keys. kops lists and deletes these
 #: secrets like its own, and no node reads them.
 _RETIRED_PREFIX = f"{_SECRET}-retired-"
+#: This secret exists while the configuration has retired keys again that some API server may still lack.
+_REINSTATING = f"{_SECRET}-reinstating"
 _CODE = "encryption-config-needed"
 
 
@@ -86,6 +88,19 @@ class ClusterState:
         if (stored := self.read_retired_configs().get(name)) is None or stored.reveal() != config.reveal():
             raise VerificationError(f"cannot read back {self._secret_stores[0]}/{name}, so no key was retired")
         return name
+
+    def is_reinstating(self) -> bool:
+        """Return True if reinstated keys are not known to have reached every API server."""
+        found = self._find_config()
+        return found is not None and open_store(found[0], environment=self._environment).exists(_REINSTATING)
+
+    def set_reinstating(self, *, value: bool) -> None:
+        """Record the result of `is_reinstating`."""
+        store = open_store(self._secret_stores[0], environment=self._environment)
+        if value:
+            store.write(_REINSTATING, b'{"Data": ""}')
+        elif store.exists(_REINSTATING):
+            store.delete(_REINSTATING)
 
     def _find_config(self) -> tuple[str, Secret] | None:
         """Return the directory that has the encryption configuration, and that configuration."""

@@ -41,6 +41,8 @@ def read_keys_after_rotation(target: Target) -> _ClusterKeys | None:
         if not retired and ROTATION_COMMENT.encode() not in content.reveal():
             return None
         current = EncryptionConfig.parse(content, where="encryptionconfig")
+        if cluster.is_reinstating():
+            current = current.keep_keys({key.name for key in current.writers}.__contains__)
     except AgentError as error:
         log.warning("cannot check that the API servers have the encryption keys of the backup: %s", error)
         return None
@@ -57,7 +59,7 @@ def check_keys_are_readable(used: Collection[str], keys: _ClusterKeys) -> Restor
     if lost := [key for key in missing if key not in keys.retired]:
         fix = f"the state store has no copy of {', '.join(lost)}, so first add it to the secret encryptionconfig"
     else:
-        fix = "first run nodeup rotate encryption-key reinstate"
+        fix = "first run nodeup rotate encryption-key reinstate to its end"
     return RestoreRefusal(
         code="encryption-key-retired",
         reason=(

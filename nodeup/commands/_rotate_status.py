@@ -28,7 +28,7 @@ from nodeup.cluster.rotation.inventory import (
     list_keyset_keys,
     read_all_keysets,
 )
-from nodeup.cluster.rotation.keysets import find_next_step
+from nodeup.cluster.rotation.keysets import ALL, find_next_step
 from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.steps import Step, StoredConfig
@@ -91,8 +91,11 @@ def _describe_expiry(keys: Sequence[KeyInfo], now: datetime) -> Iterator[str]:
 
 def _describe_rotations(keysets: Mapping[str, Keyset]) -> Iterator[str]:
     for step, state in ((Step.PROMOTE, "is staged"), (Step.RETIRE, "signs, but the previous one is still trusted")):
-        if names := ",".join(name for name, keyset in keysets.items() if find_next_step(keyset) is step):
-            yield f"a rotation is in progress: a new key of {names} {state}; run nodeup rotate KEYS complete"
+        if names := [name for name, keyset in keysets.items() if find_next_step(keyset) is step]:
+            selector, which = (
+                (ALL, "every keyset") if len(names) == len(keysets) else (",".join(names), ", ".join(names))
+            )
+            yield f"a rotation is in progress: a new key of {which} {state}; run nodeup rotate {selector} complete"
 
 
 def _describe_encryption(stored: StoredConfig) -> Iterator[str]:

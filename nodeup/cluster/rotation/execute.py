@@ -87,6 +87,7 @@ class KeyRotator:
         """Store a configuration that adds the retired keys, and roll it out. Only the rollout needs an API server."""
         keys = StoredKeys(encryption=stored)
         if config != stored.config:
+            self.cluster.open_state().set_reinstating(value=True)
             keys = self._store(keys, (), format_stored_config(config, None))
         # Fail at once if the API is down, because the operator then has to apply the change on the nodes.
         observe_distribution(self.api, self.cluster, keys)
@@ -162,6 +163,8 @@ class KeyRotator:
                 self.rollouts.run(distribution.groups, is_urgent=distribution.refuses_new_workers)
                 distribution = self._observe(keys)
         _require_applied(distribution)
+        if keys.encryption:
+            self.cluster.open_state().set_reinstating(value=False)
         self.rollouts.require_not_stopped()
 
     def _publish(self, keys: StoredKeys) -> Distribution:

@@ -83,7 +83,10 @@ def test_restore_of_a_backup_with_a_retired_key_is_refused_until_the_key_is_rein
     assert check_restore(store, f"aescbc:v1:{NEW}", "kms:v2:vault") == ""
     assert "encryption-key reinstate" in check_restore(store, f"aescbc:v1:{old}")
 
+    ClusterState(str(store), {}).set_reinstating(value=True)
     reinstate(store)
+    assert "encryption-key reinstate" in check_restore(store, f"aescbc:v1:{old}")
+    ClusterState(str(store), {}).set_reinstating(value=False)
 
     assert check_restore(store, f"aescbc:v1:{old}", f"aescbc:v1:{NEW}") == ""
 
