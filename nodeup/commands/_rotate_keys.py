@@ -64,8 +64,12 @@ def _rotate_keysets(arguments: argparse.Namespace, rotator: KeyRotator) -> ExitC
 
     def describe() -> CommandPlan:
         distribution = observe_distribution(rotator.api, rotator.cluster, keys)
-        is_checked = distribution.is_applied and plan.action is not Action.START
-        obstacles = _get_first_clients(rotator, plan).find_obstacles() if is_checked else []
+        first, is_checked = plan, distribution.is_applied and plan.action is not Action.START
+        if plan.action is not Action.ABORT and distribution.skipped_step:
+            raise distribution.skipped_step
+        if plan.action is not Action.ABORT and distribution.pending_changes:
+            first, is_checked = replace(plan, changes=distribution.pending_changes), True
+        obstacles = _get_first_clients(rotator, first).find_obstacles() if is_checked else []
         steps = list_plan_steps(plan, distribution)
         return _build_command_plan(arguments, rotator, steps, list_notes(plan, distribution), obstacles)
 

@@ -62,7 +62,8 @@ def show_keys(arguments: argparse.Namespace) -> ExitCode:
     elif state.is_encrypted:
         stored = cluster.read_stored_config()
         keys += list_encryption_keys(cluster, stored)
-        findings += _describe_encryption(stored)
+        is_part_of_all = all(find_next_step(keyset) is not Step.ADD for keyset in keysets.values())
+        findings += () if is_part_of_all and stored.remaining_steps else _describe_encryption(stored)
     rotated = {name: keyset for name, keyset in keysets.items() if len(keyset.items) > 1}
     if rotated or stored:
         findings += _describe_cluster(arguments, cluster, StoredKeys(keysets=rotated, encryption=stored))

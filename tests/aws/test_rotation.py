@@ -129,7 +129,7 @@ def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation) -> Non
     assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
     workstation.export_kubeconfig()
     run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
-    rotate("complete", *QUICKLY)
+    rotate("complete", *QUICKLY, "--restart-pods")
     print(
         f"rotation: {time.time() - started:.0f} s, at most {cluster.writer.longest_gap(started):.1f} s without a write"
     )

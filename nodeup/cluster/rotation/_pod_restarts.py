@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -15,6 +16,8 @@ from agents.values.durations import format_age
 from agents.values.names import format_names
 from nodeup.cluster.rotation._pods import PodState, choose_eviction
 from nodeup.cluster.rotation.retry import retry_transient
+
+log = logging.getLogger(__name__)
 
 #: Limits the image pulls and the load on the network plugin, and the damage if no new pod can start.
 _PARALLEL_WORKLOADS = 10
@@ -39,6 +42,7 @@ def restart_pods(
         recovering = {name: ready for name, ready in recovering.items() if _count_ready(workloads[name]) < ready}
         pending = [name for name, replicas in workloads.items() if any(state.needs_restart for state in replicas)]
         if not pending and not recovering:
+            _warn_about_unready_pods(workloads.values())
             return
         if clock.monotonic() - last_eviction >= _PROGRESS_TIMEOUT.total_seconds():
             raise DeadlineError(
@@ -48,17 +52,33 @@ def restart_pods(
                 hint="fix the workload or its PodDisruptionBudget, or restart it yourself, and run this command again",
             )
         for name in pending:
-            chosen = choose_eviction(workloads[name])
-            if chosen is None or name in recovering or len(recovering) >= _PARALLEL_WORKLOADS:
+            if name in recovering or len(recovering) >= _PARALLEL_WORKLOADS:
                 continue
-            after = retry_transient(clock, partial(evict_pod, api, chosen.pod))
-            if after is None or not after.refusal:
-                report(f"evicted pod {chosen.pod}")
+            is_evicted, message = _evict_next(api, clock, workloads[name])
+            if is_evicted:
                 recovering[name], last_eviction = _count_ready(workloads[name]), clock.monotonic()
-            elif name not in reported:
-                report(f"cannot evict pod {chosen.pod} yet: {after.refusal}")
-                reported.add(name)
+            if message not in reported:
+                reported.add(message)
+                report(message)
         clock.sleep(_POLL_INTERVAL)
+
+
+def _evict_next(api: KubeApi, clock: Clock, replicas: Sequence[PodState]) -> tuple[bool, str]:
+    """Try to evict a pod of a workload. Return whether that worked, and a line for the operator."""
+    if (chosen := choose_eviction(replicas)) is None:
+        pod = next(state.pod for state in replicas if not state.is_ready)
+        return False, f"waiting for pod {pod} to {'terminate' if pod.is_terminating else 'become available'}"
+    after = retry_transient(clock, partial(evict_pod, api, chosen.pod))
+    if after is not None and after.refusal:
+        return False, f"cannot evict pod {chosen.pod} yet: {after.refusal}"
+    return True, f"evicted pod {chosen.pod}"
+
+
+def _warn_about_unready_pods(workloads: Iterable[Sequence[PodState]]) -> None:
+    """Cover a replacement that failed during an earlier run, of which there is no record."""
+    pods = (state.pod for replicas in workloads for state in replicas if not state.is_ready)
+    if names := [str(pod) for pod in pods if pod.has_controller and not pod.is_terminating]:
+        log.warning("these pods have the current keys, but are not available: %s", format_names(names))
 
 
 def _group_by_workload(pods: Sequence[PodState]) -> defaultdict[str, list[PodState]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
@@ -19,25 +19,38 @@ _REPLACING_CONTROLLERS = frozenset({"ReplicaSet", "StatefulSet", "DaemonSet", "R
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Controller:
+    """The settings of a pod's controller that a restart must respect."""
+
+    min_ready: timedelta = timedelta()
+    #: With the strategy OnDelete, a pod without these labels would come back with an update that its owner holds back.
+    current_labels: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PodCriteria:
     """The times that decide whether a pod has the current keys."""
 
     #: When `ROOT_CA` was last written, by namespace. Empty if the CA is not checked.
     ca_written: Mapping[str, datetime] = field(default_factory=dict)
+    #: When each token Secret was last written, by "namespace/name".
+    secret_written: Mapping[str, datetime] = field(default_factory=dict)
     #: Pods that were created after this time are known to have the CA. None if there is no such time.
     ca_known_since: datetime | None = None
     #: Since when all API servers sign with the remaining key. None if tokens are not checked.
     signer_since: datetime | None = None
+    #: By UID. A missing controller has the defaults.
+    controllers: Mapping[str, Controller] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PodState:
-    """An unfinished pod. `pod.has_controller` is True only if an eviction restarts it."""
+    """An unfinished pod. `pod.has_controller` is True only if an eviction restarts it unchanged."""
 
     pod: Pod
     is_ready: bool = True
     may_lack_ca: bool = False
-    #: When the kubelet will have replaced the pod's old tokens, or None if it has none.
+    #: When the kubelet has replaced the old tokens that the pod started with, or None if it started with none.
     old_token_until: datetime | None = None
 
     @property
@@ -65,30 +78,53 @@ def choose_eviction(replicas: Sequence[PodState]) -> PodState | None:
 def _judge(pod: Document, criteria: PodCriteria, now: datetime) -> PodState:
     metadata = pod["metadata"]
     is_terminating = "deletionTimestamp" in metadata
-    deadline = criteria.signer_since and compute_token_deadline(pod, criteria.signer_since)
+    owner = get_controller(pod)
+    controller = criteria.controllers.get(owner.get("uid", ""), Controller())
+    is_current = controller.current_labels.items() <= metadata.get("labels", {}).items()
     return PodState(
         pod=Pod(
             namespace=metadata["namespace"],
             name=metadata["name"],
             uid=metadata["uid"],
             is_terminating=is_terminating,
-            has_controller=get_controller(pod).get("kind") in _REPLACING_CONTROLLERS,
+            has_controller=owner.get("kind") in _REPLACING_CONTROLLERS and is_current,
             workload=name_workload(pod),
         ),
-        is_ready=is_pod_ready(pod) and not is_terminating,
+        is_ready=_is_available(pod, controller, now) and not is_terminating,
         may_lack_ca=_may_lack_ca(pod, criteria),
-        old_token_until=deadline if deadline and deadline > now else None,
+        old_token_until=criteria.signer_since and compute_token_deadline(pod, criteria.signer_since),
     )
 
 
+def _is_available(pod: Document, controller: Controller, now: datetime) -> bool:
+    if not (is_pod_ready(pod) and controller.min_ready):
+        return is_pod_ready(pod)
+    since = next(item.get("lastTransitionTime") for item in pod["status"]["conditions"] if item["type"] == "Ready")
+    return bool(since) and datetime.fromisoformat(since) + controller.min_ready <= now
+
+
 def _may_lack_ca(pod: Document, criteria: PodCriteria) -> bool:
-    status, written = pod["status"], criteria.ca_written.get(pod["metadata"]["namespace"])
-    mounts_ca = any(source.get("configMap", {}).get("name") == ROOT_CA for source in list_volume_sources(pod))
-    if not (mounts_ca and written and "startTime" in status) or datetime.fromisoformat(status["startTime"]) > written:
+    status, written = pod["status"], max(filter(None, _list_write_times(pod, criteria)), default=None)
+    if not (written and "startTime" in status) or datetime.fromisoformat(status["startTime"]) > written:
         return False
     created = datetime.fromisoformat(pod["metadata"]["creationTimestamp"])
     if criteria.ca_known_since and created >= criteria.ca_known_since:
         return False
+    # An init container that has finished may have copied the file.
     containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
-    starts = [start for item in containers if (start := item.get("state", {}).get("running", {}).get("startedAt"))]
+    starts = [
+        start for item in containers for state in item.get("state", {}).values() if (start := state.get("startedAt"))
+    ]
     return not starts or datetime.fromisoformat(min(starts)) <= written + _VOLUME_UPDATE_TIME
+
+
+def _list_write_times(pod: Document, criteria: PodCriteria) -> Iterator[datetime | None]:
+    """Yield when each ConfigMap and Secret from which the pod may get the CA was written."""
+    namespace, references = pod["metadata"]["namespace"], list_volume_sources(pod)
+    for container in (*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"]):
+        references += (*container.get("envFrom", ()), *(item.get("valueFrom", {}) for item in container.get("env", ())))
+    for kind, target in (pair for reference in references for pair in reference.items()):
+        if kind.startswith("configMap") and target.get("name") == ROOT_CA:
+            yield criteria.ca_written.get(namespace)
+        elif kind.startswith("secret"):
+            yield criteria.secret_written.get(f"{namespace}/{target.get('secretName') or target.get('name')}")

@@ -8,19 +8,26 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from agents.clock import Clock
-from agents.errors import NotFoundError, TransientError, VerificationError, none_on_error
+from agents.errors import NotFoundError, RefusedError, none_on_error
 from agents.kube.api import KubeApi
 from agents.pki.expiry import get_not_before
-from agents.pki.keypair import get_common_name, is_signed_by, load_certificate, load_certificates
+from agents.pki.keypair import get_common_name, is_signed_by, load_certificate
 from agents.pki.keyset import KeysetItem
 from agents.stores.url import open_store
 from agents.values.names import format_names
 from agents.values.timestamps import format_second
-from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT
 from nodeup.cluster.rollout.keys.tokens import compute_key_id, find_jwks_problems, read_key_id
+from nodeup.cluster.rotation._pod_criteria import (
+    contains_ca,
+    list_token_secrets,
+    read_ca_changes,
+    read_controllers,
+    read_secret_changes,
+    read_signer_since,
+)
 from nodeup.cluster.rotation._pod_restarts import restart_pods
-from nodeup.cluster.rotation._pods import ROOT_CA, PodCriteria, PodState, judge_pods
+from nodeup.cluster.rotation._pods import PodCriteria, PodState, judge_pods
 from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.plan import StoredKeys
@@ -30,6 +37,10 @@ from nodeup.spec.node import CLUSTER_CA
 
 #: Source: kops pkg/model/issuerdiscovery.go.
 _JWKS = "openid/v1/jwks"
+_MANUAL_RESTART = (
+    "recreate them or let them finish (--restart-pods skips Jobs, bare pods, custom controllers and pending OnDelete "
+    "updates)"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,9 +78,9 @@ class Clients:
     changes: Sequence[KeysetChange]
     is_abort: bool = False
 
-    def find_obstacles(self) -> list[Obstacle]:
+    def find_obstacles(self, *, with_pods: bool = True) -> list[Obstacle]:
         """Return what must be done before the step."""
-        checks = (self._check_kubeconfig, self._check_jwks, self._check_pods, self._check_token_secrets)
+        checks = [self._check_kubeconfig, self._check_jwks, self._check_token_secrets] + [self._check_pods] * with_pods
         return retry_transient(self.clock, lambda: [obstacle for check in checks for obstacle in check()])
 
     def restart_pods(self, report: Callable[[str], None]) -> None:
@@ -78,13 +89,26 @@ class Clients:
             criteria = retry_transient(self.clock, self._read_criteria)
             restart_pods(self.api, self.clock, lambda: self._list_pods(criteria), report)
 
+    def prepare(self, report: Callable[[str], None]) -> None:
+        """Restart the pods if nothing else is in the way. Raise RefusedError if an obstacle remains."""
+        obstacles = self.find_obstacles(with_pods=not self.options.restarts_pods)
+        if self.options.restarts_pods and not obstacles:
+            self.restart_pods(report)
+            obstacles = self.find_obstacles()
+        if obstacles:
+            fixes = "; ".join(obstacle.fix for obstacle in obstacles)
+            raise RefusedError(
+                f"the rotation does not continue, because {'; '.join(map(str, obstacles))}",
+                code="rotation-clients",
+                hint=f"{fixes}; then run this command again (--plan lists all names)",
+            )
+
     def _check_kubeconfig(self) -> Iterator[Obstacle]:
         access, export = self.api.access, f"kops export kubeconfig {self.cluster.name}"
         for new in self._list_items(Step.PROMOTE, CLUSTER_CA):
             # Without the cluster's CA, the kubeconfig is for a load balancer that has its own certificate.
-            if _contains(access.authority, self.keys.keysets[CLUSTER_CA].primary) and not _contains(
-                access.authority, new
-            ):
+            trusted = [ca.id for ca in self.keys.keysets[CLUSTER_CA].items if contains_ca(access.authority, ca)]
+            if trusted and new.id not in trusted:
                 yield Obstacle(
                     problem="your kubeconfig does not trust the new CA",
                     fix=f"run {export}, and give its certificate-authority-data to every other client of the API",
@@ -99,7 +123,8 @@ class Clients:
 
     def _check_jwks(self) -> Iterator[Obstacle]:
         keyset = self.keys.keysets.get(SERVICE_ACCOUNT)
-        if keyset is None or self.is_abort or not (url := self.cluster.open_state().discovery_store_url):
+        is_needed = not (self.is_abort or self._list_items(Step.RETIRE, SERVICE_ACCOUNT))
+        if keyset is None or not is_needed or not (url := self.cluster.open_state().discovery_store_url):
             return
         store = open_store(url, environment=self.cluster.environment)
         jwks = none_on_error(NotFoundError, lambda: store.read(_JWKS))
@@ -117,23 +142,23 @@ class Clients:
             )
 
     def _check_pods(self) -> Iterator[Obstacle]:
-        pods = self._list_pods(self._read_criteria())
-        for has_controller, restart in (
-            (True, "add --restart-pods"),
-            (False, "recreate them or let them finish (--restart-pods skips Jobs, bare pods and unknown controllers)"),
-        ):
+        pods, now, ignores = self._list_pods(self._read_criteria()), self.clock.now(), self.options.ignores_pods
+        ignore = "add --ignore-pods if they reload the file or do not use it"
+        for has_controller, restart in ((True, "add --restart-pods"), (False, _MANUAL_RESTART)):
             group = [state for state in pods if state.pod.has_controller is has_controller]
-            if lacking := tuple(str(state.pod) for state in group if state.may_lack_ca):
+            if lacking := tuple(str(state.pod) for state in group if state.may_lack_ca and not ignores):
                 yield Obstacle(
-                    problem="these pods may have read ca.crt before it had the new CA",
-                    fix=f"{restart}, or add --ignore-pods if they reload the file or do not use the API",
+                    problem="these pods may have read ca.crt or a token Secret before it changed",
+                    fix=f"{restart}, or {ignore}",
                     objects=lacking,
                 )
-            if holders := {str(state.pod): state.old_token_until for state in group if state.old_token_until}:
+            holders = {str(state.pod): state.old_token_until for state in group if state.old_token_until}
+            if names := tuple(name for name, until in holders.items() if until > now or not ignores):
+                wait = f"wait until {format_second(last)} and " if (last := max(holders.values())) > now else ""
                 yield Obstacle(
-                    problem="these pods may hold tokens from the key that is about to be distrusted",
-                    fix=f"{restart}, or wait until {format_second(max(holders.values()))} for new tokens",
-                    objects=tuple(holders),
+                    problem="these pods started with tokens from the key that is about to be distrusted",
+                    fix=f"{restart}, or {wait}{ignore}",
+                    objects=names,
                 )
 
     def _check_token_secrets(self) -> Iterator[Obstacle]:
@@ -148,8 +173,8 @@ class Clients:
             {""} if any(i.age_sort_key < keyset.primary.age_sort_key for i in dropped) else set()
         )
         if names := tuple(
-            f"{secret['metadata']['namespace']}/{secret['metadata']['name']}"
-            for secret in self.api.iter_objects("/api/v1/secrets", fields="type=kubernetes.io/service-account-token")
+            name
+            for name, secret in list_token_secrets(self.api)
             if (token := secret.get("data", {}).get("token")) and read_key_id(base64.b64decode(token)) in ids
         ):
             yield Obstacle(
@@ -160,51 +185,32 @@ class Clients:
             )
 
     def _list_pods(self, criteria: PodCriteria) -> list[PodState]:
-        if not (criteria.ca_written or criteria.signer_since):
+        if criteria == PodCriteria():
             return []
         return judge_pods(self.api.iter_objects("/api/v1/pods"), criteria, self.clock.now())
 
     def _read_criteria(self) -> PodCriteria:
-        since = self._read_signer_since() if self._list_items(Step.RETIRE, SERVICE_ACCOUNT) else None
-        if (keyset := self.keys.keysets.get(CLUSTER_CA)) is None or self.options.ignores_pods or self.is_abort:
-            return PodCriteria(signer_since=since)
+        criteria = replace(self._read_ca_criteria(), signer_since=self._read_signer_since())
+        if criteria == PodCriteria():
+            return criteria
+        return replace(criteria, secret_written=read_secret_changes(self.api), controllers=read_controllers(self.api))
+
+    def _read_ca_criteria(self) -> PodCriteria:
+        keyset, is_rotating = self.keys.keysets.get(CLUSTER_CA), any(one.keyset == CLUSTER_CA for one in self.changes)
+        if keyset is None or self.is_abort or (self.changes and not is_rotating):
+            return PodCriteria()
         (ca,) = self._list_items(Step.PROMOTE, CLUSTER_CA) or (keyset.primary,)
-        is_rotating = any(change.keyset == CLUSTER_CA for change in self.changes)
         return PodCriteria(
-            ca_written=dict(self._list_ca_writes(ca)),
+            ca_written=dict(read_ca_changes(self.api, ca)),
             # The distrust wrote the ConfigMaps again. Only a pod that is older than the CA, as after a restore, counts.
             ca_known_since=None if is_rotating else ca.created_at or get_not_before(ca.certificate_pem),
-            signer_since=since,
         )
 
-    def _list_ca_writes(self, ca: KeysetItem) -> Iterator[tuple[str, datetime]]:
-        for item in self.api.iter_objects("/api/v1/configmaps", fields=f"metadata.name={ROOT_CA}"):
-            metadata = item["metadata"]
-            if not _contains(item.get("data", {}).get("ca.crt", "").encode(), ca):
-                raise TransientError(
-                    f"ConfigMap {metadata['namespace']}/{ROOT_CA} does not have CA {ca.id} yet",
-                    code="rotation-pods",
-                    hint="check kube-controller-manager, and any admission webhook for ConfigMaps",
-                )
-            managers = metadata.get("managedFields", ())
-            writes = [entry["time"] for entry in managers if "f:data" in entry.get("fieldsV1", {}) and "time" in entry]
-            # The first version of a ConfigMap cannot be outdated, because pods wait for it.
-            if not writes or max(writes) > metadata["creationTimestamp"]:
-                yield metadata["namespace"], datetime.fromisoformat(max(writes)) if writes else self.clock.now()
-
     def _read_signer_since(self) -> datetime | None:
-        """Return when the last API server started to sign with its key, which a new machine did when it joined."""
-        times = [
-            node.applied.keys.token_signer_since or (None if self.is_abort else datetime.fromisoformat(node.created))
-            for node in list_nodes(self.api)
-            if (node.is_control_plane or node.is_api_server) and node.applied and node.applied.keys
-        ]
-        return max(filter(None, times), default=None)
+        dropped = self._list_items(Step.RETIRE, SERVICE_ACCOUNT)
+        since = read_signer_since(self.api) if dropped else None
+        # A key that is younger than the last change of the signer has never signed.
+        return since if since and any((item.created_at or since) <= since for item in dropped) else None
 
     def _list_items(self, step: Step, keyset: str) -> list[KeysetItem]:
         return [item for one in self.changes if (one.step, one.keyset) == (step, keyset) for item in one.items]
-
-
-def _contains(bundle: bytes, ca: KeysetItem) -> bool:
-    certificates = none_on_error(VerificationError, lambda: load_certificates(bundle)) or ()
-    return load_certificate(ca.certificate_pem) in certificates

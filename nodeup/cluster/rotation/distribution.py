@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from agents.codec.documents import as_mapping, load_yaml
@@ -20,10 +20,12 @@ from nodeup.cluster.rollout.keys.fingerprints import (
     describe_encryption,
     describe_keys,
     describe_keyset,
+    fingerprint_certificate,
 )
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.plan import StoredKeys
-from nodeup.cluster.rotation.steps import StoredConfig
+from nodeup.cluster.rotation.steps import Step, StoredConfig
 from nodeup.spec.boot import Role
 from nodeup.spec.node import CLUSTER_CA
 from nodeup.spec.section import Section
@@ -45,6 +47,8 @@ class Distribution:
     refuses_new_workers: bool
     #: The error if a key was promoted or distrusted before the nodes were ready for that, or None.
     skipped_step: RefusedError | None
+    #: The promotions and distrusts that are stored, but that no API server has yet.
+    pending_changes: tuple[KeysetChange, ...]
 
     @property
     def groups(self) -> tuple[str, ...]:
@@ -98,6 +102,7 @@ def compare_keys(keys: StoredKeys, survey: Survey, cluster: str) -> Distribution
             _has_signers(get_reported_keys(n), for_workers) for n in survey.selected if n.is_control_plane
         ),
         skipped_step=next(_find_skipped_steps(expected, reports), None),
+        pending_changes=tuple(_find_pending_changes(keys, reports.values())),
     )
 
 
@@ -128,9 +133,22 @@ def _find_skipped_steps(expected: NodeKeys, reports: Mapping[str, NodeKeys]) -> 
             yield RefusedError(
                 f"the key store has skipped a step: {change.describe(format_names(change.blockers))}",
                 code="rotation-order",
-                hint=f"do not run kops update cluster; run kops {verb} keypair {change.purpose.name} ID with the "
+                hint=f"first run kops {verb} keypair {change.purpose.name} ID with the "
                 "previous key from kops get keypairs --distrusted, and then this command again",
             )
+
+
+def _find_pending_changes(keys: StoredKeys, reports: Iterable[NodeKeys]) -> Iterator[KeysetChange]:
+    servers = [found.keysets for found in reports if SERVICE_ACCOUNT in found.keysets]
+    for name, keyset in keys.keysets.items():
+        uses = [found[name] for found in servers if name in found]
+        if not any(use.uses == describe_keyset(keyset).uses for use in uses):
+            yield KeysetChange(step=Step.PROMOTE, keyset=name, items=(keyset.primary,))
+        distrusted = (item for item in keyset.items if item.distrusted_at and item.certificate_pem)
+        if items := [
+            i for i in distrusted if all(fingerprint_certificate(i.certificate_pem) in u.accepts for u in uses)
+        ]:
+            yield KeysetChange(step=Step.RETIRE, keyset=name, items=tuple(items))
 
 
 def _hash_secret(stored: StoredConfig) -> str:

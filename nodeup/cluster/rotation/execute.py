@@ -18,7 +18,7 @@ from agents.values.names import format_names
 from nodeup.cluster.rollout.client.survey import Survey
 from nodeup.cluster.rotation._encryption import change_config, rewrite_and_verify
 from nodeup.cluster.rotation._proof import prove_keysets
-from nodeup.cluster.rotation.clients import ClientOptions, Clients, Obstacle
+from nodeup.cluster.rotation.clients import ClientOptions, Clients
 from nodeup.cluster.rotation.delegated_trust import remove_distrusted_cas
 from nodeup.cluster.rotation.distribution import Distribution
 from nodeup.cluster.rotation.keysets import KeysetChange
@@ -73,6 +73,8 @@ class KeyRotator:
         if plan.action is Action.ABORT and plan.steps:
             self._require_no_pending_update()
             self.rollouts.wait(abort=bool(self._observe(keys).lagging))
+        elif keys.keysets:
+            self._check_stored_changes(plan)
         for step in plan.steps:
             keys = self._take_step(plan, step, keys)
         self._distribute(keys)
@@ -105,6 +107,17 @@ class KeyRotator:
             is_abort=is_abort,
         )
 
+    def _check_stored_changes(self, plan: RotationPlan) -> None:
+        """Check the nodes and the clients before a change that the operator may have made with kops is rolled out."""
+        self.rollouts.wait()
+        found = self._observe(plan.keys)
+        if found.skipped_step:
+            raise found.skipped_step
+        if found.pending_changes:
+            self.get_clients(plan.keys, found.pending_changes, is_abort=plan.action is Action.ABORT).prepare(
+                self.report
+            )
+
     def _take_step(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> StoredKeys:
         changes, is_abort = plan.list_changes(step), plan.action is Action.ABORT
         # Every node still trusts the previous keys, so an abort does not wait for a step that may be stuck.
@@ -114,9 +127,7 @@ class KeyRotator:
         if not is_abort:
             _require_no_other_changes(self._observe(keys))
         if changes and step is not Step.ADD:
-            clients = self.get_clients(keys, changes, is_abort=is_abort)
-            clients.restart_pods(self.report)
-            _require_no_obstacles(clients.find_obstacles())
+            self.get_clients(keys, changes, is_abort=is_abort).prepare(self.report)
         secret = self._prepare_secret(plan, step, keys)
         if keys.keysets and not is_abort:
             self._prove(keys)
@@ -169,8 +180,6 @@ class KeyRotator:
 
     def _publish(self, keys: StoredKeys) -> Distribution:
         distribution = self._observe(keys)
-        if not distribution.is_published and distribution.skipped_step:
-            raise distribution.skipped_step
         if not distribution.is_published and self.accepts_kops_changes and not self.is_update_manual:
             self.kops.update_cluster()
             distribution = self._observe(keys)
@@ -219,15 +228,6 @@ def _require_no_other_changes(distribution: Distribution) -> None:
             f"a rollout would also apply other changes to {format_names(distribution.outdated)}",
             code="kops-changes-pending",
             hint="review and apply them with nodeup rollout, and run this command again",
-        )
-
-
-def _require_no_obstacles(obstacles: Sequence[Obstacle]) -> None:
-    if obstacles:
-        raise RefusedError(
-            f"this step was not started, because {'; '.join(map(str, obstacles))}",
-            code="rotation-clients",
-            hint=f"{'; '.join(item.fix for item in obstacles)}; then run this command again (--plan lists all names)",
         )
 
 

@@ -45,7 +45,7 @@ def select_keysets(selector: str, known: Collection[str]) -> list[str]:
         if not (matches := [name for name in known if fnmatchcase(name, pattern)]):
             raise NotFoundError(
                 f"the cluster has no keyset {pattern!r} that can be rotated",
-                hint=f"use {ALL}, encryption-key, or any of {', '.join(sorted(known))}",
+                hint=f"use {ALL} or encryption-key alone, or any of {', '.join(sorted(known))}",
             )
         selected.update(matches)
     return sorted(selected)

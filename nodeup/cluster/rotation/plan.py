@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum
 
 from agents.errors import RefusedError
 from agents.pki.keyset import Keyset
-from nodeup.cluster.rotation.keysets import KeysetChange, plan_abort, plan_completion, plan_start, was_aborted
+from nodeup.cluster.rotation.keysets import (
+    KeysetChange,
+    find_next_step,
+    plan_abort,
+    plan_completion,
+    plan_start,
+    was_aborted,
+)
 from nodeup.cluster.rotation.steps import (
     Rotation,
     Step,
@@ -32,6 +39,8 @@ class Action(Enum):
     REPAIR = "repair"
 
 
+#: For this long after the distrust, `complete` continues an interrupted command instead of asking for `start`.
+_COMPLETION_TIME = timedelta(days=1)
 _STEPS = {
     Action.START: {Step.ADD},
     Action.PROMOTE: {Step.PROMOTE},
@@ -77,12 +86,10 @@ def plan_rotation(keys: StoredKeys, action: Action, now: datetime) -> RotationPl
     planner = {Action.START: plan_start, Action.ABORT: plan_abort}.get(action, plan_completion)
     changes = tuple(change for change in planner(keys.keysets) if change.step in _STEPS[action])
     rotation = _choose_encryption(keys.encryption, action, now) if keys.encryption else None
-    if action is Action.ABORT and not (changes or rotation or any(map(was_aborted, keys.keysets.values()))):
-        raise RefusedError(
-            "there is no rotation to abort: none was started, or it has distrusted the previous keys",
-            code="nothing-to-rotate",
-            hint="nodeup rotate lists the keys",
-        )
+    if action is Action.ABORT:
+        _require_abortable(keys, changes)
+    elif action is not Action.START and not rotation:
+        _require_started(keys, action, now)
     steps = list_steps(keys.encryption.config, rotation) if keys.encryption and rotation else ()
     return RotationPlan(
         action=action,
@@ -120,6 +127,28 @@ def describe_step(plan: RotationPlan, step: Step) -> Iterator[str]:
         resources = ", ".join(name for name, is_encrypted in config.resources.items() if is_encrypted)
         retiring = ", ".join(map(str, list_retiring_keys(config, plan.encryption)))
         yield f"Rewrite all {resources}, and retire {retiring} if a new backup shows that no value needs it."
+
+
+def _require_abortable(keys: StoredKeys, changes: Sequence[KeysetChange]) -> None:
+    if not (changes or any(map(was_aborted, keys.keysets.values()))):
+        raise RefusedError(
+            "there is no rotation of these keysets to abort: none was started, or it has distrusted the previous keys",
+            code="nothing-to-rotate",
+            hint="nodeup rotate lists the keys",
+        )
+
+
+def _require_started(keys: StoredKeys, action: Action, now: datetime) -> None:
+    """Refuse to report an earlier rotation as the result of this command."""
+    if any(find_next_step(keyset) is not Step.ADD for keyset in keys.keysets.values()):
+        return
+    ended = max(item.distrusted_at for keyset in keys.keysets.values() for item in keyset.items if item.distrusted_at)
+    if action is Action.PROMOTE or now > ended + _COMPLETION_TIME:
+        raise RefusedError(
+            f"no rotation was started since the last one distrusted its keys on {ended:%F}",
+            code="rotation-order",
+            hint="run this command with start for new keys, or with repair if the last rotation was interrupted",
+        )
 
 
 def _choose_encryption(stored: StoredConfig, action: Action, now: datetime) -> Rotation | None:

@@ -10,6 +10,7 @@ from nodeup.cluster.rollout.client.groups import is_managed_by_karpenter
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT
 from nodeup.cluster.rotation.clients import Obstacle
 from nodeup.cluster.rotation.distribution import Distribution
+from nodeup.cluster.rotation.keysets import was_aborted
 from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, describe_step
 from nodeup.cluster.rotation.steps import Step
 from nodeup.spec.node import CLUSTER_CA
@@ -58,12 +59,15 @@ def describe_outcome(plan: RotationPlan, keys: StoredKeys, selector: str) -> Ite
             since = f" from {oldest:%F}" if (oldest := min(times, default=None)) else ""
             yield f"The rotation is complete. Every node has only the keys{since} of {', '.join(keys.keysets)}."
             yield from ["Export the kubeconfigs once more, so that they no longer trust the previous CA."] * has_ca
-            if keys.encryption and plan.changes and not plan.encryption_steps:
-                yield "The encryption key was not part of this rotation. To replace it: nodeup rotate encryption-key"
+            yield from ["This command changed no key."] * (not plan.steps)
         case Action.ABORT:
-            yield "The rotation is undone. Every node has the previous keys."
+            undone = ", ".join(name for name, keyset in keys.keysets.items() if was_aborted(keyset))
+            yield f"The rotation of {undone} is undone on every node."
         case Action.REPAIR:
             yield "Every node has the stored keys."
+    if keys.encryption and plan.action in {Action.COMPLETE, Action.ABORT}:
+        note = "" if plan.encryption_steps else ", which this command did not change"
+        yield f"The API servers encrypt with {', '.join(map(str, keys.encryption.config.writers))}{note}."
 
 
 def format_obstacles(obstacles: Sequence[Obstacle]) -> Iterator[str]:

@@ -34,7 +34,7 @@ from nodeup.engine.edits import describe_edits
 from nodeup.engine.report import PlanReport, build_plan_report
 from nodeup.paths import MANIFESTS
 from nodeup.planners import build_plan_context
-from nodeup.planners.certificates import KUBELET
+from nodeup.planners.certificates import BOOTSTRAP_RESOURCE_ID, KUBELET
 from nodeup.planners.context import PlanContext
 from nodeup.planners.native_agents import load_etcd_manifests
 from nodeup.planners.protokube import PROTOKUBE
@@ -47,7 +47,7 @@ from nodeup.session.load_and_plan import open_session
 from nodeup.session.model import NodeSession
 from nodeup.session.options import SessionOptions
 from nodeup.spec.flags import read_list_items
-from nodeup.spec.node import NodeSpec
+from nodeup.spec.node import CLUSTER_CA, NodeSpec
 
 _MAX_RESOURCES = 200
 _ETCD_VARIABLE = re.compile("ETCD_(?!MANAGER_)")
@@ -79,6 +79,10 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         download_images(session, current, resources)
         download_agents(session.host, task, session.context.assets.transport)
     restarts = [*_iter_restarts(report), *_iter_etcd_restarts(change)]
+    if not current.api_server and current.keypair_ids.get(CLUSTER_CA) != session.spec.keypair_ids.get(CLUSTER_CA):
+        # The trial renews the certificates before its apply, so the plan does not show them.
+        resources.append(BOOTSTRAP_RESOURCE_ID)
+        restarts += [KUBELET, *["kube-proxy"] * change.candidate.runs_kube_proxy]
     if upgrades_agents:
         resources.insert(0, f"file:{find_executable(session.host)}")
         restarts += _iter_agent_units(session)

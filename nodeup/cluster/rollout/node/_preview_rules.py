@@ -56,7 +56,7 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
     ]
     notes += find_cluster_notes(change)
     if new.api_server and old.keypair_ids.get(CLUSTER_CA) != new.keypair_ids.get(CLUSTER_CA):
-        notes.append("pods that started before the promoted CA was trusted lose the API: nodeup rotate lists them")
+        notes.append("pods that started before the promoted CA was trusted lose the API; nodeup rotate checks that")
     # See `_preview_drain` for the admission of running pods.
     if lost := sorted(old.kubelet.text_map("nodeLabels").items() - new.kubelet.text_map("nodeLabels").items()):
         labels = ", ".join(map("=".join, lost))

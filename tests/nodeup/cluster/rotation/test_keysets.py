@@ -144,3 +144,23 @@ def test_keysets_are_selected_by_name_or_pattern() -> None:
     assert select_keysets("service-account, etcd-*", NAMES) == ["etcd-clients-ca", "service-account"]
     with pytest.raises(NotFoundError, match="no keyset 'ca'"):
         select_keysets("service-account,ca", NAMES)
+
+
+def test_finished_rotation_is_not_reported_as_the_result_of_a_later_command(store: KeyStore) -> None:
+    store.run(Action.START)
+    store.run(Action.COMPLETE)
+    with pytest.raises(RefusedError, match="no rotation was started since"):
+        store.run(Action.PROMOTE)
+    store.now += timedelta(days=2)
+    with pytest.raises(RefusedError, match="no rotation was started since"):
+        store.run(Action.COMPLETE)
+
+
+def test_abort_is_refused_if_only_the_encryption_key_is_left(store: KeyStore) -> None:
+    stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
+    stored = take_step(stored, plan_rotation(StoredKeys(encryption=stored), Action.START, store.now).encryption)
+    store.run(Action.START)
+    store.run(Action.COMPLETE)
+
+    with pytest.raises(RefusedError, match="distrusted"):
+        plan_rotation(StoredKeys(keysets=store.keysets, encryption=stored), Action.ABORT, store.now)
