@@ -46,17 +46,22 @@ def evict_pods(
     return replace(planned, remaining=tuple(pod for pod in after if pod is not None))
 
 
-def _remove_pod(api: KubeApi, pod: Pod, ignored_budgets: Collection[str]) -> Pod | None:
-    after = evict_pod(api, pod)
-    # Both of the API server's messages name the budget. A webhook's denial or a server error must not delete the pod.
-    if (
-        after is None
-        or not _BUDGET_REFUSAL.search(after.refusal)
-        or not _has_only_ignored_budgets(api, pod, ignored_budgets)
-    ):
-        return after
+def is_refused_by_budget(pod: Pod) -> bool:
+    """Return True if a disruption budget has refused the pod's eviction, and not a webhook or a server error."""
+    return _BUDGET_REFUSAL.search(pod.refusal) is not None
+
+
+def delete_pod(api: KubeApi, pod: Pod) -> None:
+    """Delete a pod regardless of its disruption budget."""
     with suppress(NotFoundError):
         api.delete(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}", uid=pod.uid)
+
+
+def _remove_pod(api: KubeApi, pod: Pod, ignored_budgets: Collection[str]) -> Pod | None:
+    after = evict_pod(api, pod)
+    if after is None or not is_refused_by_budget(after) or not _has_only_ignored_budgets(api, pod, ignored_budgets):
+        return after
+    delete_pod(api, pod)
     return replace(pod, is_terminating=True)
 
 

@@ -19,6 +19,9 @@ from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.retry import retry_transient
 from nodeup.commands import rollout
 
+#: One heartbeat of a kubelet. A wrong key fails at once, and the rotation checks every node again afterwards.
+_DEFAULT_SOAK = "10s"
+
 
 @dataclass(frozen=True, slots=True)
 class RolloutCommand:
@@ -31,7 +34,7 @@ class RolloutCommand:
     def run(self, groups: Sequence[str], *, is_urgent: bool) -> None:
         """Approve a rollout, and follow it to its end."""
         words = ["--yes", f"--cluster={self.cluster.name}", f"--instance-group={','.join(groups)}"]
-        words += [f"--soak={self.arguments.soak}"] if self.arguments.soak else []
+        words += [f"--soak={self.arguments.soak or _DEFAULT_SOAK}"]
         words += ["--skip-rehearsal"] if self.arguments.skip_rehearsal or is_urgent else []
         before = self._read()
         self._run_command(*words)

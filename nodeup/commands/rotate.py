@@ -43,7 +43,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     for option, text in _SWITCHES.items():
         parser.add_argument(option, action="store_true", help=text)
-    parser.add_argument("--soak", metavar="DURATION", help="pass this option to each rollout")
+    parser.add_argument("--soak", metavar="DURATION", help="pass this option to each rollout (default: 10s)")
     parser.add_argument(
         "--key", type=require_nonempty, metavar="NAME", help="rotate to this encryption key, which you added"
     )

@@ -35,7 +35,8 @@ pytestmark = [
 
 YES = ("--yes", "--cluster", CLUSTER)
 #: moto does not return every attribute that kops sets, so kops lists changes after every update.
-QUICKLY = (*YES, "--soak", "0", "--accept-kops-changes")
+APPROVE = (*YES, "--accept-kops-changes")
+QUICKLY = (*APPROVE, "--soak", "0", "--skip-rehearsal")
 SECRETS = "/api/v1/namespaces/default/secrets"
 PASSWORD = {"password": base64.b64encode(b"hunter2").decode()}
 DISCOVERY_BUCKET = "kops-discovery"
@@ -119,17 +120,17 @@ def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation) -> Non
     cluster.api.request("POST", SECRETS, {"metadata": metadata, "type": "kubernetes.io/service-account-token"})
     boots, keys = list_boots(cluster), list_keys(workstation)
     assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
-    assert "was started" in rotate("complete", *QUICKLY, expected=ExitCode.REFUSED)
+    assert "was started" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
 
     started = time.time()
-    assert "default/client-" in rotate("start", *QUICKLY)
-    assert "does not trust the new CA" in rotate("complete", *QUICKLY, expected=ExitCode.REFUSED)
+    assert "default/client-" in rotate("start", *APPROVE)
+    assert "does not trust the new CA" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
     workstation.export_kubeconfig()
-    refusal = rotate("complete", *QUICKLY, "--restart-pods", expected=ExitCode.REFUSED)
+    refusal = rotate("complete", *APPROVE, "--restart-pods", expected=ExitCode.REFUSED)
     assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
     workstation.export_kubeconfig()
     run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
-    rotate("complete", *QUICKLY, "--restart-pods")
+    rotate("complete", *APPROVE, "--restart-pods")
     print(
         f"rotation: {time.time() - started:.0f} s, at most {cluster.writer.longest_gap(started):.1f} s without a write"
     )
@@ -211,7 +212,11 @@ def test_backup_from_before_the_rotation_gives_a_working_cluster(workstation: Wo
 
     assert "nodeup rotate all repair" in run(*restore)
 
-    workstation.cluster.wait_until_healthy()
+    # A kubelet registers only at its start, and the backup has no Node for the workers that joined later.
+    cluster = workstation.cluster
+    late = [instance.id for instance in cluster.instances(WORKER_GROUP)[1:]]
+    cluster.region.client("ec2").reboot_instances(InstanceIds=late)
+    cluster.wait_until_healthy()
     run("nodeup", "rotate", "all", "repair", *QUICKLY, "--restart-pods", "--ignore-tokens")
     assert workstation.cluster.api.request("GET", f"{SECRETS}/deleted")["data"] == PASSWORD
     assert_pods_reach_api(workstation)

@@ -11,7 +11,7 @@ from functools import partial
 from agents.clock import Clock
 from agents.errors import DeadlineError
 from agents.kube.api import KubeApi
-from agents.kube.drain import evict_pod
+from agents.kube.drain import delete_pod, evict_pod, is_refused_by_budget
 from agents.values.durations import format_age
 from agents.values.names import format_names
 from nodeup.cluster.rotation._pods import PodState, choose_eviction
@@ -27,9 +27,17 @@ _POLL_INTERVAL = timedelta(seconds=2)
 
 
 def restart_pods(
-    api: KubeApi, clock: Clock, list_pods: Callable[[], Sequence[PodState]], report: Callable[[str], None]
+    api: KubeApi,
+    clock: Clock,
+    list_pods: Callable[[], Sequence[PodState]],
+    report: Callable[[str], None],
+    *,
+    is_repair: bool = False,
 ) -> None:
     """Return once no pod needs a restart, and every workload has as many ready pods as before.
+
+    In a repair, the old CA may have made all replicas unready, so that their budget never allows an eviction. Unready
+    pods are then deleted.
 
     Raises:
         DeadlineError: If no pod could be evicted for `_PROGRESS_TIMEOUT`.
@@ -54,7 +62,7 @@ def restart_pods(
         for name in pending:
             if name in recovering or len(recovering) >= _PARALLEL_WORKLOADS:
                 continue
-            is_evicted, message = _evict_next(api, clock, workloads[name])
+            is_evicted, message = _evict_next(api, clock, workloads[name], is_repair=is_repair)
             if is_evicted:
                 recovering[name], last_eviction = _count_ready(workloads[name]), clock.monotonic()
             if message not in reported:
@@ -63,12 +71,15 @@ def restart_pods(
         clock.sleep(_POLL_INTERVAL)
 
 
-def _evict_next(api: KubeApi, clock: Clock, replicas: Sequence[PodState]) -> tuple[bool, str]:
+def _evict_next(api: KubeApi, clock: Clock, replicas: Sequence[PodState], *, is_repair: bool) -> tuple[bool, str]:
     """Try to evict a pod of a workload. Return whether that worked, and a line for the operator."""
     if (chosen := choose_eviction(replicas)) is None:
         pod = next(state.pod for state in replicas if not state.is_ready)
         return False, f"waiting for pod {pod} to {'terminate' if pod.is_terminating else 'become available'}"
     after = retry_transient(clock, partial(evict_pod, api, chosen.pod))
+    if is_repair and not chosen.is_ready and after is not None and is_refused_by_budget(after):
+        retry_transient(clock, partial(delete_pod, api, chosen.pod))
+        return True, f"deleted pod {chosen.pod}, which is not ready"
     if after is not None and after.refusal:
         return False, f"cannot evict pod {chosen.pod} yet: {after.refusal}"
     return True, f"evicted pod {chosen.pod}"

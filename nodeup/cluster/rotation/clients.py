@@ -87,7 +87,7 @@ class Clients:
         """Restart the pods that are an obstacle, if the operator has asked for that."""
         if self.options.restarts_pods:
             criteria = retry_transient(self.clock, self._read_criteria)
-            restart_pods(self.api, self.clock, lambda: self._list_pods(criteria), report)
+            restart_pods(self.api, self.clock, lambda: self._list_pods(criteria), report, is_repair=not self.changes)
 
     def prepare(self, report: Callable[[str], None]) -> None:
         """Restart the pods if nothing else is in the way. Raise RefusedError if an obstacle remains."""

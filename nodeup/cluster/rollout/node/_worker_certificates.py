@@ -60,9 +60,12 @@ def reissue_certificates(host: Host, clock: Clock, config: NodeConfig, *, task: 
             if clock.now() < get_not_after(pem) and is_signed_by(pem, trusted) and not is_signed_by(pem, signers)
         ]
 
-    if outdated := list_outdated():
-        log.info("renewing %s, because the signing CA changes", ", ".join(outdated))
-        renew_through_cluster(host, clock, frozenset(outdated), attempt=task)
+    # The first attempt finds the request of an earlier task, which an operator may have approved since. The second is
+    # for the case that another CA has answered that request.
+    for attempt in (keysets[CLUSTER_CA].primary_id, task):
+        if outdated := list_outdated():
+            log.info("renewing %s, because the signing CA changes", ", ".join(outdated))
+            renew_through_cluster(host, clock, frozenset(outdated), attempt=attempt)
     if outdated := list_outdated():
         raise RefusedError(
             f"the control plane renewed {', '.join(outdated)} with another CA than the configuration selects",

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from cryptography import x509
 
-from agents.errors import RefusedError
+from agents.errors import DeadlineError, RefusedError
 from agents.pki.keypair import is_signed_by, load_certificate
 from nodeup.approval import ConfigSource, approve_config, keep_approved_authorities
 from nodeup.bootstrap import state
@@ -73,6 +73,18 @@ def test_response_of_the_previous_signer_fails_the_trial_and_is_not_reused(scene
         reissue_certificates(scene.worker, scene.clock, configure("2"), task="a")
     restore_bootstrap_files(scene.worker, before)
     promote(scene, "2")
+
+    reissue_certificates(scene.worker, scene.clock, configure("2"), task="b")
+
+    assert is_signed_by(scene.saved_certificates()["kubelet"][0], keypair("2").certificate_pem)
+
+
+def test_request_that_was_answered_after_a_failed_trial_serves_the_next_one(scene: RenewalSetup) -> None:
+    promote(scene, "2")
+    scene.clock.meanwhile = lambda: None
+    with pytest.raises(DeadlineError):
+        reissue_certificates(scene.worker, scene.clock, configure("2"), task="a")
+    scene.process_requests()
 
     reissue_certificates(scene.worker, scene.clock, configure("2"), task="b")
 

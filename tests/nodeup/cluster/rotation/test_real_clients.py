@@ -177,3 +177,9 @@ def test_restart_spares_jobs_bare_pods_budgets_and_workloads_whose_new_pod_fails
             restart_pods(api, clock, list_pods, print)
 
     assert [state.pod.name for state in list_pods() if state.may_lack_ca] == ["bare", "broken-2", "guarded-1", "job"]
+
+    start_pod(api, "guarded-2", "ReplicaSet", is_ready=False)
+    for is_repair, left in ((False, {"guarded-1", "guarded-2"}), (True, {"guarded-1"})):
+        with pytest.raises(DeadlineError):
+            restart_pods(api, clock, list_pods, print, is_repair=is_repair)
+        assert {state.pod.name for state in list_pods() if "guarded" in state.pod.name and state.may_lack_ca} == left
