@@ -242,7 +242,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "rollout": "something was left out, another rollout is unfinished, or this one was paused or aborted",
         "rotate": (
             "a rotation is unfinished or cannot be checked, or a CA expires soon; with KEYS, clients still have old "
-            "keys, or the command only finished an earlier abort"
+            "keys, the encryption key was left out, or the command only finished an earlier abort"
         ),
         "rollout status": "the rollout is not complete",
         "rollout resume": "something was left out, or the rollout was paused or aborted",

@@ -19,7 +19,14 @@ from nodeup.cluster.rotation.execute import KeyRotator
 from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY, read_retired_configs
 from nodeup.cluster.rotation.kops import Kops
 from nodeup.cluster.rotation.observe import observe_distribution, read_selected_keys
-from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, plan_encryption_rotation, plan_rotation
+from nodeup.cluster.rotation.plan import (
+    Action,
+    RotationPlan,
+    StoredKeys,
+    omits_encryption_key,
+    plan_encryption_rotation,
+    plan_rotation,
+)
 from nodeup.cluster.rotation.steps import Step, StoredConfig, choose_abort, choose_rotation
 from nodeup.cluster.rotation.text import describe_outcome, format_obstacles, list_notes, list_plan_steps
 from nodeup.commands._rotate_rollouts import RolloutCommand
@@ -93,7 +100,7 @@ def _rotate_keysets(arguments: argparse.Namespace, rotator: KeyRotator) -> ExitC
         "obstacles": [encode(obstacle) for obstacle in obstacles],
     }
     print_result(get_common_options(arguments), "KeyRotation", document, "\n".join(lines))
-    return ExitCode.FINDING if is_final and obstacles else ExitCode.OK
+    return ExitCode.FINDING if is_final and (obstacles or omits_encryption_key(plan)) else ExitCode.OK
 
 
 def _get_first_clients(rotator: KeyRotator, plan: RotationPlan) -> Clients:

@@ -96,7 +96,8 @@ def _describe_rotations(keysets: Mapping[str, Keyset]) -> Iterator[str]:
             selector, which = (
                 (ALL, "every keyset") if len(names) == len(keysets) else (",".join(names), ", ".join(names))
             )
-            yield f"a rotation is in progress: a new key of {which} {state}; run nodeup rotate {selector} complete"
+            fix = f"run nodeup rotate {selector} complete, or abort"
+            yield f"a rotation is in progress: a new key of {which} {state}; {fix}"
 
 
 def _describe_encryption(stored: StoredConfig) -> Iterator[str]:

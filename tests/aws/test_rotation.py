@@ -145,6 +145,13 @@ def test_rotation_that_was_started_by_hand_is_promoted_and_aborted(workstation: 
     workstation.kops.kops("create", "keypair", "kubernetes-ca")
     assert "kops update cluster --yes" in rotate("promote", *QUICKLY, "--manual-update", expected=ExitCode.REFUSED)
     workstation.kops.update()
+    # As after a Terraform run that wrote only the state store.
+    ec2, template = workstation.cluster.region.client("ec2"), {"LaunchTemplateName": f"{WORKER_GROUP}.{CLUSTER}"}
+    (first,) = ec2.describe_launch_template_versions(**template, Versions=["1"])["LaunchTemplateVersions"]
+    ec2.create_launch_template_version(**template, LaunchTemplateData=first["LaunchTemplateData"])
+    refusal = rotate("promote", *QUICKLY, "--manual-update", expected=ExitCode.REFUSED)
+    assert f"yet to LaunchTemplate/{WORKER_GROUP}.{CLUSTER}\n" in refusal
+    workstation.kops.update()
     workstation.export_kubeconfig()
     rotate("promote", *QUICKLY, "--restart-pods")
 

@@ -89,7 +89,7 @@ def _warn_about_unready_pods(workloads: Iterable[Sequence[PodState]]) -> None:
     """Cover a replacement that failed during an earlier run, of which there is no record."""
     pods = (state.pod for replicas in workloads for state in replicas if not state.is_ready)
     if names := [str(pod) for pod in pods if pod.has_controller and not pod.is_terminating]:
-        log.warning("these pods have the current keys, but are not available: %s", format_names(names))
+        log.warning("these pods need no restart, but are not available: %s", format_names(names))
 
 
 def _group_by_workload(pods: Sequence[PodState]) -> defaultdict[str, list[PodState]]:

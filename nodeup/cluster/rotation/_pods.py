@@ -37,6 +37,8 @@ class PodCriteria:
     secret_written: Mapping[str, datetime] = field(default_factory=dict)
     #: Pods that were created after this time are known to have the CA. None if there is no such time.
     ca_known_since: datetime | None = None
+    #: The same for pods that were created before this time.
+    ca_known_until: datetime | None = None
     #: Since when all API servers sign with the remaining key. None if tokens are not checked.
     signer_since: datetime | None = None
     #: By UID. A missing controller has the defaults.
@@ -109,6 +111,8 @@ def _may_lack_ca(pod: Document, criteria: PodCriteria) -> bool:
         return False
     created = datetime.fromisoformat(pod["metadata"]["creationTimestamp"])
     if criteria.ca_known_since and created >= criteria.ca_known_since:
+        return False
+    if criteria.ca_known_until and created < criteria.ca_known_until:
         return False
     # An init container that has finished may have copied the file.
     containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))

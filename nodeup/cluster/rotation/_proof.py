@@ -1,7 +1,8 @@
-"""Ask every node whether its files and its running servers have the stored keysets."""
+"""Ask every node whether its files and its running servers have the stored keysets, and what else differs."""
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -15,8 +16,15 @@ from nodeup.cluster.rollout.client.plan import CohortPreview
 from nodeup.cluster.rollout.client.survey import Survey, preview_each_node
 from nodeup.cluster.rollout.client.text import join_lines
 
+log = logging.getLogger(__name__)
+
 #: The resources that hold keys or load them. Any other difference from the plan does not concern a rotation.
-_KEY_RESOURCES = re.compile(r"(bootstrap|readers):.*|file:.*(\.crt|\.key|\.pub|/kubeconfig|/encryptionconfig\.yaml)")
+_KEY_RESOURCES = re.compile(r"(bootstrap|readers):.*|file:.*(\.crt|\.key|\.pub|/kubeconfig)")
+#: The settings that a rotation changes.
+_KEY_SETTINGS = re.compile(
+    r"(CAs|KeypairIDs)\..+|APIServerConfig\.(ServiceAccountPublicKeys|EncryptionConfigSecretHash)"
+    r"|secrets\[encryptionconfig\]"
+)
 #: A server may be restarting, or an autoscaler may have deleted the node.
 _RETRY_DELAY = timedelta(seconds=10)
 
@@ -27,6 +35,8 @@ def prove_keysets(
     """Raise RefusedError unless every selected node confirms the keysets. A node that does not is asked twice."""
 
     def ask(survey: Survey) -> dict[str, list[str]]:
+        if down := [node.name for node in survey.selected if not node.is_ready]:
+            log.warning("waiting for a response from nodes that are not Ready: %s", format_names(down))
         previews = preview_each_node(api, clock, survey, cluster=cluster, checked_keysets=names)
         return {answer.previewed_on: problems for answer in previews if (problems := list(_list_problems(answer)))}
 
@@ -43,6 +53,24 @@ def prove_keysets(
             code="rotation-unproven",
             hint="run nodeup apply and nodeup doctor there, or delete the Node if its machine is gone; then run this "
             "command again",
+        )
+
+
+def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, cluster: str) -> None:
+    """Raise RefusedError if a rollout would also change settings that the plan of a rotation does not show."""
+    cohorts = {
+        (node.group, node.applied.revision): node
+        for node in survey.selected
+        if node.is_ready and node.applied and node.applied.revision != survey.groups[node.group].target.revision
+    }
+    asked = replace(survey, selected=tuple(cohorts.values()))
+    previews = (answer.preview for answer in preview_each_node(api, clock, asked, cluster=cluster, checked_keysets=()))
+    paths = {setting.path for preview in previews if preview for setting in preview.settings}
+    if others := sorted(path for path in paths if not _KEY_SETTINGS.fullmatch(path)):
+        raise RefusedError(
+            join_lines([f"a rollout would also change {format_names(others)}"]),
+            code="kops-changes-pending",
+            hint="review and apply that with nodeup rollout, and run this command again",
         )
 
 

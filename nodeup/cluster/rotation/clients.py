@@ -28,7 +28,7 @@ from nodeup.cluster.rotation._pod_criteria import (
 )
 from nodeup.cluster.rotation._pod_restarts import restart_pods
 from nodeup.cluster.rotation._pods import PodCriteria, PodState, judge_pods
-from nodeup.cluster.rotation.keysets import KeysetChange
+from nodeup.cluster.rotation.keysets import KeysetChange, was_aborted
 from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.retry import retry_transient
@@ -110,7 +110,7 @@ class Clients:
             trusted = [ca.id for ca in self.keys.keysets[CLUSTER_CA].items if contains_ca(access.authority, ca)]
             if trusted and new.id not in trusted:
                 yield Obstacle(
-                    problem="your kubeconfig does not trust the new CA",
+                    problem=f"your kubeconfig does not trust the {'previous' if self.is_abort else 'new'} CA",
                     fix=f"run {export}, and give its certificate-authority-data to every other client of the API",
                 )
         dropped = self._list_items(Step.RETIRE, CLUSTER_CA)
@@ -123,7 +123,7 @@ class Clients:
 
     def _check_jwks(self) -> Iterator[Obstacle]:
         keyset = self.keys.keysets.get(SERVICE_ACCOUNT)
-        is_needed = not (self.is_abort or self._list_items(Step.RETIRE, SERVICE_ACCOUNT))
+        is_needed = not self.changes or self._list_items(Step.PROMOTE, SERVICE_ACCOUNT)
         if keyset is None or not is_needed or not (url := self.cluster.open_state().discovery_store_url):
             return
         store = open_store(url, environment=self.cluster.environment)
@@ -134,7 +134,7 @@ class Clients:
             for i in keyset.items
             if i.certificate_pem and get_common_name(load_certificate(i.certificate_pem)) == SERVICE_ACCOUNT
         )
-        checked = replace(keyset, items=(*named, *self._list_items(Step.PROMOTE, SERVICE_ACCOUNT)))
+        checked = replace(keyset, items=tuple(self._list_items(Step.PROMOTE, SERVICE_ACCOUNT)) or named)
         for problem in dict.fromkeys(find_jwks_problems(jwks, checked) if jwks else ["is missing"]):
             yield Obstacle(
                 problem=f"{url}/{_JWKS}, with which IRSA verifies tokens, {problem}",
@@ -197,14 +197,18 @@ class Clients:
 
     def _read_ca_criteria(self) -> PodCriteria:
         keyset, is_rotating = self.keys.keysets.get(CLUSTER_CA), any(one.keyset == CLUSTER_CA for one in self.changes)
-        if keyset is None or self.is_abort or (self.changes and not is_rotating):
+        promoted = self._list_items(Step.PROMOTE, CLUSTER_CA)
+        if keyset is None or (self.is_abort and not promoted) or (self.changes and not is_rotating):
             return PodCriteria()
-        (ca,) = self._list_items(Step.PROMOTE, CLUSTER_CA) or (keyset.primary,)
-        return PodCriteria(
-            ca_written=dict(read_ca_changes(self.api, ca)),
-            # The distrust wrote the ConfigMaps again. Only a pod that is older than the CA, as after a restore, counts.
-            ca_known_since=None if is_rotating else ca.created_at or get_not_before(ca.certificate_pem),
-        )
+        (ca,) = promoted or (keyset.primary,)
+        criteria = PodCriteria(ca_written=dict(read_ca_changes(self.api, ca)))
+        if self.is_abort:
+            # A pod lacks the previous CA only if it started between a distrust and `kops trust keypair`.
+            return replace(criteria, ca_known_until=keyset.primary.created_at)
+        if is_rotating or was_aborted(keyset):
+            return criteria
+        # The distrust wrote the ConfigMaps again. Only a pod that is older than the CA, as after a restore, counts.
+        return replace(criteria, ca_known_since=ca.created_at or get_not_before(ca.certificate_pem))
 
     def _read_signer_since(self) -> datetime | None:
         dropped = self._list_items(Step.RETIRE, SERVICE_ACCOUNT)

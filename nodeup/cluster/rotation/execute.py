@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Protocol
 
 from agents.clock import Clock, SystemClock
@@ -16,11 +17,11 @@ from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client.survey import Survey
+from nodeup.cluster.rotation._distribution import Distribution
 from nodeup.cluster.rotation._encryption import change_config, rewrite_and_verify
-from nodeup.cluster.rotation._proof import prove_keysets
+from nodeup.cluster.rotation._proof import prove_keysets, require_only_key_changes
 from nodeup.cluster.rotation.clients import ClientOptions, Clients
 from nodeup.cluster.rotation.delegated_trust import remove_distrusted_cas
-from nodeup.cluster.rotation.distribution import Distribution
 from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.kops import Kops
 from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
@@ -73,11 +74,11 @@ class KeyRotator:
         if plan.action is Action.ABORT and plan.steps:
             self._require_no_pending_update()
             self.rollouts.wait(abort=bool(self._observe(keys).lagging))
-        elif keys.keysets:
+        else:
             self._check_stored_changes(plan)
         for step in plan.steps:
             keys = self._take_step(plan, step, keys)
-        self._distribute(keys)
+        self._distribute(keys, is_abort=plan.action is Action.ABORT)
         if not plan.steps and plan.action is not Action.REPAIR:
             self._finish_interrupted_update()
         if keys.keysets:
@@ -117,15 +118,17 @@ class KeyRotator:
             self.get_clients(plan.keys, found.pending_changes, is_abort=plan.action is Action.ABORT).prepare(
                 self.report
             )
+        if found.lagging:
+            self._require_only_key_changes(found)
 
     def _take_step(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> StoredKeys:
         changes, is_abort = plan.list_changes(step), plan.action is Action.ABORT
-        # Every node still trusts the previous keys, so an abort does not wait for a step that may be stuck.
-        if not is_abort or (step is Step.RETIRE and not self._observe(keys).has_signers):
-            self._distribute(keys)
+        # If the nodes are ready for its own step, an abort does not wait for an earlier one, which may be stuck.
+        if not is_abort or not self._observe(keys).is_ready_for(step, changes):
+            self._distribute(keys, is_abort=is_abort)
         self.report(f"\n== {' '.join(describe_step(plan, step))}")
         if not is_abort:
-            _require_no_other_changes(self._observe(keys))
+            self._require_only_key_changes(self._observe(keys))
         if changes and step is not Step.ADD:
             self.get_clients(keys, changes, is_abort=is_abort).prepare(self.report)
         secret = self._prepare_secret(plan, step, keys)
@@ -165,10 +168,12 @@ class KeyRotator:
             self.kops.update_cluster()
         return stored
 
-    def _distribute(self, keys: StoredKeys) -> None:
+    def _distribute(self, keys: StoredKeys, *, is_abort: bool = False) -> None:
         """Return once every node reports the keys, and new machines get them too."""
         self.rollouts.wait()
         distribution = self._publish(keys)
+        if is_abort and distribution.lagging:
+            self._require_only_key_changes(distribution)
         for _ in range(_ROLLOUTS_PER_STEP):
             if distribution.lagging:
                 self.rollouts.run(distribution.groups, is_urgent=distribution.refuses_new_workers)
@@ -183,10 +188,12 @@ class KeyRotator:
         if not distribution.is_published and self.accepts_kops_changes and not self.is_update_manual:
             self.kops.update_cluster()
             distribution = self._observe(keys)
-        if not distribution.is_published:
+        stale = self.kops.list_outdated_templates() if distribution.is_published and self.is_update_manual else []
+        if stale or not distribution.is_published:
             # kops' dry run now shows the keys, so other pending changes can no longer be ruled out.
+            where = f" to {format_names(stale)}" if stale else ""
             raise UpdateNeededError(
-                "the keys are stored, but kops has not published them yet",
+                f"the keys are stored, but kops has not published them yet{where}",
                 hint=f"run {self.kops.update_command} (with Terraform, add --target=terraform and apply the result), "
                 "then run this command again",
             )
@@ -212,6 +219,10 @@ class KeyRotator:
     def _observe(self, keys: StoredKeys) -> Distribution:
         return retry_transient(self.clock, lambda: observe_distribution(self.api, self.cluster, keys))
 
+    def _require_only_key_changes(self, found: Distribution) -> None:
+        check = partial(require_only_key_changes, self.api, self.clock, found.survey, cluster=self.cluster.name)
+        retry_transient(self.clock, check)
+
     def _require_no_pending_update(self) -> None:
         if not (self.is_update_manual or self.accepts_kops_changes):
             self.kops.require_no_pending_changes()
@@ -220,15 +231,6 @@ class KeyRotator:
         if self.cluster.read_again(keys) != keys:
             raise _build_conflict()
         return keys
-
-
-def _require_no_other_changes(distribution: Distribution) -> None:
-    if distribution.outdated:
-        raise RefusedError(
-            f"a rollout would also apply other changes to {format_names(distribution.outdated)}",
-            code="kops-changes-pending",
-            hint="review and apply them with nodeup rollout, and run this command again",
-        )
 
 
 def _require_applied(distribution: Distribution) -> Distribution:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import shlex
 import shutil
@@ -13,6 +14,8 @@ from agents.secret import Secret
 from agents.values.names import format_names
 from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.steps import Step
+
+log = logging.getLogger(__name__)
 
 #: The output of a dry run if the cloud and the state store match the spec. Source: kops cmd/kops/update_cluster.go.
 _NO_CHANGES = "No changes need to be applied"
@@ -54,6 +57,17 @@ class Kops:
                 hint="review them with kops update cluster, and check KOPS_BASE_URL and the version of kops; if kops "
                 "lists them after every update, add --accept-kops-changes; with Terraform, add --manual-update",
             )
+
+    def list_outdated_templates(self) -> list[str]:
+        """Return the AWS launch templates whose user data differs from what kops would write now."""
+        try:
+            preview = self._run("update", "cluster")
+        except AgentError as error:
+            log.warning("cannot check the user data of new machines, so check that terraform plan is empty: %s", error)
+            return []
+        # Source of the format: kops upup/pkg/fi/dryrun_target.go.
+        tasks = re.split(r"(?m)^  (?=\S)", preview.partition("Will modify resources:")[2])
+        return [task.split()[0] for task in tasks if task.startswith("LaunchTemplate/") and "\n  \tUserData" in task]
 
     @property
     def _options(self) -> tuple[str, str]:

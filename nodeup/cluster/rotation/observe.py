@@ -19,7 +19,7 @@ from nodeup.cluster.rollout.keys.fingerprints import (
     WORKER_KEYSETS,
 )
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.cluster.rotation.distribution import Distribution, compare_keys, get_reported_keys
+from nodeup.cluster.rotation._distribution import Distribution, compare_keys, get_reported_keys
 from nodeup.cluster.rotation.keysets import ALL, select_keysets
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.retry import PATIENCE

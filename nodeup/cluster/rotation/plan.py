@@ -25,6 +25,7 @@ from nodeup.cluster.rotation.steps import (
     choose_rotation,
     list_retiring_keys,
     list_steps,
+    parse_creation_time,
 )
 
 
@@ -110,6 +111,15 @@ def plan_encryption_rotation(stored: StoredConfig, rotation: Rotation) -> Rotati
     )
 
 
+def omits_encryption_key(plan: RotationPlan) -> bool:
+    """Return True if a selected encryption key is older than the rotation, which kops then started without it."""
+    stored, times = plan.keys.encryption, (item.created_at for one in plan.keys.keysets.values() for item in one.items)
+    if stored is None or plan.encryption or plan.action not in {Action.PROMOTE, Action.COMPLETE}:
+        return False
+    started, created = max(filter(None, times), default=None), parse_creation_time(stored.config.writers[0])
+    return created is None or (started is not None and created < started - _COMPLETION_TIME)
+
+
 def describe_step(plan: RotationPlan, step: Step) -> Iterator[str]:
     """Yield the sentences that describe a step."""
     kept, dropped = ("previous", "new") if plan.action is Action.ABORT else ("new", "previous")
@@ -130,7 +140,8 @@ def describe_step(plan: RotationPlan, step: Step) -> Iterator[str]:
 
 
 def _require_abortable(keys: StoredKeys, changes: Sequence[KeysetChange]) -> None:
-    if not (changes or any(map(was_aborted, keys.keysets.values()))):
+    ends = [(i.distrusted_at, was_aborted(one)) for one in keys.keysets.values() for i in one.items if i.distrusted_at]
+    if not (changes or (ends and max(ends)[1])):
         raise RefusedError(
             "there is no rotation of these keysets to abort: none was started, or it has distrusted the previous keys",
             code="nothing-to-rotate",

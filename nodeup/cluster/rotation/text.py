@@ -8,12 +8,14 @@ from collections.abc import Iterator, Sequence
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client.groups import is_managed_by_karpenter
 from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT
+from nodeup.cluster.rotation._distribution import Distribution
 from nodeup.cluster.rotation.clients import Obstacle
-from nodeup.cluster.rotation.distribution import Distribution
 from nodeup.cluster.rotation.keysets import was_aborted
-from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, describe_step
+from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, describe_step, omits_encryption_key
 from nodeup.cluster.rotation.steps import Step
 from nodeup.spec.node import CLUSTER_CA
+
+_OMITTED = "! The encryption key is not part of this rotation. To replace it, run nodeup rotate encryption-key."
 
 
 def list_plan_steps(plan: RotationPlan, distribution: Distribution) -> list[str]:
@@ -27,7 +29,9 @@ def list_plan_steps(plan: RotationPlan, distribution: Distribution) -> list[str]
 def list_notes(plan: RotationPlan, distribution: Distribution) -> list[str]:
     """Return what the operator must know, because the command cannot check or do it."""
     changed, groups = {change.keyset for change in plan.changes}, distribution.survey.groups
-    notes = []
+    notes = [_OMITTED] * omits_encryption_key(plan)
+    if down := [node.name for node in distribution.survey.selected if not node.is_ready]:
+        notes.append(f"! Every node must respond, but these are not Ready: {format_names(down)}.")
     if CLUSTER_CA in changed:
         notes.append(
             "Every kubeconfig needs the new CA before it signs, and a client certificate from the remaining CA before "
@@ -59,14 +63,14 @@ def describe_outcome(plan: RotationPlan, keys: StoredKeys, selector: str) -> Ite
             since = f" from {oldest:%F}" if (oldest := min(times, default=None)) else ""
             yield f"The rotation is complete. Every node has only the keys{since} of {', '.join(keys.keysets)}."
             yield from ["Export the kubeconfigs once more, so that they no longer trust the previous CA."] * has_ca
-            yield from ["This command changed no key."] * (not plan.steps)
+            yield from [_OMITTED] * omits_encryption_key(plan)
         case Action.ABORT:
             undone = ", ".join(name for name, keyset in keys.keysets.items() if was_aborted(keyset))
             yield f"The rotation of {undone} is undone on every node."
         case Action.REPAIR:
             yield "Every node has the stored keys."
     if keys.encryption and plan.action in {Action.COMPLETE, Action.ABORT}:
-        note = "" if plan.encryption_steps else ", which this command did not change"
+        note = ", as before this command" if plan.action is Action.ABORT and not plan.encryption_steps else ""
         yield f"The API servers encrypt with {', '.join(map(str, keys.encryption.config.writers))}{note}."
 
 

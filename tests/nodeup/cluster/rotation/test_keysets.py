@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import accumulate
 
 import pytest
 
@@ -11,7 +12,7 @@ from agents.errors import NotFoundError, RefusedError
 from agents.pki.keyset import Keyset, KeysetItem
 from agents.secret import Secret
 from nodeup.cluster.rotation.keysets import KeysetChange, select_keysets
-from nodeup.cluster.rotation.plan import Action, StoredKeys, plan_rotation
+from nodeup.cluster.rotation.plan import Action, StoredKeys, omits_encryption_key, plan_rotation
 from nodeup.cluster.rotation.steps import Step
 from tests.nodeup.cluster.rotation.test_steps import IDENTITY, parse, provider, take_step, write
 
@@ -164,3 +165,23 @@ def test_abort_is_refused_if_only_the_encryption_key_is_left(store: KeyStore) ->
 
     with pytest.raises(RefusedError, match="distrusted"):
         plan_rotation(StoredKeys(keysets=store.keysets, encryption=stored), Action.ABORT, store.now)
+
+
+def test_earlier_abort_of_other_keysets_does_not_hide_a_completed_rotation(store: KeyStore) -> None:
+    store.run(Action.START)
+    store.run(Action.ABORT, names=NAMES[:2])
+    store.run(Action.COMPLETE, names=NAMES[2:])
+
+    with pytest.raises(RefusedError, match="distrusted"):
+        store.run(Action.ABORT)
+
+
+def test_rotation_that_kops_started_omits_the_encryption_key(store: KeyStore) -> None:
+    stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
+    rotation, omitted = plan_rotation(StoredKeys(encryption=stored), Action.START, store.now).encryption, []
+    store.run(Action.START)
+    for config in accumulate([rotation] * 3, take_step, initial=stored):
+        keys = StoredKeys(keysets=store.keysets, encryption=config)
+        omitted.append(omits_encryption_key(plan_rotation(keys, Action.COMPLETE, store.now)))
+
+    assert omitted == [True, False, False, False]

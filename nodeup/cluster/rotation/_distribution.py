@@ -62,15 +62,17 @@ class Distribution:
         return tuple(dict.fromkeys(("main", *(etcd.text("name") for etcd in etcds))))
 
     @property
-    def outdated(self) -> tuple[str, ...]:
-        """The nodes that do not run their group's configuration, for whatever reason."""
-        nodes, groups = self.survey.selected, self.survey.groups
-        return tuple(n.name for n in nodes if n.applied and n.applied.revision != groups[n.group].target.revision)
-
-    @property
     def is_applied(self) -> bool:
         """Whether all nodes have the keys, and new machines get them too."""
         return self.is_published and not self.lagging
+
+    def is_ready_for(self, step: Step, changes: Iterable[KeysetChange]) -> bool:
+        """Return whether every node trusts the keys that a step promotes, or uses none that it retires."""
+        if step is Step.RETIRE:
+            return self.has_signers
+        promoted = {one.keyset: fingerprint_certificate(one.items[0].certificate_pem) for one in changes}
+        reports = (get_reported_keys(node).keysets for node in self.survey.selected)
+        return all(key in found[name].accepts for found in reports for name, key in promoted.items() if name in found)
 
 
 def get_reported_keys(node: ClusterNode) -> NodeKeys:
@@ -129,12 +131,16 @@ def _find_skipped_steps(expected: NodeKeys, reports: Mapping[str, NodeKeys]) -> 
     after = {name: replace(found, keysets={**found.keysets, **expected.keysets}) for name, found in reports.items()}
     for change in find_key_changes(reports, after):
         if change.blockers:
-            verb = "promote" if change.step is KeyStep.PROMOTE else "trust"
+            name = change.purpose.name
+            undo = (
+                f"run nodeup rotate {name} abort, or kops promote keypair {name} with the ID of the previous key"
+                if change.step is KeyStep.PROMOTE
+                else f"run kops trust keypair {name} with the ID from kops get keypairs --distrusted"
+            )
             yield RefusedError(
                 f"the key store has skipped a step: {change.describe(format_names(change.blockers))}",
                 code="rotation-order",
-                hint=f"first run kops {verb} keypair {change.purpose.name} ID with the "
-                "previous key from kops get keypairs --distrusted, and then this command again",
+                hint=undo,
             )
 
 
