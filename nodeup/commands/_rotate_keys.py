@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from agents.cli.confirm import CommandPlan, require_confirmed_cluster, show_plan_or_confirm
 from agents.cli.options import get_common_options
@@ -68,18 +69,7 @@ def rotate_keys(arguments: argparse.Namespace) -> ExitCode:
 def _rotate_keysets(arguments: argparse.Namespace, rotator: KeyRotator) -> ExitCode:
     keys = read_selected_keys(rotator.api, rotator.cluster, arguments.keys)
     plan = plan_rotation(keys, Action(arguments.action), rotator.clock.now())
-
-    def describe() -> CommandPlan:
-        distribution = observe_distribution(rotator.api, rotator.cluster, keys)
-        first, is_checked = plan, distribution.is_applied and plan.action is not Action.START
-        if plan.action is not Action.ABORT and distribution.skipped_step:
-            raise distribution.skipped_step
-        if plan.action is not Action.ABORT and distribution.pending_changes:
-            first, is_checked = replace(plan, changes=distribution.pending_changes), True
-        obstacles = _get_first_clients(rotator, first).find_obstacles() if is_checked else []
-        steps = list_plan_steps(plan, distribution)
-        return _build_command_plan(arguments, rotator, steps, list_notes(plan, distribution), obstacles)
-
+    describe = partial(_describe_plan, arguments, rotator, plan)
     if (code := show_plan_or_confirm(arguments, rotator.cluster.name, describe)) is not None:
         return code
     keys = rotator.rotate(plan)
@@ -101,6 +91,20 @@ def _rotate_keysets(arguments: argparse.Namespace, rotator: KeyRotator) -> ExitC
     }
     print_result(get_common_options(arguments), "KeyRotation", document, "\n".join(lines))
     return ExitCode.FINDING if is_final and (obstacles or omits_encryption_key(plan)) else ExitCode.OK
+
+
+def _describe_plan(arguments: argparse.Namespace, rotator: KeyRotator, plan: RotationPlan) -> CommandPlan:
+    """Return the steps, and the clients that are not ready for the first one if that can be known already."""
+    distribution = observe_distribution(rotator.api, rotator.cluster, plan.keys)
+    obstacles = []
+    if plan.action is not Action.ABORT and distribution.skipped_step:
+        raise distribution.skipped_step
+    if plan.action is not Action.ABORT and distribution.pending_changes:
+        obstacles = rotator.get_clients(plan.keys, distribution.pending_changes).find_obstacles()
+    elif plan.action is not Action.START and distribution.is_applied:
+        obstacles = _get_first_clients(rotator, plan).find_obstacles()
+    steps = list_plan_steps(plan, distribution)
+    return _build_command_plan(arguments, rotator, steps, list_notes(plan, distribution), obstacles)
 
 
 def _get_first_clients(rotator: KeyRotator, plan: RotationPlan) -> Clients:

@@ -123,19 +123,15 @@ class Clients:
 
     def _check_jwks(self) -> Iterator[Obstacle]:
         keyset = self.keys.keysets.get(SERVICE_ACCOUNT)
-        is_needed = not self.changes or self._list_items(Step.PROMOTE, SERVICE_ACCOUNT)
-        if keyset is None or not is_needed or not (url := self.cluster.open_state().discovery_store_url):
+        if keyset is None or not (url := self.cluster.open_state().discovery_store_url):
             return
-        store = open_store(url, environment=self.cluster.environment)
-        jwks = none_on_error(NotFoundError, lambda: store.read(_JWKS))
-        # kops does not publish a key from its early releases, whose certificate has another name.
-        named = tuple(
-            i
-            for i in keyset.items
-            if i.certificate_pem and get_common_name(load_certificate(i.certificate_pem)) == SERVICE_ACCOUNT
-        )
-        checked = replace(keyset, items=tuple(self._list_items(Step.PROMOTE, SERVICE_ACCOUNT)) or named)
-        for problem in dict.fromkeys(find_jwks_problems(jwks, checked) if jwks else ["is missing"]):
+        items = self._list_items(Step.PROMOTE, SERVICE_ACCOUNT) if self.changes else list(keyset.items)
+        if self.is_abort or not self.changes:
+            items = list(filter(_is_published_by_kops, items))
+        if not items:
+            return
+        jwks = none_on_error(NotFoundError, lambda: open_store(url, environment=self.cluster.environment).read(_JWKS))
+        for problem in find_jwks_problems(jwks, replace(keyset, items=tuple(items))) if jwks else ["is missing"]:
             yield Obstacle(
                 problem=f"{url}/{_JWKS}, with which IRSA verifies tokens, {problem}",
                 fix="run kops update cluster --yes, or apply its Terraform output",
@@ -168,10 +164,10 @@ class Clients:
         dropped = self._list_items(Step.RETIRE, SERVICE_ACCOUNT) if self.changes else distrusted
         if not dropped:
             return
-        # A token without a key ID is older than any new key.
-        ids = {*map(compute_key_id, dropped)} | (
-            {""} if any(i.age_sort_key < keyset.primary.age_sort_key for i in dropped) else set()
-        )
+        ids = set(map(compute_key_id, dropped))
+        if any(item.age_sort_key < keyset.primary.age_sort_key for item in dropped):
+            # A token without a key ID is older than any new key.
+            ids.add("")
         if names := tuple(
             name
             for name, secret in list_token_secrets(self.api)
@@ -213,8 +209,13 @@ class Clients:
     def _read_signer_since(self) -> datetime | None:
         dropped = self._list_items(Step.RETIRE, SERVICE_ACCOUNT)
         since = read_signer_since(self.api) if dropped else None
-        # A key that is younger than the last change of the signer has never signed.
+        # A key that was created after the last change of the signer has never signed.
         return since if since and any((item.created_at or since) <= since for item in dropped) else None
 
     def _list_items(self, step: Step, keyset: str) -> list[KeysetItem]:
         return [item for one in self.changes if (one.step, one.keyset) == (step, keyset) for item in one.items]
+
+
+def _is_published_by_kops(item: KeysetItem) -> bool:
+    """Return False for a key that kops leaves out of the JWKS because of the name in its certificate."""
+    return bool(item.certificate_pem) and get_common_name(load_certificate(item.certificate_pem)) == SERVICE_ACCOUNT

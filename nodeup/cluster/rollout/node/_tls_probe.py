@@ -18,7 +18,7 @@ _CERTIFICATE, _CERTIFICATE_REQUEST, _SERVER_HELLO_DONE = b"\x0b", b"\x0d", b"\x0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsServer:
-    """What a server reveals before the client has authenticated."""
+    """The certificates that a server names before the client has authenticated."""
 
     certificate_pem: bytes
     #: The subjects of the accepted CAs in DER format. Empty if the server names none, or requires TLS 1.3.
