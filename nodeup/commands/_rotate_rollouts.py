@@ -37,7 +37,12 @@ class RolloutCommand:
         words += [f"--soak={self.arguments.soak or _DEFAULT_SOAK}"]
         words += ["--skip-rehearsal"] if self.arguments.skip_rehearsal or is_urgent else []
         before = self._read()
-        self._run_command(*words)
+        try:
+            self._run_command(*words)
+        except AgentError as error:
+            if error.code == "rollout-stopped":
+                error.hint = "fix the cause and run this command again, or undo the rotation with the action abort"
+            raise
         if (after := self._read()) and after != before:
             _require_not_interrupted(after)
 

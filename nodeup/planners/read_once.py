@@ -32,10 +32,14 @@ _READ_ONCE_FLAGS = frozenset(
 )  # fmt: skip
 #: The components reload these files. But a file that is mounted on its own keeps its old content when it is replaced.
 _RELOADED_FLAGS = frozenset({"--client-ca-file", "--requestheader-client-ca-file"})
-#: Cilium reloads its client certificate for etcd, but etcd's client library reads the CA only once.
+#: The DaemonSets that read the CA of Cilium's etcd only once. Cilium reloads only its client certificate.
 _CILIUM_READERS = tuple(
-    ReadOnceContainer(pod="cilium", container=name, files=("/etc/kubernetes/pki/cilium/etcd-ca.crt",))
-    for name in ("cilium-agent", "cilium-operator")
+    ReadOnceContainer(pod=pod, container=container, files=(path,))
+    for pod, container, path in (
+        ("cilium", "cilium-agent", "/etc/kubernetes/pki/cilium/etcd-ca.crt"),
+        ("cilium", "cilium-operator", "/etc/kubernetes/pki/cilium/etcd-ca.crt"),
+        ("kops-controller", "kops-controller", "/etc/kubernetes/kops-controller/etcd-clients-ca-cilium.crt"),
+    )
 )
 
 

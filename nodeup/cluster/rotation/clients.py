@@ -175,8 +175,8 @@ class Clients:
         ):
             yield Obstacle(
                 problem=f"these Secrets have tokens that {'are about to become' if self.changes else 'are'} invalid",
-                fix="""reissue each with kubectl patch secret NAME -n NAMESPACE -p '{"data":{"token":null}}' and """
-                "update its users, or add --ignore-tokens",
+                fix="""reissue each with kubectl patch secret NAME -n NAMESPACE -p '{"data":{"token":null}}' """
+                "(recreate an immutable one) and update its users, or add --ignore-tokens",
                 objects=names,
             )
 

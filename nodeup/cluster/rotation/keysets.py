@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from agents.errors import NotFoundError, RefusedError
+from agents.pki.expiry import get_not_before
 from agents.pki.keyset import Keyset, KeysetItem
 from nodeup.cluster.rotation.steps import Step
 
@@ -98,6 +99,19 @@ def plan_abort(keysets: Mapping[str, Keyset]) -> list[KeysetChange]:
             hint=f"complete the rotation, or undo only the rest with nodeup rotate {','.join(started)} abort",
         )
     return [change for name in started for change in _undo(name, keysets[name])]
+
+
+def require_known_order(name: str, keyset: Keyset) -> None:
+    """Raise RefusedError if the IDs may not show which key is new. An imported key can have any serial number as ID."""
+    keys = _list_trusted(keyset)
+    if len(keys) < 2 or all(item.created_at for item in keys):
+        return
+    if (starts := [get_not_before(item.certificate_pem) for item in keys]) != sorted(starts):
+        raise RefusedError(
+            f"cannot determine the new key of {name}: an imported certificate is newer than one with a higher ID",
+            code=_CODE,
+            hint='give kops the IDs yourself, and see "Rotate CAs and keys" in docs/how-to/rollouts.md',
+        )
 
 
 def was_aborted(keyset: Keyset) -> bool:

@@ -15,6 +15,7 @@ from nodeup.cluster.rotation.keysets import (
     plan_abort,
     plan_completion,
     plan_start,
+    require_known_order,
     was_aborted,
 )
 from nodeup.cluster.rotation.steps import (
@@ -84,6 +85,8 @@ def plan_rotation(keys: StoredKeys, action: Action, now: datetime) -> RotationPl
     """Return what an action has left to do. Raise RefusedError if the keys are not ready for it."""
     if action is Action.REPAIR:
         return RotationPlan(action=action, keys=keys)
+    for name, keyset in keys.keysets.items():
+        require_known_order(name, keyset)
     planner = {Action.START: plan_start, Action.ABORT: plan_abort}.get(action, plan_completion)
     changes = tuple(change for change in planner(keys.keysets) if change.step in _STEPS[action])
     rotation = _choose_encryption(keys.encryption, action, now) if keys.encryption else None

@@ -32,6 +32,9 @@ def list_notes(plan: RotationPlan, distribution: Distribution) -> list[str]:
     notes = [_OMITTED] * omits_encryption_key(plan)
     if down := [node.name for node in distribution.survey.selected if not node.is_ready]:
         notes.append(f"! Every node must respond, but these are not Ready: {format_names(down)}.")
+    for change in plan.list_changes(Step.RETIRE):
+        imported = (item.id for item in change.items if item.created_at is None)
+        notes += (f"! The imported key {key} of {change.keyset} will be distrusted." for key in imported)
     if CLUSTER_CA in changed:
         notes.append(
             "Every kubeconfig needs the new CA before it signs, and a client certificate from the remaining CA before "

@@ -21,7 +21,7 @@ _MISPLACED_PODS_HEADING = "These pods require other node labels. A restart of th
 _TOKEN_NOTE = (
     "A service account key is distrusted, so all tokens that it has signed stop working. After a promotion, kubelets",
     "replace default tokens within an hour, and projected tokens with a longer expirationSeconds within 24 hours.",
-    "Nothing replaces the tokens in Secrets. Recreate those that are older than the promotion first:",
+    "Nothing replaces the tokens in Secrets. Recreate those of this key, unless nodeup rotate has checked them:",
     "  kubectl get secrets --all-namespaces --field-selector type=kubernetes.io/service-account-token",
 )
 _MACHINE_NOTE = (

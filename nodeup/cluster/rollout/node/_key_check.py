@@ -28,7 +28,11 @@ _TOKEN_REQUEST = {"spec": {"audiences": ["node-agents.kops.k8s.io/key-check"], "
 
 def check_running_keys(host: Host, spec: NodeSpec, keysets: Mapping[str, Keyset]) -> dict[str, tuple[str, ...]]:
     """Return the differences from each keyset. Raise TransientError if a server does not respond."""
-    servers = dict(_probe_servers())
+    servers, expected = dict(_probe_servers()), {"kubelet"}
+    if spec.api_server:
+        expected |= {"kube-apiserver", "etcd"} if spec.config.texts("etcdManifests") else {"kube-apiserver"}
+    if missing := sorted(expected - {name.split()[0] for name in servers}):
+        raise TransientError(f"cannot check the certificates of {', '.join(missing)}: no TLS port is open")
     if spec.kubelet.boolean("rotateCertificates") and (pem := read_bytes_if_exists(host, _ROTATED_KUBELET_CERTIFICATE)):
         servers[f"kubelet (delete {_ROTATED_KUBELET_CERTIFICATE} and restart it)"] = TlsServer(certificate_pem=pem)
     return {

@@ -22,6 +22,7 @@ from nodeup.bootstrap.approved import (
     read_approval,
     write_approval,
 )
+from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.node._journal import write_journal
 from nodeup.cluster.rollout.node._machine import Machine
 from nodeup.cluster.rollout.node._trial_steps import (
@@ -37,7 +38,7 @@ from nodeup.cluster.rollout.node._trial_steps import (
 )
 from nodeup.cluster.rollout.node._worker_certificates import reissue_certificates, restore_bootstrap_files
 from nodeup.cluster.rollout.node.agents_upgrade import commit_agents, install_agents, restore_agents
-from nodeup.cluster.rollout.node.applied import TRIAL_APPLIED_FILE, publish_trial
+from nodeup.cluster.rollout.node.applied import TRIAL_APPLIED_FILE, publish_trial, record_reverted_signer
 from nodeup.cluster.rollout.objects.configuration import unpack_configuration
 from nodeup.engine.undo_records import read_last_run_id
 from nodeup.facts.machine_identity import read_boot_instance
@@ -145,8 +146,7 @@ class Trial:
     def _apply(self, journal: Journal) -> Journal:
         self.report("applying the configuration" + (f", attempt {journal.attempts}" if journal.attempts > 1 else ""))
         self.host.remove(TRIAL_APPLIED_FILE)
-        config = unpack_configuration(journal.configuration, revision=journal.task.revision)
-        reissue_certificates(self.host, self.clock, config, task=journal.task.id)
+        reissue_certificates(self.host, self.clock, _unpack(journal), task=journal.task.id)
         self._write_approval(TRIAL_FILE, journal, boot_id=journal.boot_id)
         install_agents(self.host, journal.task)
         if (failure := self.machine.apply_trial()) is not None:
@@ -192,7 +192,10 @@ class Trial:
         if not self._has_changed(journal):
             return finish(journal, TaskPhase.FAILED, "no file or unit was changed")
         self.report(f"rolling back: {journal.outcome.message}" if journal.outcome else "rolling back")
-        self.machine.undo_runs(journal.baseline)
+        try:
+            self.machine.undo_runs(journal.baseline)
+        finally:
+            record_reverted_signer(self.host, _unpack(journal), self.clock.now())
         deadline = self.clock.monotonic() + journal.task.health_timeout.total_seconds()
         if (failure := self.machine.await_health(journal.baseline, deadline=deadline)) is None:
             return finish(journal, TaskPhase.ROLLED_BACK)
@@ -208,9 +211,12 @@ class Trial:
         self.host.remove(TRIAL_APPLIED_FILE)
 
     def _write_approval(self, path: str, journal: Journal, *, boot_id: str) -> None:
-        config = unpack_configuration(journal.configuration, revision=journal.task.revision)
-        approval = Approval(origin=self.read_origin(), config=config, task=journal.task.id, boot_id=boot_id)
+        approval = Approval(origin=self.read_origin(), config=_unpack(journal), task=journal.task.id, boot_id=boot_id)
         write_approval(self.host, path, approval)
+
+
+def _unpack(journal: Journal) -> NodeConfig:
+    return unpack_configuration(journal.configuration, revision=journal.task.revision)
 
 
 def _add_error(journal: Journal, step: TrialStep, error: Outcome) -> Journal:

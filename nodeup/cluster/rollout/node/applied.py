@@ -6,6 +6,7 @@ import logging
 import os
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, VerificationError, none_on_error
@@ -25,7 +26,7 @@ from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import compute_config_hash, read_certificates
 from nodeup.cluster.rollout.keys._signer import date_token_signer
 from nodeup.cluster.rollout.keys.conflicts import find_own_conflict
-from nodeup.cluster.rollout.keys.fingerprints import describe_keys
+from nodeup.cluster.rollout.keys.fingerprints import SERVICE_ACCOUNT, describe_keys
 from nodeup.cluster.rollout.node._journal import read_journal
 from nodeup.cluster.rollout.node._trial_steps import TrialPhase
 from nodeup.cluster.rollout.objects.configuration import compute_revision
@@ -73,6 +74,19 @@ def publish_trial(host: Host, *, rollout: str) -> None:
     if (applied := read_applied_configuration(host, TRIAL_APPLIED_FILE)) is not None:
         _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, rollout=rollout))
     host.remove(TRIAL_APPLIED_FILE)
+
+
+def record_reverted_signer(host: Host, trial: NodeConfig, now: datetime) -> None:
+    """Publish that a failed trial may have signed tokens with another key until now, because pods keep them."""
+    applied = read_applied_configuration(host)
+    if applied is None or applied.keys is None or (signer := applied.keys.keysets.get(SERVICE_ACCOUNT)) is None:
+        return
+    try:
+        if describe_keys(trial).keysets.get(SERVICE_ACCOUNT, signer).uses != signer.uses:
+            keys = replace(applied.keys, token_signer_since=now)
+            _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, keys=keys))
+    except AgentError as error:
+        log.warning("cannot record that the signer of tokens has changed back: %s", error)
 
 
 def read_applied_configuration(host: Host, path: str = APPLIED_CONFIGURATION_FILE) -> AppliedConfiguration | None:

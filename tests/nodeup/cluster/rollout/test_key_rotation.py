@@ -16,7 +16,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agents.kube.node_annotations import AppliedConfiguration, KeyUse, NodeKeys, format_annotation
+from agents.codec.versioned_json import dump_versioned_json
+from agents.kube.node_annotations import (
+    APPLIED_CONFIGURATION_FILE,
+    APPLIED_CONFIGURATION_KIND,
+    AppliedConfiguration,
+    KeyUse,
+    NodeKeys,
+    format_annotation,
+)
 from agents.pki.keypair import export_public_key_pem
 from agents.pki.keyset import Keyset
 from agents.secret import Secret
@@ -30,11 +38,13 @@ from nodeup.cluster.rollout.client.plan_text import format_plan
 from nodeup.cluster.rollout.keys._signer import date_token_signer
 from nodeup.cluster.rollout.keys.conflicts import find_key_changes
 from nodeup.cluster.rollout.keys.fingerprints import describe_keys
+from nodeup.cluster.rollout.node.applied import read_applied_configuration, record_reverted_signer
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 from nodeup.cluster.rollout.objects.task import Preview, SettingChange
 from nodeup.spec.boot import Role
 from nodeup.spec.section import Section
+from tests.fakes.host import FakeHost
 from tests.nodeup.cluster.rollout.test_preview_encryption import IDENTITY, aescbc, config
 
 CA, SERVICE_ACCOUNT = "kubernetes-ca", "service-account"
@@ -320,3 +330,14 @@ def test_change_of_a_working_cluster_is_allowed_exactly_if_every_mix_of_its_stat
     is_allowed = not any(change.blockers for change in find_key_changes(before, after))
 
     assert not works([*before.values()]) or is_allowed == works([*before.values(), *after.values()])
+
+
+def test_rollback_of_a_promotion_counts_as_a_change_of_the_token_signer(store: Store) -> None:
+    applied = store.stage(SERVICE_ACCOUNT).update().boot_server("cp-a").applied
+    host = FakeHost({APPLIED_CONFIGURATION_FILE: dump_versioned_json(APPLIED_CONFIGURATION_KIND, applied)})
+    record_reverted_signer(host, store.server_config, NOW)
+    assert read_applied_configuration(host) == applied
+
+    record_reverted_signer(host, store.promote(SERVICE_ACCOUNT).update().server_config, NOW)
+
+    assert read_applied_configuration(host).keys == replace(applied.keys, token_signer_since=NOW)

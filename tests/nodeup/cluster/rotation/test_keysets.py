@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import accumulate
@@ -9,6 +10,8 @@ from itertools import accumulate
 import pytest
 
 from agents.errors import NotFoundError, RefusedError
+from agents.pki.issue import create_self_signed_ca
+from agents.pki.keypair import generate_ec_key
 from agents.pki.keyset import Keyset, KeysetItem
 from agents.secret import Secret
 from nodeup.cluster.rotation.keysets import KeysetChange, select_keysets
@@ -185,3 +188,21 @@ def test_rotation_that_kops_started_omits_the_encryption_key(store: KeyStore) ->
         omitted.append(omits_encryption_key(plan_rotation(keys, Action.COMPLETE, store.now)))
 
     assert omitted == [True, False, False, False]
+
+
+@pytest.mark.parametrize("age_days", [1, -1])
+def test_imported_key_with_a_small_id_counts_as_the_old_one_only_if_its_certificate_is_older(age_days: int) -> None:
+    store, key = KeyStore(), generate_ec_key()
+    ca, end = store.keysets["kubernetes-ca"], store.now + timedelta(days=9)
+    items = tuple(
+        KeysetItem(
+            id=name, key=key, certificate_pem=create_self_signed_ca("ca", key=key, not_before=start, not_after=end)
+        )
+        for name, start in ((ca.primary_id, store.now), ("4096", store.now - timedelta(days=age_days)))
+    )
+    store.keysets[ca.name] = replace(ca, items=items)
+
+    with suppress(RefusedError):
+        store.run(Action.COMPLETE, names=(ca.name,))
+
+    assert ((ca.name, "4096") in store.trusted) == (age_days < 0)
