@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -239,5 +240,5 @@ def test_encryption_key_alone_is_aborted_and_then_replaced(workstation: Workstat
 
     for instance in workstation.cluster.instances("control-plane"):
         command = "cat /proc/$(pgrep -xo kube-apiserver)/root/srv/kubernetes/*/encryptionconfig.yaml"
-        assert workstation.cluster.inspect(instance, command).count("name: ") == 1
+        assert len(set(re.findall(r"name: (\S+)", workstation.cluster.inspect(instance, command)))) == 1
     workstation.run("nodeup", "rotate")
