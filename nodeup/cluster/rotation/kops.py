@@ -65,7 +65,7 @@ class Kops:
         except AgentError as error:
             log.warning("cannot check the user data of new machines, so check that terraform plan is empty: %s", error)
             return []
-        # Source of the format: kops upup/pkg/fi/dryrun_target.go.
+        # kops 1.37 indents each task by two spaces, and its changed fields by a further tab.
         tasks = re.split(r"(?m)^  (?=\S)", preview.partition("Will modify resources:")[2])
         return [task.split()[0] for task in tasks if task.startswith("LaunchTemplate/") and "\n  \tUserData" in task]
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from agents.net.tls import create_unverified_context
 
 _TIMEOUT_SECONDS = 5
-#: Source of these numbers and of the layout of the messages: RFC 5246, sections 6.2 and 7.4.
+#: The record and message types of TLS 1.2.
 _HANDSHAKE_RECORD = b"\x16"
 _CERTIFICATE, _CERTIFICATE_REQUEST, _SERVER_HELLO_DONE = b"\x0b", b"\x0d", b"\x0e"
 
