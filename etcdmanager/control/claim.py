@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from agents.codec.fields import Int64
+from etcdmanager.control.hold import ClientHold
 from etcdmanager.control.protojson import make_parse_and_render
 from etcdmanager.control.receipt import RestoreFailure
 from etcdmanager.control.replaced_data import ReplacedData
@@ -43,6 +44,8 @@ class RestoreClaim:
     #: The cluster tokens that were in use before this restore. If a member comes back later with one of these tokens,
     #: its data predates this restore and is outdated.
     outdated: tuple[str, ...] = ()
+    #: The wait between the point of no return and the switch, or None if the data has no Kubernetes controllers.
+    hold: ClientHold | None = None
     committing_at: datetime | None = None
     verified_at: datetime | None = None
     revision: Int64 = 0

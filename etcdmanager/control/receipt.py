@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Annotated
 
 from agents.codec.fields import FieldFormat, Int64
+from etcdmanager.control.hold import ClientHold
 from etcdmanager.control.protojson import make_parse_and_render
 
 #: The duration of each finished restore phase in seconds, rounded to milliseconds.
@@ -34,6 +35,9 @@ class RestoreReceipt:
     bumped: bool = False
     reason: str = ""
     took: SecondsByPhase = field(default_factory=lambda: MappingProxyType({}))
+    #: The outage that ended Kubernetes' leader-elected controllers. None if the leader did not wait for them, because
+    #: it found no Leases or runs a release before 0.5.0.
+    hold: ClientHold | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

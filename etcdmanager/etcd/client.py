@@ -511,7 +511,7 @@ class EtcdClient:
             await self._call_unary(rpc_pb2.TxnResponse, doing, deadline, compare=[unchanged], success=[delete])
         ).succeeded
 
-    async def read_page(
+    async def read_page(  # noqa: PLR0913 - the options of etcd's Range request
         self,
         start: bytes = b"\0",
         *,
@@ -519,14 +519,18 @@ class EtcdClient:
         revision: int = 0,
         limit: int = 1000,
         keys_only: bool = False,
+        serializable: bool = False,
         deadline: timedelta = timedelta(seconds=30),
     ) -> RangePage:
         """Return up to `limit` keys from the range [start, range_end), which by default covers all keys.
 
         A `range_end` of one zero byte means the end of the keyspace. With `keys_only`, the returned values are empty.
+        A `limit` of 0 means no limit. A `serializable` read needs no quorum, but may be outdated.
         """
         fields = {"key": start, "range_end": range_end, "revision": revision, "limit": limit, "keys_only": keys_only}
-        response = await self._call_unary(rpc_pb2.RangeResponse, "read a page of keys", deadline, **fields)
+        response = await self._call_unary(
+            rpc_pb2.RangeResponse, "read a page of keys", deadline, serializable=serializable, **fields
+        )
         return RangePage(
             keys=tuple(_convert_key_value(kv) for kv in response.kvs),
             revision=revision or response.header.revision,

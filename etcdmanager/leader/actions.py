@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, REASON_REQUEST, BackupRequest
 from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.control.formation import ClusterFormation
+from etcdmanager.control.hold import ClientHold
 from etcdmanager.control.member_requests import MemberRequest
 from etcdmanager.control.replaced_data import ReplacedData
 from etcdmanager.control.restore_command import RestoreCommand
@@ -164,10 +166,19 @@ class Fence:
 class PassPointOfNoReturn:
     """Record in the control store that members may switch to the restored data.
 
-    After this step the restore cannot be rolled back.
+    After this step the restore cannot be rolled back. Without a `hold`, the members switch at once.
     """
 
     claim: RestoreClaim
+    hold: ClientHold | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HoldClients:
+    """Keep clients cut off a little longer, and publish the time that remains."""
+
+    claim: RestoreClaim
+    remaining: timedelta
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -467,6 +478,7 @@ RestoreStep = (
     | NoteReplaced
     | Fence
     | PassPointOfNoReturn
+    | HoldClients
     | CommitRestore
     | VerifyRestored
 )

@@ -87,6 +87,7 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore.note_replaced,
     restore.fence_old_cluster,
     restore.pass_point_of_no_return,
+    restore.hold_clients,
     restore.commit_restore,
     restore.stop_go_members,
     restore.fence_differing,

@@ -286,6 +286,8 @@ class PreparedRestore:
     tool: str = ""
     hash: int = 0
     duration_ms: int = 0
+    #: True if the backup has the Leases of a Kubernetes control plane.
+    has_controllers: bool = field(default=False, metadata={"omitempty": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

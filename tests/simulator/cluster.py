@@ -113,6 +113,9 @@ class _MonitoredExecutor(ActionExecutor):
 class SimulatedCluster:
     """The complete state of one simulation. Every machine has all etcd `versions` installed."""
 
+    #: True if the backups are those of a Kubernetes cluster.
+    has_controllers = False
+
     def __init__(self, names: str, *, wanted: int, seed: int, go: str = "") -> None:
         self.loop = VirtualLoop()
         self.random = Random(seed)
@@ -371,7 +374,7 @@ class SimulatedCluster:
             etcd.revision += 1
             etcd.keys += 1
             etcd.ends_with_removal = False
-            self.acked = etcd.keys
+            self.acked, etcd.written_at = etcd.keys, self.loop.time()
             for name in group:
                 self.machines[name].disk.revision = etcd.revision
 

@@ -29,7 +29,7 @@ from etcdmanager.backups.formats.meta import META, SNAPSHOT, BackupMeta
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.control.backup_name import BackupName
 from etcdmanager.etcd.quorum import quorum_size
-from etcdmanager.etcd.responses import HashKV, Member, MemberList, MemberStatus, RaisedAlarm
+from etcdmanager.etcd.responses import HashKV, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
 from etcdmanager.member.authorization import LeaderTracker
 from etcdmanager.member.operations.join_reservation import JoinReservation
 from etcdmanager.member.storage.layout import MemberLayout
@@ -84,6 +84,8 @@ class EtcdGeneration:
     revision: int = 1
     #: Number of acknowledged client writes that the cluster holds.
     keys: int = 0
+    #: The time of the last client write.
+    written_at: float = float("-inf")
     raft_leader: str = ""
     #: True if the last log entry is a member removal. The commit of that entry is then not yet on any disk.
     ends_with_removal: bool = False
@@ -193,6 +195,7 @@ class SimulatedMachine:
 
     def restart_etcd(self, *, takes: float = STARTS_IN) -> None:
         """Stop etcd, and start it again after `takes` seconds."""
+        self.started_at = self.clock.now()
         self.ready_at = self.world.loop.time() + takes
         self.world.record_change()
         self.world.loop.call_at(self.ready_at, self.world.record_change)
@@ -280,6 +283,7 @@ class SimulatedMachine:
                 keys=prepared.keys,
                 tool="etcdutl",
                 hash=zlib.crc32(prepared.backup.encode()) ^ prepared.lies,
+                has_controllers=self.world.has_controllers,
             )
             phase = m.RestorePhase.PREPARED if prepared.is_ready else m.RestorePhase.PREPARING
             report = m.RestoreReport(
@@ -300,6 +304,7 @@ class SimulatedMachine:
             ),
             process=m.ProcessReport(
                 running=etcd is not None,
+                started=self.started_at if etcd is not None else None,
                 cluster_token=disk.token,
                 quarantined=disk.quarantined,
                 failures=3 if self.ends or is_removed else 0,
@@ -755,6 +760,12 @@ class SimulatedEtcdClient:
             return HashKV(hash=zlib.crc32(f"{etcd.id} {at}".encode()) ^ one.lies, revision=at, compact_revision=1)
 
         return await self._send_request(read, deadline)
+
+    async def read_page(self, *_: bytes, deadline: timedelta, **__: object) -> RangePage:
+        """Return no keys, because the simulation only counts them."""
+        return await self._send_request(
+            lambda one, _: RangePage(keys=(), revision=one.disk.revision, more=False, count=0), deadline
+        )
 
     async def count(self, *, revision: int = 0, deadline: timedelta = timedelta(seconds=30)) -> int:
         return await self._send_quorum_request(

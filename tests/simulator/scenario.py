@@ -282,6 +282,7 @@ def run_scenario(story: FaultScenario) -> ScenarioOutcome:
     if story.is_old:
         add_old_backups(world)
     world.is_busy = story.is_busy
+    world.has_controllers = story.seed % 3 == 2
     world.elections.bucket.kind = story.store
     for letter in story.released:
         world.elections.released.add(f"etcd-{letter}")

@@ -14,12 +14,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
+from typing import Any, TypeVar
 
 from agents.codec.documents import parse_json
 
 _ENVELOPE = b"k8s\0"
 _ENCRYPTED = b"k8s:enc:"
-_LENGTH_DELIMITED = 2
+_Field = TypeVar("_Field", bytes, int)
 
 
 class ValueEncoding(Enum):
@@ -84,11 +85,31 @@ def describe_value(value: bytes) -> ValueDescription:
 
 def read_kubelet_version(node: bytes) -> str:
     """Return status.nodeInfo.kubeletVersion of a Node that is stored as protobuf, or "" for any other value."""
-    field = node[len(_ENVELOPE) :] if is_protobuf(node) else b""
-    # The object in the envelope, then the field numbers of k8s.io/api/core/v1/generated.proto.
-    for number in (2, 3, 7, 7):
-        field = _read_protobuf_field(field, number)
-    return _decode_truncated(field)
+    return _decode_truncated(read_object_field(node, 3, 7, 7, default=b""))
+
+
+def read_object_field(value: bytes, *path: int, default: _Field) -> _Field:
+    """Return a field of an object that is stored as protobuf, or `default` if it has no such field of that type.
+
+    `path` has the field numbers in the type's generated.proto in k8s.io/api.
+    """
+    message = value[len(_ENVELOPE) :] if is_protobuf(value) else b""
+    for number in (2, *path[:-1]):
+        message = _read_protobuf_field(message, number)
+    return next((one for one in list_protobuf_fields(message, path[-1]) if isinstance(one, type(default))), default)
+
+
+def list_protobuf_fields(message: bytes, number: int) -> list[Any]:
+    """Return the values of a field as bytes or integers, or [] if the message is invalid."""
+    from google.protobuf.empty_pb2 import Empty
+    from google.protobuf.message import DecodeError
+    from google.protobuf.unknown_fields import UnknownFieldSet
+
+    try:
+        fields = UnknownFieldSet(Empty.FromString(message))
+    except DecodeError:
+        return []
+    return [fields[index].data for index in range(len(fields)) if fields[index].field_number == number]
 
 
 def _try_parse_json(text: str) -> object:
@@ -104,15 +125,4 @@ def _decode_truncated(word: bytes) -> str:
 
 def _read_protobuf_field(message: bytes, number: int) -> bytes:
     """Return a length-delimited field of a protobuf message, or b"" if it is absent or the message is invalid."""
-    from google.protobuf.empty_pb2 import Empty
-    from google.protobuf.message import DecodeError
-    from google.protobuf.unknown_fields import UnknownFieldSet
-
-    try:
-        fields = UnknownFieldSet(Empty.FromString(message))
-    except DecodeError:
-        return b""
-    entries = (fields[index] for index in range(len(fields)))
-    return next(
-        (entry.data for entry in entries if (entry.field_number, entry.wire_type) == (number, _LENGTH_DELIMITED)), b""
-    )
+    return next((field for field in list_protobuf_fields(message, number) if isinstance(field, bytes)), b"")

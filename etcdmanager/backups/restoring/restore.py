@@ -42,7 +42,7 @@ from etcdmanager.backups.restoring.restore_tool import (
 )
 from etcdmanager.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.backups.storage.store import BackupStore
-from etcdmanager.backups.verifying.survey import disable_auth, read_settings, read_survey
+from etcdmanager.backups.verifying.survey import disable_auth, has_controller_leases, read_settings, read_survey
 from etcdmanager.backups.verifying.verify import VerifiedBackup, download_and_verify, estimate_db_size
 from etcdmanager.peering.messages import BinariesReport, OperationProgress, PreparedRestore
 
@@ -135,7 +135,11 @@ async def prepare_restore(
             verified, writer = await asyncio.to_thread(_download_snapshot, order, backups, work, stop, report_progress)
             tool = choose_restore_tool(binaries, run_as=version, written_by=writer)
             await _run_restore_tool(tool, order, work, verified, report_progress)
-            hashed = await _check_and_hash_database(tool, work / "data/member/snap/db", report_progress)
+            database = work / "data/member/snap/db"
+            hashed, has_controllers = await asyncio.gather(
+                _check_and_hash_database(tool, database, report_progress),
+                asyncio.to_thread(has_controller_leases, database),
+            )
             restored = await asyncio.to_thread(_finalize_data_dir, order, work, verified, tool)
     except TimeoutError as error:
         raise DeadlineError(
@@ -156,6 +160,7 @@ async def prepare_restore(
         marked_compacted=bumped,
         tool=str(tool),
         hash=hashed,
+        has_controllers=has_controllers,
         duration_ms=int((time.monotonic() - started) * 1000),
     )
 

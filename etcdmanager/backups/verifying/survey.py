@@ -17,6 +17,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import IO
 
 from agents.errors import SpecError, none_on_error
@@ -101,6 +102,17 @@ def read_survey(file: IO[bytes], *, size_bytes: int) -> DatabaseSurvey:
         kubernetes_prefixes=tuple(sorted(prefixes)),
         encrypted_with=tuple(sorted(encrypted)),
     )
+
+
+def has_controller_leases(database: Path) -> bool:
+    """Return True if a database has the Leases of a Kubernetes control plane, under any key prefix.
+
+    Searching the bytes is much faster than reading the keys. A false match only makes a restore wait longer.
+    """
+    key, step = b"/leases/kube-system/kube-controller-manager", 8 << 20
+    with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        # A search holds the interpreter lock, so each one is kept short.
+        return any(data.find(key, at, at + step + len(key)) >= 0 for at in range(0, len(data), step))
 
 
 def disable_auth(file: IO[bytes], *, size_bytes: int) -> None:

@@ -31,6 +31,7 @@ from etcdmanager.backups.restoring.revision_bump import BUMP, compute_revision_b
 from etcdmanager.backups.stalls import timeout_on_stall
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.claim import RestoreClaim
+from etcdmanager.control.hold import plan_hold
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
 from etcdmanager.control.replaced_data import ReplacedData
 from etcdmanager.control.restore_command import RestoreCommand
@@ -40,6 +41,7 @@ from etcdmanager.etcd.hashes import fetch_comparable_hashes
 from etcdmanager.etcd.inherited_alarms import disarm_inherited_alarms, verify_writable
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.dependencies import LeaderDependencies
+from etcdmanager.leader.execution._leases import read_leases
 from etcdmanager.leader.execution.member_calls import (
     SHORT_TIMEOUT,
     ActionContext,
@@ -99,11 +101,10 @@ class RestoreExecutor:
                     await self._calls.run_on_peers(
                         peers, lambda p: self._calls.set_quarantine(order, p, quarantined=True)
                     )
-            case a.PassPointOfNoReturn(claim=claim):
-                await self._update_claim(order, claim, replace(claim, committing_at=self._now()))
-                # Switch the members to the restored data immediately, because clients are waiting and the restore can
-                # no longer be rolled back. The next reconcile pass handles any member that this call does not reach.
-                await self._switch_members_to_restored_data(order, claim, claim.members)
+            case a.PassPointOfNoReturn():
+                await self._pass_point_of_no_return(order, action)
+            case a.HoldClients(claim=claim, remaining=remaining):
+                await self._get_progress_report(claim).count_down(remaining, self._now())
             case a.CommitRestore(claim=claim, peers=peers):
                 await self._switch_members_to_restored_data(order, claim, peers)
             case a.VerifyRestored():
@@ -168,6 +169,7 @@ class RestoreExecutor:
             members=action.members,
             claimed_at=self._now(),
             bump=bump,
+            hold=plan_hold(await read_leases(self._calls, order.view.configured_peers), self._now()),
             replaces=action.replaces,
             outdated=tuple(
                 sorted(order.view.incarnations | {peer.cluster_token for peer in order.view.configured_peers})
@@ -253,6 +255,13 @@ class RestoreExecutor:
             prepared.duration_ms,
         )
 
+    async def _pass_point_of_no_return(self, order: ActionContext, action: a.PassPointOfNoReturn) -> None:
+        claim = action.claim
+        await self._update_claim(order, claim, replace(claim, committing_at=self._now(), hold=action.hold))
+        if action.hold is None:
+            # Clients are waiting, so switch at once. The next reconcile pass handles any member that is not reached.
+            await self._switch_members_to_restored_data(order, claim, claim.members)
+
     async def _switch_members_to_restored_data(
         self, order: ActionContext, claim: RestoreClaim, peers: Iterable[str]
     ) -> None:
@@ -334,6 +343,7 @@ class RestoreExecutor:
             bumped=claim.revision >= (claim.bump or BUMP),
             reason=request.reason if request is not None else "",
             took=self._get_progress_report(claim).phase_durations,
+            hold=claim.hold,
         )
         await asyncio.to_thread(control.finish_restore, receipt)
         self._report = None

@@ -99,6 +99,8 @@ def _format_restore_entry(action: a.Action) -> tuple[str, str] | None:  # noqa: 
             text = f"prepared the restore of {claim.backup} on {', '.join(peers)}"
         case a.Fence(peers=peers):
             text = f"quarantined {', '.join(peers)} to block client access"
+        case a.PassPointOfNoReturn(hold=hold) if hold is not None:
+            text = f"passed the point of no return; clients stay cut off for {hold.seconds}s so that controllers exit"
         case a.PassPointOfNoReturn(claim=claim):
             text = f"passed the point of no return and switched to backup {claim.backup} on {', '.join(claim.members)}"
         case a.CommitRestore(claim=claim, peers=peers):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import MappingProxyType
 
 from agents.errors import AgentError
@@ -62,6 +62,15 @@ class RestoreProgressReporter:
             self._members.clear()
         self._fraction = max(self._fraction, _PHASE_START_FRACTIONS.get(phase, 0.0))
         await self._write_progress(now, message)
+
+    async def count_down(self, remaining: timedelta, now: datetime) -> None:
+        """Publish the time for which clients stay cut off, and return when the next update is due.
+
+        The time is published as a member's step, because `restore-backup --timeout` counts only that as progress.
+        """
+        seconds = remaining.total_seconds()
+        self._members["controllers"] = MemberProgress(step=f"lose their Leases within {seconds:.0f}s")
+        await asyncio.gather(self.enter_phase("fence", now), asyncio.sleep(min(seconds, WRITE_INTERVAL_SECONDS)))
 
     def make_member_callback(self, peer_id: str) -> OnProgress:
         """Return a callback that receives one member's progress updates, which `write_periodically` publishes."""

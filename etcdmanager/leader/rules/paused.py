@@ -37,6 +37,7 @@ _ALLOWED_WHILE_PAUSED = (
     a.NoteReplaced,
     a.Fence,
     a.PassPointOfNoReturn,
+    a.HoldClients,
     a.CommitRestore,
     a.VerifyRestored,
     a.FinishRestore,

@@ -6,6 +6,8 @@
        └──▶ rejected: nothing was started                                       │
                                                                        point of no return
                                                                                 │
+                                                                hold, until the controllers have exited
+                                                                                │
     receipt, and a request to back the replaced data up ◀──finish── verified ◀──verify── swapped, serving ◀──commit all
 
 The rules maintain these invariants.
@@ -14,6 +16,10 @@ Before the point of no return, the old cluster's data is never modified. The old
 step, fenced. Upstream, in contrast, stops the running cluster before it reads the backup.
 
 After the point of no return, a restore is never rolled back. Failed steps are only retried.
+
+No member serves the restored data until the leader-elected controllers that saw the old data have lost their Leases
+(`control.hold`). This wait follows the point of no return, because a member that fails during the wait would otherwise
+block the restore while clients are cut off.
 
 The restored data is checked before any etcd is stopped, so clients are admitted as soon as the new cluster runs. If the
 members turn out to differ anyway, they are fenced again.
@@ -24,6 +30,9 @@ therefore continues where the previous one stopped.
 
 from __future__ import annotations
 
+from datetime import timedelta
+
+from etcdmanager.control.hold import ASSUMED_HOLD
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.rules.quarantine import STRAGGLER_TIMEOUT
@@ -120,7 +129,20 @@ def pass_point_of_no_return(view: Restoring) -> a.RuleResult:
     """Authorize the switch to the restored data. Every step that could be tried in advance has succeeded."""
     if view.claim is None or view.claim.committing_at is not None:
         return None
-    return a.PassPointOfNoReturn(claim=view.claim)
+    # Controllers can still be running although their Leases were deleted or could not be read.
+    has_controllers = any(p.prepared is not None and p.prepared.has_controllers for p in view.target_peers)
+    return a.PassPointOfNoReturn(claim=view.claim, hold=view.claim.hold or (ASSUMED_HOLD if has_controllers else None))
+
+
+def hold_clients(view: Restoring) -> a.RuleResult:
+    """Delay the switch until the hold has elapsed. If a member has begun to switch, an earlier leader has waited."""
+    claim = view.claim
+    if claim is None or claim.hold is None:
+        return None
+    if any(p.swapping_in == claim.token or has_switched_to_restored_data(p, claim) for p in view.target_peers):
+        return None
+    remaining = timedelta(seconds=claim.hold.seconds) - view.seen.held_for
+    return a.HoldClients(claim=claim, remaining=remaining) if remaining > timedelta() else None
 
 
 def commit_restore(view: Restoring) -> a.RuleResult:

@@ -17,7 +17,7 @@ from etcdmanager.leader.actions import Action, ClaimRestore
 from etcdmanager.leader.state.health import compute_inherited_downtime, compute_unhealthy_since
 from etcdmanager.leader.state.maintenance import MaintenanceState, shift_time
 from etcdmanager.leader.state.running_backup import RunningBackup
-from etcdmanager.leader.state.view import AbsentPeer, ObservedBackup, RepeatedFailure
+from etcdmanager.leader.state.view import AbsentPeer, ClusterView, ObservedBackup, RepeatedFailure
 
 #: Errors for which a retry with the same input fails in the same way.
 _PERMANENT_ERRORS = (SpecError, RefusedError, NotFoundError, VerificationError, AccessError)
@@ -107,6 +107,8 @@ class LeaderMemory:
     stored_at: datetime | None = None
     expired: tuple[str, ...] = ()
     backups_seen: datetime | None = None
+    #: The local time at which each restore passed its point of no return, by cluster token.
+    held_since: dict[str, datetime] = field(default_factory=dict)
     #: State used by the version change and maintenance rules.
     maintenance: MaintenanceState = field(default_factory=MaintenanceState)
 
@@ -118,6 +120,7 @@ class LeaderMemory:
         self.answered_itself = {member: at + by for member, at in self.answered_itself.items()}
         self.absent = {peer: replace(absent, since=absent.since + by) for peer, absent in self.absent.items()}
         self.taken = {name: at + by for name, at in self.taken.items()}
+        self.held_since = {token: at + by for token, at in self.held_since.items()}
         self.last_cleanup, self.blind_since = shift_time(self.last_cleanup, by), shift_time(self.blind_since, by)
         self.is_idle, self.nothing_expired_at = False, None
         self.invalidate_backup_listing()
@@ -208,6 +211,18 @@ class LeaderMemory:
     def record_peer_present(self, peer_id: str) -> None:
         """Clear the absence record of a peer that responds again."""
         self.absent.pop(peer_id, None)
+
+    def measure_hold(self, view: ClusterView) -> timedelta:
+        """Return the time since the running restore passed its point of no return, or zero if it has not.
+
+        A new leader continues the count. The previous leader's clock may lag, so the count starts no earlier than any
+        member's own record of its restart on the quarantine port. Without those records, the count starts again.
+        """
+        claim = next((queued.claim for queued in view.queue if queued.claim and not queued.done), None)
+        if claim is None or claim.committing_at is None:
+            return timedelta()
+        fenced_at = max((peer.started_at or view.now for peer in view.peers), default=view.now)
+        return view.now - self.held_since.setdefault(claim.token, min(view.now, max(claim.committing_at, fenced_at)))
 
     def record_backup(self, name: str, now: datetime) -> None:
         """Record the local time of a backup, regardless of the time in its name, and invalidate the cached listing."""

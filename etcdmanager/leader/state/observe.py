@@ -188,7 +188,7 @@ class ClusterObserver:
             if members is None
             else maintenance.drop_removed_members([m.id for m in members], corrupt=corrupt)
         )
-        return replace(view, maintenance=memory.maintenance)
+        return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view))
 
     async def _query_cluster_version(self, view: ClusterView) -> Version | None:
         """Return etcd's cluster version if a rule needs it, and None otherwise.
@@ -385,6 +385,7 @@ def peer_from_description(described: MemberDescription) -> ObservedPeer:
         cluster_token=cluster.token,
         quarantined=state.quarantined,
         exposed=process.running and not process.quarantined,
+        started_at=process.started,
         etcd_version=state.etcd_version,
         versions=_parse_versions(tuple([binary.version for binary in described.binaries])),
         etcd=described.etcd if settled else None,

@@ -67,6 +67,8 @@ class ObservedPeer:
     quarantined: bool = False
     #: True if the peer's etcd is currently listening on the regular client port.
     exposed: bool = False
+    #: The time at which the peer's etcd process started, by the peer's clock. None if that is unknown.
+    started_at: datetime | None = None
     #: The etcd version in the peer's desired state, or "" if it holds no cluster.
     etcd_version: str = ""
     #: The etcd versions that are installed on the peer.
@@ -283,6 +285,8 @@ class ClusterView:
     maintenance: MaintenanceState = EMPTY_MAINTENANCE_STATE
     #: An operator's request not to start new operations, which may have expired. None if there is no such request.
     pause: LeaderPause | None = None
+    #: The time since the running restore passed its point of no return, or zero if no restore has passed it.
+    held_for: timedelta = timedelta()
 
     def get_probe(self, member_id: int) -> MemberProbe | None:
         """Return the result of probing a member directly, or None if it was not probed."""

@@ -202,7 +202,7 @@ class RestoreProgress(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., message: _Optional[str] = ..., result: _Optional[_Union[Prepared, _Mapping]] = ...) -> None: ...
 
 class Prepared(_message.Message):
-    __slots__ = ("revision", "keys", "leases", "db_size_bytes", "revision_bumped", "marked_compacted", "tool", "duration_ms", "hash")
+    __slots__ = ("revision", "keys", "leases", "db_size_bytes", "revision_bumped", "marked_compacted", "tool", "duration_ms", "hash", "has_controllers")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
@@ -212,6 +212,7 @@ class Prepared(_message.Message):
     TOOL_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    HAS_CONTROLLERS_FIELD_NUMBER: _ClassVar[int]
     revision: int
     keys: int
     leases: int
@@ -221,7 +222,8 @@ class Prepared(_message.Message):
     tool: str
     duration_ms: int
     hash: int
-    def __init__(self, revision: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., revision_bumped: _Optional[bool] = ..., marked_compacted: _Optional[bool] = ..., tool: _Optional[str] = ..., duration_ms: _Optional[int] = ..., hash: _Optional[int] = ...) -> None: ...
+    has_controllers: bool
+    def __init__(self, revision: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., revision_bumped: _Optional[bool] = ..., marked_compacted: _Optional[bool] = ..., tool: _Optional[str] = ..., duration_ms: _Optional[int] = ..., hash: _Optional[int] = ..., has_controllers: _Optional[bool] = ...) -> None: ...
 
 class CommitRestoreRequest(_message.Message):
     __slots__ = ("header", "cluster_token")
