@@ -43,6 +43,8 @@ def _control_plane(group, directory):
             )
         ]
         try:
+            for name in (b"kube-controller-manager", b"kube-scheduler"):
+                asyncio.run(_wait_for_key(group, LEASES + name))
             yield processes[0]
         finally:
             for process in processes:
@@ -64,8 +66,6 @@ async def _wait_for_key(group, key):
 
 async def _restore(group, *, deleted):
     """Back up, delete a prefix, and restore as etcd-manager-ctl does. Return as soon as the restored data is served."""
-    for name in (b"kube-controller-manager", b"kube-scheduler"):
-        await _wait_for_key(group, LEASES + name)
     await group.until_written(group.names[0], deleted + b"marker", b"")
     group.control.request_backup(BackupRequest(id="test", requested_by="test", requested_at=datetime.now(UTC)))
     await group.until(lambda: group.control.read_backup_response("test"))
@@ -80,30 +80,32 @@ async def _restore(group, *, deleted):
     return command
 
 
-async def test_controller_manager_exits_before_the_restored_data_is_served(tmp_path):
+@pytest.fixture
+def group(tmp_path):
     require_program(PROGRAM, "Kubernetes' API server")
-    with manager_group(tmp_path, 1) as group:
-        group.start_all()
-        await group.until_written(group.names[0], b"/first", b"")
-        with _control_plane(group, tmp_path) as controller_manager:
-            command = await _restore(group, deleted=b"/test/")
-            assert controller_manager.poll() is not None
-        await group.until(lambda: group.control.read_receipt(command.name))
-        hold = group.control.read_receipt(command.name).hold
+    with manager_group(tmp_path, 1) as managers:
+        managers.start_all()
+        asyncio.run(managers.until_written(managers.names[0], b"/first", b""))
+        yield managers
+
+
+def _wait_for_receipt(group, command):
+    asyncio.run(group.until(lambda: group.control.read_receipt(command.name)))
+    return group.control.read_receipt(command.name)
+
+
+def test_controller_manager_exits_before_the_restored_data_is_served(group, tmp_path):
+    with _control_plane(group, tmp_path) as controller_manager:
+        command = asyncio.run(_restore(group, deleted=b"/test/"))
+        assert controller_manager.poll() is not None
+    hold = _wait_for_receipt(group, command).hold
     assert (hold.seconds, hold.is_assumed) == (18, False)
     assert [(one.name, one.duration_seconds) for one in hold.longer_leases] == [("kube-system/kube-scheduler", 120)]
 
 
-async def test_restore_waits_for_controllers_if_only_the_backup_has_their_leases(tmp_path):
-    require_program(PROGRAM, "Kubernetes' API server")
-    with manager_group(tmp_path, 1) as group:
-        group.start_all()
-        await group.until_written(group.names[0], b"/first", b"")
-        with _control_plane(group, tmp_path):
-            for name in (b"kube-controller-manager", b"kube-scheduler"):
-                await _wait_for_key(group, LEASES + name)
-        command = await _restore(group, deleted=b"/registry/")
-        await group.until(lambda: group.control.read_receipt(command.name))
-        receipt = group.control.read_receipt(command.name)
+def test_restore_waits_for_controllers_if_only_the_backup_has_their_leases(group, tmp_path):
+    with _control_plane(group, tmp_path):
+        pass
+    receipt = _wait_for_receipt(group, asyncio.run(_restore(group, deleted=b"/registry/")))
     assert receipt.hold == ASSUMED_HOLD
     assert receipt.took["fence"] >= 18
