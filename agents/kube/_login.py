@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 from agents.errors import AgentError, VerificationError, none_on_error
@@ -38,12 +39,26 @@ class Workstation(LocalHost):
 class KubeconfigLogin:
     """The credential source for one context. Its server stays the same, whatever happens to the kubeconfigs."""
 
-    def __init__(self, host: Host, paths: Sequence[str], context_name: str, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        paths: Sequence[str],
+        context_name: str,
+        environment: Mapping[str, str],
+        *,
+        is_unattended: bool = False,
+    ) -> None:
+        self._run_plugin = partial(run_credential_plugin, is_unattended=is_unattended)
         self._host, self._paths = host, paths
         self._context = read_context(host, paths, context_name)
         self._server = read_server(host, self._context)
         url = parse_server_url(self._server).geturl()
         self._proxy = self._server.proxy or ProxySettings.from_environment(environment).select_proxy(url)
+
+    @property
+    def context_name(self) -> str:
+        """The name of the context."""
+        return self._context.name
 
     @property
     def cluster_name(self) -> str:
@@ -52,7 +67,7 @@ class KubeconfigLogin:
 
     def load(self) -> KubeAccess:
         """Return the access with the user's credentials, from their files or their plugin."""
-        access = add_credentials(self._host, self._server, self._context.user, run_credential_plugin)
+        access = add_credentials(self._host, self._server, self._context.user, self._run_plugin)
         expiries = filter(None, (access.expires, _read_certificate_expiry(access)))
         return replace(access, proxy=self._proxy, expires=min(expiries, default=None))
 

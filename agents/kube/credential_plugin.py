@@ -26,10 +26,15 @@ from agents.values.timestamps import parse_timestamp
 
 #: Long enough for a login in a browser.
 _TIMEOUT = timedelta(minutes=5)
+_UNATTENDED_TIMEOUT = timedelta(seconds=15)
 
 
-def run_credential_plugin(access: KubeAccess, settings: Mapping[str, object], kubeconfig: str) -> KubeAccess:
+def run_credential_plugin(
+    access: KubeAccess, settings: Mapping[str, object], kubeconfig: str, *, is_unattended: bool = False
+) -> KubeAccess:
     """Run the plugin that a user's `exec` setting names, and return `access` with the credentials that it prints.
+
+    If `is_unattended`, the plugin gets no terminal and no time for a login.
 
     Raises:
         AccessError: If the plugin is not installed, fails, or returns no credentials.
@@ -41,7 +46,8 @@ def run_credential_plugin(access: KubeAccess, settings: Mapping[str, object], ku
         command = resolve_path(command, kubeconfig)
     arguments = [as_str(word, where=f"{where}: args") for word in as_list(settings.get("args"), where=where)]
     variables = [as_mapping(entry, where=f"{where}: env") for entry in as_list(settings.get("env"), where=where)]
-    is_interactive = settings.get("interactiveMode") != "Never" and sys.stdin is not None and sys.stdin.isatty()
+    has_terminal = not is_unattended and sys.stdin is not None and sys.stdin.isatty()
+    is_interactive = has_terminal and settings.get("interactiveMode") != "Never"
     environment = {
         **os.environ,
         **{str(entry.get("name")): str(entry.get("value") or "") for entry in variables},
@@ -56,8 +62,9 @@ def run_credential_plugin(access: KubeAccess, settings: Mapping[str, object], ku
             [shutil.which(command) or command, *arguments],
             stdin=None if is_interactive else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL if is_unattended else None,
             env=environment,
-            timeout=_TIMEOUT.total_seconds(),
+            timeout=(_UNATTENDED_TIMEOUT if is_unattended else _TIMEOUT).total_seconds(),
             check=False,
         )
     except OSError as error:

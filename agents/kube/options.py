@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import NotFoundError
+from agents.errors import AgentError, NotFoundError
 
 if TYPE_CHECKING:
     from agents.kube._login import KubeconfigLogin
@@ -50,6 +50,31 @@ def open_cluster_api(arguments: argparse.Namespace) -> KubeApi:
 def get_context_cluster(arguments: argparse.Namespace) -> str:
     """Return the name that the kubeconfig has for the cluster to which `open_cluster_api` connects."""
     return _select_login(arguments).cluster_name
+
+
+def list_unattended_logins(cluster: str) -> list[KubeconfigLogin]:
+    """Return the logins that may lead to a kops cluster, for a command without --kubeconfig. None of them prompts.
+
+    They are the context that kops names after the cluster, the current context, and the node's admin kubeconfig. The
+    caller must check which cluster it has reached.
+
+    Raises:
+        AgentError: If none of them exists.
+    """
+    from agents.kube._login import KubeconfigLogin, Workstation
+
+    logins, errors = {}, {}
+    for option, context in ((None, cluster), (None, ""), (NODE_ADMIN_KUBECONFIG, "")):
+        try:
+            paths = _find_kubeconfigs(option)
+            login = KubeconfigLogin(Workstation(), paths, context, os.environ, is_unattended=True)
+        except AgentError as error:
+            errors[option] = error
+        else:
+            logins[login.context_name, *paths] = login
+    if not logins:
+        raise errors[None]
+    return list(logins.values())
 
 
 def _select_login(arguments: argparse.Namespace) -> KubeconfigLogin:

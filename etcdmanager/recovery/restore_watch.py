@@ -144,6 +144,9 @@ class RestoreWatcher:
                 f"the restore is complete, but the replaced data is still being backed up ({list_hint})"
             )
             raise
+        except AgentError as error:
+            self._listener.on_message(f"the restore is complete, but its pre-restore backup cannot be read: {error}")
+            return None
         if response is not None and response.backup:
             self._listener.on_pre_restore_backup_finished(time.monotonic() - started)
         return response

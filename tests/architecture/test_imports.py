@@ -352,8 +352,11 @@ def test_source_never_uses_fork_or_preexec_fn() -> None:
 
 def test_only_supervisors_catch_every_exception() -> None:
     # A rollout's task must roll back and report a final status even after a bug, or the node would stay half changed.
+    # A bug in the checks of Kubernetes must neither block a restore nor make a finished one look failed.
     supervisors = {
         "agents/service/daemon.py",
+        "etcdmanager/commands/recovery/_kubernetes_output.py",
+        "etcdmanager/recovery/kubernetes/_attempt.py",
         "nodeup/cluster/rollout/node/execute.py",
         "nodeup/cluster/rollout/node/_trial.py",
     }

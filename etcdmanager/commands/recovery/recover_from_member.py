@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import argparse
 import sys
+import tempfile
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.options import get_common_options
@@ -26,6 +28,7 @@ from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.progress import show_backup_wait
 from etcdmanager.commands.common.target import add_target_options, resolve_target
+from etcdmanager.commands.recovery._kubernetes_output import FinishedRestore, print_restore_result
 from etcdmanager.commands.recovery._restore_progress import RestoreProgressPrinter, choose_text_style
 from etcdmanager.control.recorder import require_managed_store
 from etcdmanager.recovery.from_member import (
@@ -35,6 +38,7 @@ from etcdmanager.recovery.from_member import (
     queue_recovery,
     read_report_for_recovery,
 )
+from etcdmanager.recovery.kubernetes.survey import survey_backup
 from etcdmanager.recovery.restore_watch import RestoreWatcher
 from etcdmanager.recovery.sources import (
     RecoverySource,
@@ -107,6 +111,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     timeout = parse_human_duration(arguments.timeout)
     try:
         backup = back_up_member(target, name, timeout=timeout, on_wait=show_backup_wait())
+        survey = survey_backup(target, backup.name, scratch=Path(tempfile.gettempdir()))
     except KeyboardInterrupt:
         print(f"nothing was restored, but the backup of {name} will still be taken", file=sys.stderr)
         raise
@@ -118,7 +123,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         f"the data is saved as backup {backup.name}"
     )
     content = {"member": name, "backup": backup.name, **encode_attributes(receipt, "command", "members", "keys")}
-    print_result(get_common_options(arguments), "RecoveryResult", content, summary)
+    finished = FinishedRestore(kind="RecoveryResult", document=content, text=summary, receipt=receipt)
+    print_restore_result(get_common_options(arguments), finished, survey, timeout, is_quiet=False)
     return ExitCode.OK
 
 

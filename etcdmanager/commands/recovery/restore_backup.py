@@ -6,7 +6,8 @@
     --at: find the restore path --> rules --> plan --confirm--> back up that point, then as above
 
 The cluster is not changed before the command is queued. The leader performs the restore and decides when it passes the
-point of no return. The restore continues even if this process exits.
+point of no return. The restore continues even if this process exits. Afterwards the command waits for Kubernetes, whose
+state does not affect the exit code.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from agents.cli.confirm import (
     get_confirmation_mode,
     show_plan_or_confirm,
 )
-from agents.cli.options import CommonOptions, get_common_options
+from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.progress import StepReporter, print_progress
 from agents.codec.encode import encode_attributes
@@ -37,6 +38,12 @@ from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.point_in_time_options import add_point_in_time_options, parse_point_in_time_options
 from etcdmanager.commands.common.progress import show_backup_progress, show_message, show_percentage
 from etcdmanager.commands.common.target import add_target_options, resolve_target
+from etcdmanager.commands.recovery._kubernetes_output import (
+    FinishedRestore,
+    add_impact_to_plan,
+    format_impact,
+    print_restore_result,
+)
 from etcdmanager.commands.recovery._restore_plan_output import (
     format_data_warnings,
     format_store_warnings,
@@ -53,6 +60,7 @@ from etcdmanager.control.backup_request import BackupResponse
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.recorder import RESTORE_INSTEAD, require_managed_store
 from etcdmanager.recovery.backup_choice import choose_backup
+from etcdmanager.recovery.kubernetes.survey import KubernetesSurvey, survey_plan
 from etcdmanager.recovery.point_in_time import (
     PointInTimePlan,
     PointRequest,
@@ -156,7 +164,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -> ExitCode:
-    options = get_common_options(arguments)
     mode = get_confirmation_mode(arguments, target.cluster)
 
     def confirm(preview: CommandPlan, checks: RestoreCheckResult) -> ExitCode | None:
@@ -170,7 +177,8 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
     if backup is None and request.point is not None:
         point = plan_point_in_time_restore(target, target.control, request.point, request.overrides)
         preview = preview_point_in_time_restore(point, target, request.overrides, request.binaries)
-        if (exit_code := confirm(preview, point.judgement)) is not None:
+        survey = survey_plan(target, point, scratch=request.scratch, clone=request.overrides.clone)
+        if (exit_code := confirm(add_impact_to_plan(preview, survey), point.judgement)) is not None:
             return exit_code
         backup = create_backup_for_plan(point, target.backups, scratch=request.scratch, report=show_percentage)
         plan = _plan(target, backup, request, verify=not arguments.wait, point=point)
@@ -182,16 +190,24 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
         is_confirmed = mode is ConfirmationMode.GIVEN
         plan = _plan(target, backup or request.backup, request, verify=not (is_confirmed and arguments.wait))
         preview = preview_restore(plan, request.overrides, request.binaries)
-        if (exit_code := confirm(preview, plan.judgement)) is not None:
+        survey = survey_plan(target, plan, scratch=request.scratch, clone=request.overrides.clone)
+        if (exit_code := confirm(add_impact_to_plan(preview, survey), plan.judgement)) is not None:
             return exit_code
         warnings = [*format_data_warnings(plan), *format_store_warnings(plan)] if is_confirmed else []
+    if survey.is_kubernetes and mode is ConfirmationMode.GIVEN and arguments.progress != "json":
+        warnings += format_impact(survey.impact)
     if warnings:
         show_message("\n".join(warnings))
-    timeout = parse_human_duration(arguments.timeout)
+    return _execute(arguments, request, plan, survey)
+
+
+def _execute(arguments: argparse.Namespace, request: _Request, plan: RestorePlan, survey: KubernetesSurvey) -> ExitCode:
+    options, timeout = get_common_options(arguments), parse_human_duration(arguments.timeout)
     queued = queue_restore(plan, request.overrides, reason=arguments.reason, timeout=timeout)
     if arguments.wait:
         style = RestoreProgressStyle.JSON if arguments.progress == "json" else choose_text_style()
-        _watch_and_print_result(options, queued, timeout, style)
+        finished = _watch(queued, timeout, style)
+        print_restore_result(options, finished, survey, timeout, is_quiet=style is RestoreProgressStyle.JSON)
     else:
         print_result(options, "RestoreCommand", _identify(queued), _format_queued(queued, arguments.timeout))
     return ExitCode.OK
@@ -250,9 +266,7 @@ def _format_queued(queued: QueuedRestore, timeout: str) -> str:
     return text
 
 
-def _watch_and_print_result(
-    options: CommonOptions, queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyle
-) -> None:
+def _watch(queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyle) -> FinishedRestore:
     target, command = queued.plan.target, queued.command
     if queued.plan.is_executor_unknown and style is not RestoreProgressStyle.JSON:
         print_progress(describe_queued_restore(target, command, is_upstream=False))
@@ -261,15 +275,16 @@ def _watch_and_print_result(
         text = (
             f"Upstream etcd-manager restored {command.backup}, and is about to let clients in. Restart the API servers."
         )
-        print_result(options, "RestoreResult", {**_identify(queued), "upstream": True}, text)
-        return
+        document = {**_identify(queued), "upstream": True}
+        return FinishedRestore(kind="RestoreResult", document=document, text=text, receipt=None)
     receipt, pre_restore = finished
     undo = _format_undo_command(target, pre_restore)
-    print_result(
-        options,
-        "RestoreResult",
-        _build_result_document(receipt, pre_restore, undo),
-        insert_cluster_name(_format_result(receipt, pre_restore, undo), target.etcd),
+    return FinishedRestore(
+        kind="RestoreResult",
+        document=_build_result_document(receipt, pre_restore, undo),
+        text=insert_cluster_name(_format_result(receipt, pre_restore, undo), target.etcd),
+        receipt=receipt,
+        pre_restore=pre_restore.backup if pre_restore is not None else "",
     )
 
 

@@ -1,0 +1,116 @@
+"""Find the changes since a backup whose effects outside etcd a restore cannot undo. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+
+from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
+from etcdmanager.recovery.kubernetes.model import Concern
+
+_FINISHED = frozenset({"Complete", "Failed"})
+#: The summary and the fix for each ID.
+_MESSAGES = {
+    "version-differs": (
+        "The backup is from a different Kubernetes minor version",
+        "the restore changes no binaries, but add-ons go back to the backup's; prefer a backup of the same version",
+    ),
+    "nodes-created": (
+        "Nodes that joined since lose their Node and their pods",
+        "protokube registers them again; on a node without it, restart kubelet",
+    ),
+    "volumes-created": (
+        "PersistentVolumes created since are lost, and their disks are orphaned",
+        "recreate the volumes and their claims to keep the data, or delete the disks",
+    ),
+    "load-balancers-created": (
+        "LoadBalancer Services created since are lost, and their load balancers are orphaned",
+        "delete the load balancers in the cloud",
+    ),
+    "other-cluster": (
+        "The backup is from another or an earlier Kubernetes cluster, and refers to its disks and load balancers",
+        "if that cluster still runs, make sure that this one cannot change them",
+    ),
+    "nodes-deleted": (
+        "Nodes deleted since come back, but their machines may be gone",
+        "delete the Nodes that do not report after the restore",
+    ),
+    "volumes-deleted": (
+        "PersistentVolumes deleted since come back, but their disks may be gone",
+        "restore the disks from snapshots, or delete the claims to get empty disks",
+    ),
+    "volumes-moved": (
+        "Disks attached since stay attached without a VolumeAttachment",
+        "if a pod cannot attach such a disk, detach the disk in the cloud",
+    ),
+    "load-balancers-deleted": (
+        "LoadBalancer Services deleted since come back with new load balancers",
+        "update the DNS records that have the old addresses",
+    ),
+    "jobs-repeat": (
+        "Jobs that finished or were deleted since will run again",
+        "if that is unsafe, choose a later backup or time",
+    ),
+    "cron-jobs-repeat": (
+        "CronJobs that ran since may run again at once",
+        "if that is unsafe, choose a later backup or time",
+    ),
+}
+
+
+def find_changes(backup: Inventory, current: Inventory) -> tuple[Concern, ...]:
+    """Return what the operator loses or has to repair if `backup` replaces `current`."""
+    return tuple(
+        Concern(id=name, summary=_MESSAGES[name][0], objects=objects, fix=_MESSAGES[name][1])
+        for name, found in _compare(backup, current)
+        if (objects := tuple(sorted(found)))
+    )
+
+
+def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    old, new = _find_minor_version(backup), _find_minor_version(current)
+    if old and new and old != new:
+        yield "version-differs", [f"{old} (the cluster runs {new})"]
+    yield "nodes-created", current[Kind.NODE].keys() - backup[Kind.NODE].keys()
+    yield "volumes-created", (_label(one.name, one.disk) for one in _subtract_volumes(current, backup))
+    yield "load-balancers-created", _subtract_load_balancers(current, backup)
+    if backup.cluster_uid != current.cluster_uid:
+        # The objects that only the backup has were never deleted, so their disks are intact.
+        yield "other-cluster", [*backup[Kind.VOLUME], *_subtract_load_balancers(backup, current)]
+    else:
+        deleted = _subtract_volumes(backup, current)
+        yield "nodes-deleted", backup[Kind.NODE].keys() - current[Kind.NODE].keys()
+        yield "volumes-deleted", (_label(one.name, one.disk, f"policy {one.reclaim_policy}") for one in deleted)
+        yield "load-balancers-deleted", _subtract_load_balancers(backup, current)
+    attached = (one for name, one in current[Kind.ATTACHMENT].items() if name not in backup[Kind.ATTACHMENT])
+    yield "volumes-moved", (f"{one.volume} (on {one.node})" for one in attached if one.volume in backup[Kind.VOLUME])
+    unfinished = {job.uid for job in current[Kind.JOB].values() if not job.conditions & _FINISHED}
+    active = (job for job in backup[Kind.JOB].values() if not job.conditions & {*_FINISHED, "Suspended"})
+    yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
+    then, now = backup[Kind.CRON_JOB], current[Kind.CRON_JOB]
+    yield "cron-jobs-repeat", (name for name in then.keys() & now.keys() if now[name].active_at > then[name].active_at)
+
+
+def _find_minor_version(inventory: Inventory) -> str:
+    """Return the version of the newest kubelet, which is that of the control plane, or "" if there is none."""
+    matches = (re.match(r"v?(\d+)\.(\d+)", node.kubelet_version) for node in inventory[Kind.NODE].values())
+    versions = [(int(match[1]), int(match[2])) for match in matches if match]
+    return ".".join(map(str, max(versions))) if versions else ""
+
+
+def _subtract_volumes(these: Inventory, those: Inventory) -> list[Summary]:
+    disks = {volume.disk or volume.name for volume in those[Kind.VOLUME].values()}
+    return [volume for volume in these[Kind.VOLUME].values() if (volume.disk or volume.name) not in disks]
+
+
+def _subtract_load_balancers(these: Inventory, those: Inventory) -> list[str]:
+    """Compare by UID, because a recreated Service gets a new load balancer."""
+    ours, theirs = (
+        {one.uid: one for one in inventory[Kind.SERVICE].values() if one.service_type == "LoadBalancer"}
+        for inventory in (these, those)
+    )
+    return [_label(one.name, one.address) for uid, one in ours.items() if uid not in theirs]
+
+
+def _label(name: str, *details: str) -> str:
+    return f"{name} ({', '.join(filter(None, details))})" if any(details) else name

@@ -1,0 +1,43 @@
+"""The findings about Kubernetes that the plan and the result of a restore show. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Concern:
+    """Something that the operator loses or has to repair. docs/reference/etcd-manager.md lists the IDs."""
+
+    id: str
+    summary: str
+    objects: tuple[str, ...] = ()
+    fix: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreImpact:
+    """The differences between a backup and the cluster that have effects outside etcd."""
+
+    #: The data that the backup was compared with, or "" if the comparison failed.
+    compared_with: str = ""
+    changes: tuple[Concern, ...] = ()
+    not_checked: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterOutcome:
+    """The state of Kubernetes after a restore."""
+
+    #: The way in which the cluster was read, or "" if it could not be read.
+    source: str = ""
+    #: The parts that have written to the cluster since the restore, as phrases.
+    working: tuple[str, ...] = ()
+    problems: tuple[Concern, ...] = ()
+    not_checked: tuple[str, ...] = ()
+
+    @property
+    def state(self) -> Literal["ready", "degraded", "unknown"]:
+        """The verdict for scripts."""
+        return "degraded" if self.problems else "unknown" if self.not_checked else "ready"

@@ -1,0 +1,98 @@
+"""Tests for the rules that judge Kubernetes before and after a restore."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from etcdmanager.control.hold import ClientHold, ControllerLease
+from etcdmanager.control.receipt import RestoreReceipt
+from etcdmanager.recovery.kubernetes._health import Assessment, Baseline, assess, find_uncovered
+from etcdmanager.recovery.kubernetes._impact import find_changes
+from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
+
+RESTORED = 1_000_000_100
+SERVER = Summary(name="kube-system/apiserver-a", holder="apiserver-a", active_at=1000, revision=10)
+KUBELET = replace(SERVER, name="kube-node-lease/a", holder="a")
+SCHEDULER = replace(SERVER, name="kube-system/kube-scheduler", holder="a_8d0c6f0e-5b1c-4f55-9d0a-3f1f6f0b7a11")
+NODE = Summary(name="a", conditions=frozenset({"Ready"}))
+
+
+def cluster(*leases: Summary, nodes: tuple[Summary, ...] = (NODE,)) -> Inventory:
+    objects = {Kind.LEASE: {one.name: one for one in leases}, Kind.NODE: {one.name: one for one in nodes}}
+    return Inventory(cluster_uid="uid", objects=objects)
+
+
+def renew(lease: Summary, holder: str = "") -> Summary:
+    return replace(lease, active_at=lease.active_at + 500, revision=RESTORED + 1, holder=holder or lease.holder)
+
+
+def list_problems(found: Assessment) -> list[str]:
+    return [problem.id for problem in found.problems]
+
+
+BACKUP = cluster(SERVER, KUBELET, SCHEDULER)
+BASELINE = Baseline(backup=BACKUP, replaced=BACKUP, first=BACKUP, revision=RESTORED)
+RENEWED = (renew(SERVER), renew(KUBELET), renew(SCHEDULER, "new"))
+
+
+@pytest.mark.parametrize("revision", [RESTORED, 0])
+@pytest.mark.parametrize(
+    ("now", "problems", "is_recovering"),
+    [
+        (cluster(*RENEWED), [], False),
+        (BACKUP, ["api-servers-silent"], True),
+        (cluster(*RENEWED, SERVER), ["api-servers-silent"], True),
+        (cluster(*RENEWED, SCHEDULER), ["controllers-leaderless"], True),
+        (cluster(*RENEWED, renew(SCHEDULER)), ["controllers-survived"], False),
+        (cluster(*RENEWED, KUBELET), ["nodes-silent"], True),
+        (cluster(*RENEWED, replace(KUBELET, revision=RESTORED + 1)), ["nodes-silent"], True),
+        (cluster(*RENEWED, nodes=()), ["nodes-missing"], True),
+        (cluster(*RENEWED, nodes=(Summary(name="a"),)), ["nodes-not-ready"], True),
+        (cluster(*RENEWED, nodes=(NODE, replace(NODE, name="deleted"))), ["nodes-silent"], False),
+    ],
+)
+def test_only_renewals_after_the_restore_count(
+    now: Inventory, problems: list[str], is_recovering: bool, revision: int
+) -> None:
+    found = assess(now, replace(BASELINE, revision=revision))
+
+    assert (list_problems(found), found.is_recovering) == (problems, is_recovering)
+
+
+def test_abandoned_leases_are_not_awaited() -> None:
+    old = [replace(SERVER, name=name, active_at=1, revision=1) for name in ("a/operator", "kube-system/apiserver-b")]
+    backup = cluster(SERVER, KUBELET, SCHEDULER, *old)
+
+    assert not assess(cluster(*RENEWED, *old), replace(BASELINE, backup=backup, replaced=backup, first=backup)).problems
+
+
+def test_revisions_of_leases_in_another_etcd_prove_nothing() -> None:
+    now = cluster(*RENEWED)
+
+    assert not assess(now, replace(BASELINE, backup=cluster(), first=now)).has_writes
+
+
+def test_controllers_that_the_outage_did_not_cover_are_reported() -> None:
+    def list_uncovered(receipt: RestoreReceipt | None) -> dict[str, tuple[str, ...]]:
+        return {problem.id: problem.objects for problem in find_uncovered(receipt, BACKUP)}
+
+    old = RestoreReceipt(
+        command="c", backup="b", finished_at=datetime.now(UTC), members=(), revision=1, keys=1, bumped=True
+    )
+    lease = ControllerLease(name="db/operator", holder="operator-0", duration_seconds=137, renewed_at=1)
+
+    assert list(list_uncovered(None)) == ["api-servers-stale", "controllers-not-stopped"]
+    assert list(list_uncovered(old)) == ["controllers-not-stopped"]
+    assert not list_uncovered(replace(old, hold=ClientHold(seconds=18)))
+    assert list_uncovered(replace(old, hold=ClientHold(seconds=18, longer_leases=(lease,)))) == {
+        "leases-too-long": ("db/operator (137 s, held by operator-0)",)
+    }
+
+
+def test_disks_are_not_called_gone_if_the_cluster_was_rebuilt() -> None:
+    backup = Inventory(cluster_uid="old", objects={Kind.VOLUME: {"data": Summary(name="data")}})
+
+    assert [change.id for change in find_changes(backup, Inventory(cluster_uid="new", objects={}))] == ["other-cluster"]

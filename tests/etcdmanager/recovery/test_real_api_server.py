@@ -1,0 +1,245 @@
+"""Restore a real etcd under a real kube-apiserver and kube-controller-manager, and read what the command reports.
+
+A thread stands in for the kubelets: it renews the nodes' Leases, and restarts the controller manager.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from agents.errors import AgentError, none_on_error
+from agents.host.local import LocalHost
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi, PatchType
+from etcdmanager.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
+from tests.fakes.leader import run_fake_leader
+from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
+from tests.support.managers import ManagerGroup, manager_group
+from tests.support.recorded_cluster import CLUSTER_NAME, recorded_etcd, wait_until
+
+pytestmark = [pytest.mark.etcd, pytest.mark.slow]
+YES = ("--yes", "--cluster", "store", "--discard-newer", "--again")
+LEASES = "/apis/coordination.k8s.io/v1/namespaces"
+SERVICES = "/api/v1/namespaces/default/services"
+BATCH = "/apis/batch/v1/namespaces/default"
+POD = {"containers": [{"name": "c", "image": "c"}], "restartPolicy": "Never"}
+
+
+class Cluster:
+    def __init__(self, group: ManagerGroup, kubeconfig: Path) -> None:
+        self.group, self.kubeconfig, self.directory = group, kubeconfig, group.directory
+        self.api = KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig)), timeout=timedelta(seconds=10))
+        self.running: set[str] = set()
+        self.backup = ""
+        flags = dict(word[2:].split("=", 1) for word in group.managers["etcd-a"].process.args if word.startswith("--"))
+        config = self.directory / "manager.yaml"
+        header = {"apiVersion": "node-agents/v1", "kind": "EtcdManagerConfig", "etcdCluster": "main"}
+        config.write_text(json.dumps({**header, "flags": flags}))
+        config.chmod(0o600)
+        self.on_node = ("--config", str(config))
+
+    def run(self, verb: str, *words: str, kubeconfig: Path | None = None) -> str:
+        selection = () if "--backup-store" in words else ("--backup-store", self.group.store_url, "--name", "store")
+        return subprocess.check_output(
+            [sys.executable, "-m", "etcdmanager.cli", verb, *words, *selection],
+            env={**os.environ, "KUBECONFIG": str(kubeconfig or self.directory / "missing")},
+            text=True,
+        )
+
+    def plan(self, *words: str, kubeconfig: Path | None = None) -> dict:
+        output = self.run("restore-backup", *words, "--discard-newer", "--again", "--json", kubeconfig=kubeconfig)
+        return json.loads(output)["kubernetes"]
+
+    def back_up(self) -> str:
+        return json.loads(self.run("backup-now", "--json"))["name"]
+
+    def create(self, path: str, name: str, spec: dict, status: dict | None = None) -> None:
+        self.api.create(path, {"metadata": {"name": name}, "spec": spec})
+        if status:
+            self.api.patch(f"{path}/{name}/status", {"status": status})
+
+    def add_machine(self, name: str, pod_range: str, version: str) -> None:
+        """Add a node, and a disk and a load balancer with the same name."""
+        status = {"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"kubeletVersion": version}}
+        self.create("/api/v1/nodes", name, {"podCIDR": pod_range}, status)
+        renew_lease(self.api, name)
+        self.running.add(name)
+        volume = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"]}
+        self.create(
+            "/api/v1/persistentvolumes", name, {**volume, "csi": {"driver": "d", "volumeHandle": f"vol-{name}"}}
+        )
+        address = {"loadBalancer": {"ingress": [{"hostname": f"{name}.example.com"}]}}
+        self.create(SERVICES, name, {"type": "LoadBalancer", "ports": [{"port": 80}]}, address)
+
+    def attach(self, volume: str, node: str) -> None:
+        spec = {"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": volume}}
+        self.create("/apis/storage.k8s.io/v1/volumeattachments", f"csi-{node}", spec)
+
+    def run_kubelets(self, stop: threading.Event) -> None:
+        argv = [
+            Path(os.environ[PROGRAM]).with_name("kube-controller-manager"),
+            f"--kubeconfig={self.kubeconfig}",
+            "--secure-port=0",
+            "--controllers=serviceaccount,pv-protection",
+            "--leader-elect-lease-duration=5s",
+            "--leader-elect-renew-deadline=3s",
+            "--leader-elect-retry-period=1s",
+        ]
+        with (self.directory / "kube-controller-manager.log").open("wb") as log, self.api.clone() as api:
+            while not stop.is_set():
+                with subprocess.Popen(argv, stderr=log, env={}) as process:
+                    while process.poll() is None and not stop.wait(1):
+                        with suppress(AgentError):
+                            for name in tuple(self.running):
+                                renew_lease(api, name)
+                    process.kill()
+
+
+def renew_lease(api: KubeApi, node: str) -> None:
+    spec = {"holderIdentity": node, "leaseDurationSeconds": 40, "renewTime": f"{datetime.now(UTC):%FT%T.%fZ}"}
+    lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": node}, "spec": spec}
+    api.patch(f"{LEASES}/kube-node-lease/leases/{node}", lease, PatchType.APPLY, {"fieldManager": "kubelet"})
+
+
+def write_etcd_credentials(directory: Path) -> Iterator[str]:
+    authority = load_ca(LocalHost(), str(directory / "pki"), CLIENTS_CA)
+    pair = issue_etcd_client_keypair(authority, "test", now=datetime.now(UTC), lifetime=timedelta(days=1))
+    for name, content in {
+        "cafile": authority.bundle,
+        "certfile": pair.certificate_pem,
+        "keyfile": pair.key.reveal(),
+    }.items():
+        (directory / name).write_bytes(content)
+        yield f"--etcd-{name}={directory / name}"
+
+
+@pytest.fixture(scope="module")
+def running_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    require_program(PROGRAM, "Kubernetes' API server")
+    directory, stop = tmp_path_factory.mktemp("cluster"), threading.Event()
+    with manager_group(directory, 1) as group:
+        group.start_all()
+        asyncio.run(group.until_written("etcd-a", b"key", b"value"))
+        url = f"https://127.0.0.1:{group.client_port}"
+        with running_api_server_on(directory, url, list(write_etcd_credentials(directory))) as kubeconfig:
+            cluster = Cluster(group, kubeconfig)
+            kubelets = threading.Thread(target=cluster.run_kubelets, args=(stop,))
+            kubelets.start()
+            try:
+                account = "/api/v1/namespaces/default/serviceaccounts/default"
+                wait_until(lambda: none_on_error(AgentError, lambda: cluster.api.get(account)))
+                yield cluster
+            finally:
+                stop.set()
+                kubelets.join()
+                cluster.api.close()
+
+
+@pytest.fixture(scope="module")
+def cluster(running_cluster: Cluster) -> Cluster:
+    """A cluster in which the machine `new` has replaced `old` since the backup, and has taken its pod range."""
+    cluster, api = running_cluster, running_cluster.api
+    cluster.add_machine("kept", "100.96.0.0/24", "v1.30.1")
+    cluster.add_machine("old", "100.96.1.0/24", "v1.30.1")
+    cluster.attach("kept", "old")
+    cluster.create("/api/v1/namespaces/default/pods", "db-0", {**POD, "nodeName": "old"})
+    job = {"template": {"spec": POD}}
+    for name in ("migrate", "running"):
+        cluster.create(f"{BATCH}/jobs", name, job)
+    cluster.create(f"{BATCH}/cronjobs", "invoices", {"schedule": "@daily", "jobTemplate": {"spec": job}})
+    cluster.backup = cluster.back_up()
+    cluster.running.remove("old")
+    for path in ("/api/v1/nodes", "/api/v1/persistentvolumes", SERVICES):
+        api.patch(f"{path}/old", {"metadata": {"finalizers": None}})
+        api.delete(f"{path}/old")
+    cluster.add_machine("new", "100.96.1.0/24", "v1.31.0")
+    cluster.attach("kept", "new")
+    now = f"{datetime.now(UTC):%FT%TZ}"
+    conditions = [{"type": name, "status": "True"} for name in ("SuccessCriteriaMet", "Complete")]
+    api.patch(
+        f"{BATCH}/jobs/migrate/status", {"status": {"startTime": now, "completionTime": now, "conditions": conditions}}
+    )
+    api.patch(f"{BATCH}/cronjobs/invoices/status", {"status": {"lastScheduleTime": now}})
+    wait_until(lambda: len(list(api.iter_objects("/api/v1/persistentvolumes"))) == 2)
+    cluster.back_up()
+    return cluster
+
+
+CHANGES = {
+    "version-differs": ["1.30 (the cluster runs 1.31)"],
+    "nodes-created": ["new"],
+    "nodes-deleted": ["old"],
+    "volumes-created": ["new (vol-new)"],
+    "volumes-deleted": ["old (vol-old, policy Retain)"],
+    "volumes-moved": ["kept (on new)"],
+    "load-balancers-created": ["default/new (new.example.com)"],
+    "load-balancers-deleted": ["default/old (old.example.com)"],
+    "jobs-repeat": ["default/migrate"],
+    "cron-jobs-repeat": ["default/invoices"],
+}
+
+
+def by_id(concerns: list[dict]) -> dict[str, list[str]]:
+    return {concern["id"]: concern["objects"] for concern in concerns}
+
+
+def test_plan_finds_the_same_changes_in_etcd_the_api_and_the_history(cluster: Cluster) -> None:
+    on_node = cluster.plan(cluster.backup, *cluster.on_node)
+    recorded = cluster.plan(cluster.backup)
+
+    assert by_id(on_node["changes"]) == by_id(recorded["changes"]) == CHANGES
+    assert on_node["comparedWith"] == "the running cluster"
+    assert cluster.plan(cluster.backup, kubeconfig=cluster.kubeconfig) == on_node
+    assert "no kubeconfig" in recorded["notChecked"][0]
+
+
+@pytest.mark.parametrize("is_clone", [False, True])
+def test_api_server_of_another_cluster_is_not_trusted(cluster: Cluster, tmp_path: Path, is_clone: bool) -> None:
+    namespace = cluster.api.get("/api/v1/namespaces/kube-system")
+    namespace["metadata"]["uid"] += "" if is_clone else "-other"
+    with recorded_etcd(tmp_path) as other, run_fake_leader(other.backups):
+        other.call(other.client.put(b"/registry/namespaces/kube-system", json.dumps(namespace).encode()))
+        words = (
+            "--backup-store",
+            other.store_url,
+            "--name",
+            CLUSTER_NAME,
+            "--cluster",
+            CLUSTER_NAME,
+            *["--clone"] * is_clone,
+        )
+        output = cluster.run(
+            "restore-backup", other.back_up(), "--yes", "--json", *words, kubeconfig=cluster.kubeconfig
+        )
+
+    found = json.loads(output)["kubernetes"]
+    assert "the kubeconfig points at another cluster" in found["notChecked"][0]
+    assert not found["impact"]["changes"]
+
+
+def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster) -> None:
+    output = cluster.run("restore-backup", cluster.backup, *YES, "--json", "--timeout", "30s", *cluster.on_node)
+    result = json.loads(output)
+    undone = cluster.run("restore-backup", result["preRestoreBackup"], *YES, kubeconfig=cluster.kubeconfig)
+
+    assert result["kubernetes"]["state"] == "degraded"
+    assert by_id(result["kubernetes"]["problems"]) == {
+        "nodes-silent": ["old"],
+        "nodes-missing": ["new"],
+        "pod-range-shared": ["new and old (100.96.1.0/24)"],
+        "pods-stranded": ["default/db-0 (on old)"],
+        "attachments-stranded": ["csi-old (on old)"],
+    }
+    assert "1 of 1 API servers answer, 1 of 1 controllers have new leaders, 2 of 2 nodes report Ready" in undone
+    assert undone.endswith("Kubernetes is ready.\n")
