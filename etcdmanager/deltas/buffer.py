@@ -20,8 +20,10 @@ if TYPE_CHECKING:
 
 #: Maximum time for which heartbeats are buffered. The rest of the minute is left for the upload.
 _FLUSH_HEARTBEATS_AFTER = timedelta(seconds=58)
-#: The buffer is flushed early once it reaches this size, which also limits its memory use.
+#: The buffer is flushed early once it reaches this size.
 FLUSH_BYTES = 4 << 20
+#: The watch pauses at this size, which limits memory use while the store is slow.
+_MAX_BYTES = 32 << 20
 #: Approximate memory overhead of one change, in addition to its key and value.
 _CHANGE_OVERHEAD_BYTES = 300
 #: Minimum age of a change before it is written to a delta, in case more changes of the same revision follow. etcd
@@ -47,6 +49,7 @@ class _Batch:
     #: The monotonic time at which the response was received.
     received_at: float
     can_wait: bool
+    is_late: bool
 
 
 @dataclass(slots=True)
@@ -68,8 +71,28 @@ class ChangeBuffer:
             return self._urgent.changes[0].revision - 1
         return self._batches[-1].moment.revision if self._batches else self.first - 1
 
-    def add(self, watched: WatchBatch, *, at: datetime, monotonic: float) -> None:
-        """Append the changes from one watch response."""
+    @property
+    def is_full(self) -> bool:
+        """Whether the watch must pause until changes are removed."""
+        return self._size_bytes >= _MAX_BYTES
+
+    def list_leases(self) -> set[int]:
+        """Return the leases that the changes refer to."""
+        return {change.lease for batch in self._batches for change in batch.changes if change.lease}
+
+    def list_undated(self) -> list[tuple[int, int]]:
+        """Return the inclusive ranges of the revisions that may have been written long before they arrived."""
+        ranges: list[tuple[int, int]] = []
+        first = self.first
+        for batch in self._batches:
+            last = batch.moment.revision
+            if batch.is_late and first <= last:
+                ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first - 1 else first, last))
+            first = last + 1
+        return ranges
+
+    def add(self, watched: WatchBatch, *, at: datetime, monotonic: float, is_late: bool = False) -> None:
+        """Append the changes from one watch response. `is_late` means that they may be much older than `at`."""
         self.initial_revision = self.initial_revision or watched.revision
         if not watched.changes:
             return
@@ -90,6 +113,7 @@ class ChangeBuffer:
             received_at=monotonic,
             # Heartbeats from before the watch started have already waited for an unknown time.
             can_wait=revision > self.initial_revision and all(map(_is_heartbeat, watched.changes)),
+            is_late=is_late or revision <= self.initial_revision,
         )
         self._append(batch)
 

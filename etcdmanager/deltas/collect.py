@@ -2,8 +2,10 @@
 
     end of the stored deltas ─► watch from there ─► buffer ──6 s or 4 MiB──► DeltaStore
             ▲                                                                  │
-            └────────────────────── any error: restart ◄───────────────────────┘
+            └────────────────────── an error: restart ◄────────────────────────┘
 
+The watch and the uploads run separately, so that a change's time does not depend on the store (see `deltas._receiver`).
+An upload that fails temporarily is retried, because a new watch would get the changes again, but not their times.
 Heartbeats wait longer (see `deltas.buffer`). The buffer is also written when the manager stops or loses leadership.
 
 If the collector dies, only its buffer is lost, and etcd still has those changes until the next compaction (five minutes
@@ -18,32 +20,30 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from agents.clock import Clock
-from agents.errors import AccessError, AgentError, NotFoundError, TransientError, VerificationError
-from agents.service.ticks import sleep_until_tick
-from agents.stores.protocol import Store, generate_probe_name
+from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, TransientError, VerificationError
+from agents.service.ticks import seconds_until_tick, sleep_until_tick
 from etcdmanager.backups.formats.manifest import BackupManifest
 from etcdmanager.backups.storage.listing import correct_timestamp
 from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.store import CONTROL
+from etcdmanager.deltas._change_clock import ChangeClock
 from etcdmanager.deltas._forks import differs_from_backup, differs_from_changes, read_last_changes, read_last_manifests
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
 from etcdmanager.deltas.buffer import FLUSH_BYTES as FLUSH_BYTES  # noqa: PLC0414 - a released name
-from etcdmanager.deltas.buffer import ChangeBuffer
 from etcdmanager.deltas.chain import DeltaChainId, last_reachable_revision
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.deltas.store import DeltaStore, ListedDelta
 
 if TYPE_CHECKING:
+    from etcdmanager.deltas._receiver import ChangeReceiver
     from etcdmanager.etcd.client import EtcdClient
     from etcdmanager.etcd.responses import MemberStatus
-    from etcdmanager.etcd.watch import WatchBatch
 
 log = logging.getLogger(__name__)
 
@@ -59,8 +59,8 @@ _CHAIN_BREAKING_CODES = frozenset({"etcd-compacted", "delta-torn"})
 #: Maximum number of past revisions to fetch from etcd for the deltas if a full backup already contains them. A busy
 #: cluster writes this many in minutes, but etcd may hold years of history.
 _MAX_CATCH_UP_REVISIONS = 100_000
-#: Size limit of the lease TTL cache. The cache is cleared when it grows beyond this.
-_MAX_CACHED_LEASES = 10_000
+#: Interval for checking the buffer, the clock and the leadership.
+_TICK = timedelta(seconds=0.5)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,9 +125,8 @@ class DeltaCollector:
         self._base_monitor = BaseBackupMonitor(backups, ask_full, clock)
         self._clock = clock
         self._flush_after = flush_after
-        self._leases: dict[int, int] = {}
-        #: The clock function that timestamps changes.
-        self._time = clock.now
+        self._tick = min(_TICK, flush_after / 3)
+        self._time = ChangeClock(clock, backups.store.child(CONTROL))
         self.news = DeltaCollectorStatus()
 
     async def run(self) -> None:
@@ -156,89 +155,80 @@ class DeltaCollector:
         )
 
     def now(self) -> datetime:
-        """Return the current time by the clock that timestamps changes and chains."""
-        return self._time()
+        """Return the time for naming chains and backups: the local time, unless it is far from the store's.
+
+        A backup belongs to a chain by its name, so both names must tolerate the same skew.
+        """
+        local, checked = self._clock.now(), self._time.now()
+        return local if abs(local - checked) < CLOCK_SKEW_TOLERANCE else checked
 
     async def collect(self, client: EtcdClient) -> None:
         """Watch etcd and write deltas until leadership is lost or an error occurs."""
+        await self._time.start()
         status = await read_linearized_status(client)
-        self._time = await asyncio.to_thread(self._choose_clock)
         start = await asyncio.to_thread(self._find_start, status.cluster_id, status.revision)
         try:
-            await self._watch_with_fallback(client, start, status.version)
+            await self._watch_with_fallback(client, start, status)
         except (NotFoundError, TransientError) as error:
             if error.code not in _CHAIN_BREAKING_CODES:
                 raise
             log.warning("delta chain %s cannot be continued: %s; starting a new chain", start.lineage, error)
             revision = (await read_linearized_status(client)).revision
             new_start = await asyncio.to_thread(self._start_new_chain, status.cluster_id, revision)
-            await self._watch(client, new_start, status.version)
+            await self._watch(client, new_start, status)
 
-    async def _watch_with_fallback(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
+    async def _watch_with_fallback(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
         try:
-            await self._verify_and_watch(client, start, version)
+            await self._verify_and_watch(client, start, member)
         except NotFoundError as error:
             if error.code != "etcd-compacted" or not start.fallback_revision:
                 raise
             after_backup = replace(start, revision=start.fallback_revision, last_changes=())
-            await self._verify_and_watch(client, after_backup, version)
+            await self._verify_and_watch(client, after_backup, member)
 
-    async def _verify_and_watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
+    async def _verify_and_watch(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
         if await _has_forked(client, start):
             raise TransientError("etcd's history has forked from the chain", code="delta-torn")
-        await self._watch(client, start, version)
+        await self._watch(client, start, member)
 
-    async def _watch(self, client: EtcdClient, start: _WatchStart, version: str) -> None:
-        from etcdmanager.deltas._merge_batches import merge_busy_batches
-        from etcdmanager.etcd.watch import watch_all
+    async def _watch(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
+        from etcdmanager.deltas._receiver import ChangeReceiver
 
-        buffer, heard = ChangeBuffer(first=start.revision), deque[RevisionTime]()
-        base_task = asyncio.create_task(self._monitor_base_backup(start.lineage))
-        poll_task = asyncio.create_task(self._poll_revision(client, heard))
-        stream = watch_all(client, start=start.revision)
-        stream = merge_busy_batches(stream) if self._merges_batches else stream
-        reading: asyncio.Task[WatchBatch] | None = None
         log.log(
             logging.DEBUG if self.news.problem else logging.INFO,
             "collecting deltas for chain %s from revision %s",
             start.lineage,
             start.revision,
         )
-        # False while an error would leave the buffer torn, or without the changes that precede it.
-        is_intact = True
+        receiver = ChangeReceiver(client, member, first=start.revision, clock=self._clock, time=self._time)
+        heard = deque[RevisionTime]()
+        loops = (
+            receiver.run_watch(merges_batches=self._merges_batches),
+            receiver.run_polls(),
+            receiver.run_lease_reads(),
+            self._upload_deltas(start.lineage, receiver),
+            self._monitor_base_backup(start.lineage),
+            self._monitor_clock(),
+            self._poll_revision(client, heard),
+        )
+        tasks = [asyncio.create_task(loop) for loop in loops]
         try:
             while self._etcd() is client:
-                reading = reading or asyncio.ensure_future(anext(stream))
-                timeout = min(self._flush_after.total_seconds(), 1.0)
-                done, _ = await asyncio.wait(
-                    {reading, base_task, poll_task}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED
-                )
-                for finished in done & {base_task, poll_task}:
-                    finished.result()  # These tasks finish only with an error, which this call raises.
-                if reading in done:
-                    batch, reading, is_intact = reading.result(), None, False
-                    buffer.add(batch, at=self._time(), monotonic=self._clock.monotonic())
-                    is_intact = True
-                    # Cache the TTLs now, because a lease may expire or etcd may stop before the buffer is written.
-                    await self._read_lease_ttls(client, batch.changes)
-                if buffer.is_due(self._clock.monotonic(), self._flush_after):
-                    is_intact = False
-                    await self._flush(client, start.lineage, buffer, version)
-                    is_intact = True
-                self.news = self._build_status(start.lineage, buffer, heard)
-        except StopAsyncIteration as end:
-            raise TransientError("the etcd watch ended unexpectedly", code="etcd-watch-ended") from end
+                timeout = seconds_until_tick(self._tick)
+                done, _ = await asyncio.wait(tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+                for finished in done:
+                    finished.result()  # The tasks finish only with an error, which this call raises.
+                if receiver.is_watching:
+                    self.news = self._build_status(start.lineage, receiver, heard)
         finally:
-            running = {base_task, poll_task} if reading is None else {base_task, poll_task, reading}
-            for task in running:
+            for task in tasks:
                 task.cancel()
-            await asyncio.wait(running)
-            await stream.aclose()
-            if is_intact:
-                await self._flush_on_exit(client, start.lineage, buffer, version)
+            await asyncio.gather(*tasks, return_exceptions=True)
+            if receiver.is_intact:
+                await self._flush_on_exit(start.lineage, receiver)
 
     def _build_status(
-        self, lineage: DeltaChainId, buffer: ChangeBuffer, heard: deque[RevisionTime]
+        self, lineage: DeltaChainId, receiver: ChangeReceiver, heard: deque[RevisionTime]
     ) -> DeltaCollectorStatus:
         """Build the delta collector's status.
 
@@ -247,11 +237,12 @@ class DeltaCollector:
         """
         has_base, previous = self._base_monitor.has_base_backup(lineage), self.news
         before = previous if previous.lineage == lineage else DeltaCollectorStatus()
-        current_at, written_revision = before.current_at, buffer.first - 1
+        current_at, written_revision = before.current_at, (receiver.unsent or receiver.buffer).first - 1
         # Keep reporting the previous problem until a new delta is written. Restarting the watch is not enough, because
         # the next write may fail in the same way.
         is_progressing = not previous.problem or written_revision > previous.written_revision
-        while heard and heard[0].revision <= buffer.safe_revision:
+        safe_revision = written_revision if receiver.unsent else receiver.buffer.safe_revision
+        while heard and heard[0].revision <= safe_revision:
             current_at, is_progressing = heard.popleft().at, True
         return DeltaCollectorStatus(
             collecting=is_progressing,
@@ -270,7 +261,7 @@ class DeltaCollector:
         The watch alone cannot distinguish an idle member from one that hangs or is being defragmented.
         """
         while True:
-            at = self._time()
+            at = self._time.now()
             heard.append(RevisionTime(at=at, revision=(await read_linearized_status(client)).revision))
             await asyncio.sleep(self._flush_after.total_seconds())
 
@@ -283,50 +274,38 @@ class DeltaCollector:
                 log.debug("cannot check whether delta chain %s has a full backup: %s", lineage, error)
             await asyncio.sleep(self._base_monitor.poll_delay.total_seconds())
 
-    async def _flush(self, client: EtcdClient, lineage: DeltaChainId, buffer: ChangeBuffer, version: str) -> None:
-        """Write the buffered changes as one delta and remove them from the buffer, except for very recent changes.
+    async def _monitor_clock(self) -> None:
+        while True:
+            await sleep_until_tick(self._tick)
+            await self._time.check_if_due()
 
-        After an error the buffer is discarded, and the changes are fetched from etcd again.
-        """
-        first = buffer.first
-        changes, moments = buffer.pop_flushable_changes(self._clock.monotonic())
-        if not moments:
-            return
-        segment = DeltaSegment(
-            cluster_id=lineage.cluster_id,
-            first=first,
-            last=moments[-1].revision,
-            changes=changes,
-            moments=moments,
-            leases=await self._read_lease_ttls(client, changes),
-            etcd_version=version,
-            undated=((first, min(buffer.initial_revision, moments[-1].revision)),)
-            if first <= buffer.initial_revision
-            else (),
-        )
-        await asyncio.to_thread(self._deltas.write, lineage, segment)
+    async def _upload_deltas(self, lineage: DeltaChainId, receiver: ChangeReceiver) -> None:
+        """Write the buffer whenever it is due. Temporary errors are retried until the buffer is full."""
+        while True:
+            await sleep_until_tick(self._tick)
+            if receiver.unsent is None and receiver.buffer.is_due(self._clock.monotonic(), self._flush_after):
+                await receiver.prepare_delta()
+            try:
+                await self._upload(lineage, receiver)
+            except (TransientError, DeadlineError) as error:
+                if receiver.buffer.is_full:
+                    raise
+                self._report_error(error)
+                await asyncio.sleep(_RETRY_DELAY.total_seconds())
 
-    async def _flush_on_exit(
-        self, client: EtcdClient, lineage: DeltaChainId, buffer: ChangeBuffer, version: str
-    ) -> None:
+    async def _upload(self, lineage: DeltaChainId, receiver: ChangeReceiver) -> None:
+        if receiver.unsent is not None:
+            await asyncio.to_thread(self._deltas.write, lineage, receiver.unsent)
+            receiver.unsent = None
+
+    async def _flush_on_exit(self, lineage: DeltaChainId, receiver: ChangeReceiver) -> None:
         """Try to write the buffer. The next watch could fetch the changes from etcd again, but not their times."""
         try:
             async with asyncio.timeout(_FINAL_FLUSH_TIMEOUT.total_seconds()):
-                await self._flush(client, lineage, buffer, version)
+                await receiver.prepare_delta()
+                await self._upload(lineage, receiver)
         except (AgentError, TimeoutError) as error:
             log.info("failed to write the last delta of chain %s: %s", lineage, str(error) or "timed out")
-
-    async def _read_lease_ttls(self, client: EtcdClient, changes: Iterable[Change]) -> tuple[tuple[int, int], ...]:
-        """Return the granted TTLs of the leases that the changes refer to.
-
-        An expired lease is omitted, because its keys are about to be deleted.
-        """
-        referenced = {change.lease for change in changes if change.lease}
-        if len(self._leases) > _MAX_CACHED_LEASES:
-            self._leases.clear()
-        for lease in sorted(referenced - self._leases.keys()):
-            self._leases[lease] = (await client.lease(lease)).granted_seconds
-        return tuple((lease, self._leases[lease]) for lease in sorted(referenced) if self._leases[lease] > 0)
 
     def _find_start(self, cluster_id: int, revision: int) -> _WatchStart:
         """Return the position at which to resume the newest delta chain of the cluster, or start a new chain.
@@ -382,35 +361,14 @@ class DeltaCollector:
             lineage=newest, revision=end + 1, fallback_revision=fallback, last_changes=changes, last_backups=manifests
         )
 
-    def _choose_clock(self) -> Callable[[], datetime]:
-        """Return the clock for timestamping changes: the local clock, or the store's clock if the two differ.
-
-        With wrong timestamps, a point-in-time restore would select the wrong data. A chain dated in the future would
-        also have no full backup until that date, because only backups taken after its start belong to it.
-        """
-        locked = self._backups.read_lock_write_time()
-        if locked is None or abs(self._clock.now() - locked) < CLOCK_SKEW_TOLERANCE:
-            return self._clock.now
-        # The lock may just not have been renewed recently, so only a new write can prove that the clocks differ.
-        now, started = self._clock.now(), self._clock.monotonic()
-        stored = _read_store_time(self._backups.store.child(CONTROL)) or now
-        if abs(now - stored) < CLOCK_SKEW_TOLERANCE:
-            return self._clock.now
-        log.warning(
-            "clock skew: timestamping changes with the store's clock, which reads %s while the local clock reads %s",
-            stored,
-            now,
-        )
-        return lambda: stored + timedelta(seconds=self._clock.monotonic() - started)
-
     def _start_new_chain(self, cluster_id: int, revision: int) -> _WatchStart:
         """Start a new delta chain at the current revision. Earlier changes are not part of it.
 
         The first delta is empty and only records the current revision and time, so that the next leader finds the chain
         even if nothing has changed. Every full backup of the chain has this revision or a later one.
         """
-        now = self._time()
-        started_at = now.replace(microsecond=0)
+        now = self._time.now()
+        started_at = self.now().replace(microsecond=0)
         # Backup names have one-second resolution, so a backup from this same second may have an earlier revision. Date
         # the new chain one second later, so that such a backup does not count as part of it.
         if any(backup.taken_at == started_at for backup in self._backups.list()):
@@ -418,7 +376,15 @@ class DeltaCollector:
         lineage = DeltaChainId(cluster_id=cluster_id, started_at=started_at)
         moments = (RevisionTime(at=now, revision=revision),)
         self._deltas.write(
-            lineage, DeltaSegment(cluster_id=cluster_id, first=revision, last=revision, changes=(), moments=moments)
+            lineage,
+            DeltaSegment(
+                cluster_id=cluster_id,
+                first=revision,
+                last=revision,
+                changes=(),
+                moments=moments,
+                clock_faults=self._time.take_faults(now),
+            ),
         )
         return _WatchStart(lineage=lineage, revision=revision + 1)
 
@@ -440,17 +406,6 @@ async def read_linearized_status(client: EtcdClient) -> MemberStatus:
     """
     await client.get(b"health")
     return await client.status()
-
-
-def _read_store_time(control: Store) -> datetime | None:
-    """Return the store's modification time of a temporary object, or None if the listing does not show it yet."""
-    probe = generate_probe_name()
-    control.write(probe, b"clock")
-    try:
-        return next((entry.modified for entry in control.list() if entry.key == probe), None)
-    finally:
-        with suppress(AgentError):
-            control.delete(probe)
 
 
 def _is_dated_in_future(lineage: DeltaChainId, deltas: Iterable[ListedDelta]) -> bool:

@@ -10,10 +10,12 @@ from itertools import dropwhile
 
 from agents.errors import AccessError, NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_timestamp, parse_timestamp
+from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.control.backup_name import BackupName
 from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.deltas import chain
+from etcdmanager.deltas._time_search import TimeSearch, is_written_after
 from etcdmanager.deltas.base_backups import check_base_readable, iter_base_backups
 from etcdmanager.deltas.chain import (
     BaseBackup,
@@ -23,7 +25,7 @@ from etcdmanager.deltas.chain import (
     last_reachable_revision,
     select_chain_backups,
 )
-from etcdmanager.deltas.segment import select_no_keys
+from etcdmanager.deltas.segment import DeltaSegment, RevisionTime, select_no_keys
 from etcdmanager.deltas.store import DeltaStore
 
 #: Matches a revision, including one with thousands separators as shown in tables.
@@ -37,6 +39,7 @@ _NO_DELTAS_HINT = (
     "to see the full backups, run `etcd-manager list-backups`; to restore the last full backup before a given time, "
     "use `restore-backup auto --at TIME`"
 )
+_REVISION_HINT = "for an exact point, find the revision with `etcd-manager log` and use --before REVISION"
 _AGO = re.compile(r"\s*\bago$", re.IGNORECASE)
 #: Maximum delay on a busy machine between the time in a backup's name and the start of etcd's snapshot.
 _SNAPSHOT_START_DELAY = timedelta(seconds=3)
@@ -68,6 +71,15 @@ class RestorePoint:
     at: datetime
     #: False if the point was found for a later time, and changes between `at` and that time may be missing.
     is_complete: bool = True
+    #: The reason that the recorded times around the requested time may be wrong, or "" if there is none.
+    doubt: str = ""
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The ways in which this point may differ from the requested time. Commands must show them."""
+        missing = f"this is the nearest earlier point; changes after {format_timestamp(self.at)} may be missing"
+        doubts = (f"the time is approximate: {self.doubt}; {_REVISION_HINT}",) if self.doubt else ()
+        return doubts if self.is_complete else (missing, *doubts)
 
     @property
     def end(self) -> BackupPosition:
@@ -171,8 +183,8 @@ class RestorePointFinder:
 
         Unless `nearest` is true, there must be evidence that no further change happened between that revision and `at`.
         The evidence can be a later delta or full backup in an unbroken chain, or the `details.deltas` section of the
-        leader's status, which is passed in the argument `told`. A delta does not count as evidence if its changes were
-        made while no collector was watching, because their times are unknown.
+        leader's status, which is passed in the argument `told`. A delta does not count as evidence if its changes
+        arrived late or the clock stepped, because their times are unknown.
 
         Raises:
             NotFoundError: If no revision was observed by that time, or the evidence is missing.
@@ -193,36 +205,29 @@ class RestorePointFinder:
                 else f"delta chain {lineage} has no full backup"
             )
             raise NotFoundError(f"cannot restore to {format_timestamp(at)}: {reason}", code="time-not-covered")
-        newest, base = before[0], _choose_base_backup(before, spans, at)
-        end = last_reachable_revision(spans, after=base.revision)
+        before = self._drop_misdated(before, lineage, spans, at)
+        newest, base = before[0], self._choose_base_backup(before, lineage, spans, at)
         # A later backup limits the revision at `at`, unless that backup was already out of date when it was taken.
         later = sorted((full for full in fulls if full.taken_at > at), key=lambda full: full.revision)
         after = next((full.revision for full in later if not self._is_behind_deltas(full, lineage, spans)), None)
-        revision, seen = base.revision, base.taken_at
-        complete = (after is not None and after <= end) or _reported_current_time(told or {}, lineage) >= at
-        needed = (
-            span
-            for span in chain.find_covering_spans(spans, after=base.revision, until=end) or ()
-            if after is None or span.first <= after
-        )
-        undated: list[tuple[int, int]] = []
-        is_past = False
-        try:
-            for segment in self._deltas.read_consecutive(lineage, needed, select=select_no_keys):
-                undated += segment.undated
-                by_then = [moment for moment in segment.moments if moment.at <= at and moment.revision > revision]
-                revision, seen = (by_then[-1].revision, by_then[-1].at) if by_then else (revision, seen)
-                if is_past := any(moment.at > at for moment in segment.moments):
-                    break
-        except (AccessError, VerificationError) as error:
-            # The unreadable delta may hold changes that the operator wants to restore.
-            complete = False
-            if not nearest and seen < at:
+        search = TimeSearch(at=at, found=RevisionTime(at=base.taken_at, revision=base.revision))
+        error = self._run_search(search, lineage, spans)
+        revision, seen = search.found.revision, search.found.at
+        if after == revision or search.is_past:
+            complete = after == revision or not search.is_next_undated
+        else:
+            # An unreadable delta may hold changes that the operator wants to restore.
+            if error is not None and not nearest and seen < at:
                 error.hint = "; or ".join(filter(None, (error.hint, _format_nearest_hint(seen, revision))))
-                raise
-        complete = complete or is_past
-        # If the next revision was written while no collector was watching, it may predate the requested time.
-        complete = complete and (after == revision or not any(first <= revision + 1 <= last for first, last in undated))
+                raise error
+            is_at_end = revision >= max(span.last for span in spans)
+            complete = is_at_end and _reported_current_time(told or {}, lineage) >= at
+        if search.is_ambiguous and not nearest:
+            raise NotFoundError(
+                f"cannot find the revision of {format_timestamp(at)}: {search.doubt}",
+                code="time-not-covered",
+                hint=f"{_REVISION_HINT}; or {_format_nearest_hint(seen, revision)}",
+            )
         if revision == newest.revision:
             seen = max(seen, newest.taken_at)
         if seen < at and not complete and not nearest:
@@ -235,7 +240,73 @@ class RestorePointFinder:
                 hint=_format_nearest_hint(seen, revision),
             )
         path = self._find_path(revision, lineage, fulls, chains)
-        return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at)
+        return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at, doubt=search.doubt)
+
+    def has_later_changes(self, backup: ListedBackup, at: datetime) -> bool:
+        """Return whether the deltas show that a full backup holds changes from well after the time `at`."""
+        manifest = self._backups.inspect_manifest(backup.text).manifest
+        chains = self._deltas.list()
+        lineage = max((each for each in chains if each.started_at <= backup.taken_at), default=None)
+        if manifest is None or lineage is None or lineage.cluster_id != manifest.cluster_id:
+            return False
+        return self._is_written_after(manifest.revision, lineage, chains[lineage], at + _SNAPSHOT_START_DELAY)
+
+    def _drop_misdated(
+        self, before: list[BaseBackup], lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
+    ) -> list[BaseBackup]:
+        """Drop the backups with changes from well after `at`. A slow store or clock makes their names too early."""
+        limit = at + _SNAPSHOT_START_DELAY
+        kept = list(dropwhile(lambda full: self._is_written_after(full.revision, lineage, spans, limit), before))
+        if not kept:
+            raise NotFoundError(
+                f"cannot restore to {format_timestamp(at)}: the first backup, {before[-1].name}, has later changes",
+                code="time-not-covered",
+                hint="choose a later time, or restore that backup by its name",
+            )
+        return kept
+
+    def _choose_base_backup(
+        self, before: Sequence[BaseBackup], lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
+    ) -> BaseBackup:
+        """Choose the full backup from which to search the deltas for time `at`.
+
+        `before` lists the backups dated at or before `at`, newest first. The newest backup may contain changes from
+        just after `at`, because its name records only the second in which it started. An earlier backup is therefore
+        preferred if deltas cover all revisions between the two backups.
+        """
+        old = (full for full in before if at - full.taken_at >= _SNAPSHOT_START_DELAY)
+        base = next((full for full in old if not self._is_written_after(full.revision, lineage, spans, at)), before[-1])
+        return base if last_reachable_revision(spans, after=base.revision) >= before[0].revision else before[0]
+
+    def _is_written_after(
+        self, revision: int, lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
+    ) -> bool:
+        segment = self._read_times(revision, lineage, spans)
+        return segment is not None and is_written_after(segment, revision, at)
+
+    def _read_times(self, revision: int, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> DeltaSegment | None:
+        """Return the header of the delta that has a revision, or None if no such delta can be read."""
+        covering = chain.find_covering_spans(spans, after=revision - 1, until=revision) or ()
+        try:
+            segments = self._deltas.read_consecutive(lineage, covering, select=select_no_keys)
+            return next((segment for segment in segments if segment.last >= revision), None)
+        except (AccessError, NotFoundError, VerificationError):
+            return None  # A restore that needs this delta reports the error.
+
+    def _run_search(
+        self, search: TimeSearch, lineage: DeltaChainId, spans: Sequence[RevisionSpan]
+    ) -> AccessError | VerificationError | None:
+        """Pass deltas to a search, and return the error if an unreadable delta ends it."""
+        start = search.found.revision
+        needed = chain.find_covering_spans(spans, after=start, until=last_reachable_revision(spans, after=start))
+        try:
+            for segment in self._deltas.read_consecutive(lineage, needed or (), select=select_no_keys):
+                search.add(segment)
+                if search.is_finished:
+                    break
+        except (AccessError, VerificationError) as error:
+            return error
+        return None
 
     def _find_path(
         self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], chains: _Chains
@@ -264,15 +335,12 @@ class RestorePointFinder:
 
     def _is_behind_deltas(self, full: BaseBackup, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> bool:
         """Return whether a later revision than the backup's had been observed before the backup was taken."""
-        following = chain.find_covering_spans(spans, after=full.revision, until=full.revision + 1) or ()
-        try:
-            return any(
-                moment.revision > full.revision and moment.at < full.taken_at
-                for segment in self._deltas.read_consecutive(lineage, following, select=select_no_keys)
-                for moment in segment.moments
-            )
-        except (AccessError, NotFoundError, VerificationError):
-            return False  # A restore that needs this delta reports the error.
+        if (segment := self._read_times(full.revision + 1, lineage, spans)) is None:
+            return False
+        # A small skew is corrected in the times of changes, but not in the names of backups.
+        skew = max((abs(fault.offset_seconds) for fault in segment.clock_faults), default=0)
+        taken_at = full.taken_at - timedelta(seconds=min(skew, CLOCK_SKEW_TOLERANCE.total_seconds()))
+        return any(moment.revision > full.revision and moment.at < taken_at for moment in segment.moments)
 
     def _find_readable_path(
         self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], spans: Sequence[RevisionSpan]
@@ -341,17 +409,6 @@ def _raise_first(errors: Iterable[AccessError]) -> None:
 
 def _format_nearest_hint(seen: datetime, revision: int) -> str:
     return f"--nearest restores the data as of {format_timestamp(seen)} (revision {revision})"
-
-
-def _choose_base_backup(before: Sequence[BaseBackup], spans: Sequence[RevisionSpan], at: datetime) -> BaseBackup:
-    """Choose the full backup from which to search the deltas for time `at`.
-
-    `before` lists the backups dated at or before `at`, newest first. The newest backup may contain changes from just
-    after `at`, because its name records only the second in which it started. An earlier backup is therefore preferred
-    if deltas cover all revisions between the two backups.
-    """
-    settled = next((full for full in before if at - full.taken_at >= _SNAPSHOT_START_DELAY), before[-1])
-    return settled if last_reachable_revision(spans, after=settled.revision) >= before[0].revision else before[0]
 
 
 def parse_restore_point(text: str, *, now: datetime, option: str = "--at", assume_utc: bool = False) -> int | datetime:

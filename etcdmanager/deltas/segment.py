@@ -1,7 +1,7 @@
 """Encode and decode delta files, each of which holds all etcd changes in a range of revisions. No I/O.
 
     magic          a line: etcd-delta-1
-    header         one line of JSON: cluster, first and last revision, revision times, leases, undated ranges
+    header         one line of JSON: cluster, first and last revision, leases, revision times and their faults
     changes        gzip of [length varint, mvccpb.Event] …, in revision order
     SHA-256        32 bytes, of everything before it
 
@@ -47,6 +47,25 @@ class RevisionTime:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ClockFault:
+    """A period in which the collector's wall clock was off by `offset_seconds` from the recorded times."""
+
+    start: datetime
+    end: datetime
+    offset_seconds: float
+    #: True if the right time is unknown. False if the store's clock confirmed the recorded times.
+    is_step: bool
+
+    def __str__(self) -> str:
+        if self.is_step:
+            return f"the clock that dated the changes stepped by {self.offset_seconds:+.0f}s"
+        return (
+            f"the recording machine's clock was {abs(self.offset_seconds):.0f}s off from the store's, "
+            "so the changes are dated by the store's clock"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DeltaSegment:
     """The content of one delta file."""
 
@@ -60,9 +79,12 @@ class DeltaSegment:
     #: (lease ID, granted TTL in seconds) for the leases that the changes refer to, if etcd still had them.
     leases: tuple[tuple[int, int], ...] = ()
     etcd_version: str = ""
-    #: Inclusive ranges of revisions whose write times are unknown, because they were written before the collector's
-    #: watch started. For these revisions, `moments` records when the collector received them, which may be much later.
+    #: Inclusive ranges of revisions whose write times are unknown, because the collector was not watching or was
+    #: delayed. For these revisions, `moments` records when the collector received them, which may be much later.
     undated: tuple[tuple[int, int], ...] = ()
+    #: Inclusive ranges of revisions that 0.4.0 or earlier stored or merged. Those versions did not detect delays.
+    unchecked: tuple[tuple[int, int], ...] = ()
+    clock_faults: tuple[ClockFault, ...] = ()
 
     def __post_init__(self) -> None:
         if not 0 < self.first <= self.last:
@@ -78,7 +100,13 @@ def encode_segment(segment: DeltaSegment) -> bytes:
         "etcdVersion": segment.etcd_version,
         "moments": [[format_timestamp(moment.at), moment.revision] for moment in segment.moments],
         "leases": {f"{lease:016x}": ttl for lease, ttl in segment.leases},
+        "unchecked": segment.unchecked,
     }
+    if segment.clock_faults:
+        header["clockFaults"] = [
+            [format_timestamp(fault.start), format_timestamp(fault.end), fault.offset_seconds, fault.is_step]
+            for fault in segment.clock_faults
+        ]
     if segment.undated:
         header["undated"] = segment.undated
     gzip = create_deflater()
@@ -125,7 +153,7 @@ def join_segments(segments: Sequence[DeltaSegment]) -> DeltaSegment:
     ordered = sorted(segments, key=lambda segment: (segment.first, segment.last))
     first = ordered[0]
     changes, moments, leases, last = list(first.changes), list(first.moments), dict(first.leases), first.last
-    undated = list(first.undated)
+    undated, unchecked = list(first.undated), list(first.unchecked)
     for segment in ordered[1:]:
         if segment.first > last + 1 or segment.cluster_id != first.cluster_id:
             raise SpecError(
@@ -135,6 +163,7 @@ def join_segments(segments: Sequence[DeltaSegment]) -> DeltaSegment:
         moments += [moment for moment in segment.moments if moment.revision > last]
         leases |= dict(segment.leases)
         undated += [(max(begin, last + 1), end) for begin, end in segment.undated if end > last]
+        unchecked += [(max(begin, last + 1), end) for begin, end in segment.unchecked if end > last]
         last = max(last, segment.last)
     return DeltaSegment(
         cluster_id=first.cluster_id,
@@ -145,6 +174,8 @@ def join_segments(segments: Sequence[DeltaSegment]) -> DeltaSegment:
         leases=tuple(sorted(leases.items())),
         etcd_version=ordered[-1].etcd_version,
         undated=tuple(undated),
+        unchecked=tuple(unchecked),
+        clock_faults=tuple(fault for segment in ordered for fault in segment.clock_faults),
     )
 
 
@@ -254,6 +285,9 @@ def _parse_segment(
     if not isinstance(moments, list) or not isinstance(leases, dict) or not isinstance(undated, list):
         raise TypeError("the header field `moments`, `leases` or `undated` has the wrong type")
     first, last = int(str(header["first"])), int(str(header["last"]))
+    unchecked, faults = header.get("unchecked", [[first, last]]), header.get("clockFaults", [])
+    if not isinstance(unchecked, list) or not isinstance(faults, list):
+        raise TypeError("the header field `unchecked` or `clockFaults` has the wrong type")
     return DeltaSegment(
         cluster_id=int(str(header["clusterId"]), 16),
         first=first,
@@ -263,6 +297,16 @@ def _parse_segment(
         leases=tuple(sorted((int(lease, 16), int(ttl)) for lease, ttl in leases.items())),
         etcd_version=str(header.get("etcdVersion", "")),
         undated=tuple((int(begin), int(end)) for begin, end in undated),
+        unchecked=tuple((int(begin), int(end)) for begin, end in unchecked),
+        clock_faults=tuple(
+            ClockFault(
+                start=_parse_time(start, where),
+                end=_parse_time(end, where),
+                offset_seconds=float(offset),
+                is_step=bool(is_step),
+            )
+            for start, end, offset, is_step in faults
+        ),
     )
 
 

@@ -448,6 +448,10 @@ class EtcdClient:
         )
         return _convert_key_value(response.kvs[0]) if response.kvs else None
 
+    async def read_revision(self, *, deadline: timedelta = CALL_TIMEOUT) -> int:
+        """Return a revision that includes every write that any member has acknowledged."""
+        return (await self._call_unary(rpc_pb2.RangeResponse, "read a key", deadline, key=b"health")).header.revision
+
     async def put(self, key: bytes, value: bytes, *, lease_id: int = 0, deadline: timedelta = CALL_TIMEOUT) -> int:
         """Write one key and return the revision of the write."""
         return (

@@ -188,8 +188,12 @@ class RecordingSession:
             if news.lineage is None:
                 continue
             state.deltas, first_revision = news, first_revision or news.written_revision
+            if news.problem:
+                state.set_problem(
+                    "recording", TransientError(news.problem, code=news.problem_code), self._parts.clock.now()
+                )
             # A new watch is not enough to clear a problem, because the next write may fail in the same way.
-            if news.current_at is not None or news.written_revision > first_revision:
+            elif news.current_at is not None or news.written_revision > first_revision:
                 state.clear_problem("recording")
 
     async def _renew_lock(self) -> None:

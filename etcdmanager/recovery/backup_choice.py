@@ -49,7 +49,7 @@ def find_backup_before(backups: BackupStore, at: str) -> str:
         NotFoundError: No backup is old enough.
         AccessError: A backup with an unreadable manifest may be a better match for the revision.
     """
-    from etcdmanager.deltas.point_in_time import parse_restore_point
+    from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
 
     if not at:
         raise SpecError(
@@ -61,7 +61,8 @@ def find_backup_before(backups: BackupStore, at: str) -> str:
         backup for backup in reversed(backups.list()) if backup.size_bytes and not backup.text.endswith(IMPORTED_SUFFIX)
     ]
     if isinstance(point, datetime):
-        name = next((backup.text for backup in listed if backup.taken_at <= point), None)
+        finder, before = RestorePointFinder(backups), (backup for backup in listed if backup.taken_at <= point)
+        name = next((backup.text for backup in before if not finder.has_later_changes(backup, point)), None)
     else:
         name = _find_newest_up_to_revision(backups, listed, point)
     if name is None:

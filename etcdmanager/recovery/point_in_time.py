@@ -5,6 +5,7 @@ This implements --at and --before for `restore-backup` and `backup-now`.
 
 from __future__ import annotations
 
+import logging
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from etcdmanager.backups.formats.manifest import BackupManifest
     from etcdmanager.config.spec import ClusterSpec
     from etcdmanager.deltas.point_in_time import RestorePoint
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,6 +185,8 @@ def _resolve_restore_path(
 ) -> tuple[RestorePoint, BackupManifest, tuple[str, ...]]:
     """Return the point that --at selects, the manifest of its base backup, and the etcd binary directories."""
     point = find_requested_point(request, target)
+    for warning in point.warnings:
+        log.warning("%s", warning)
     name = point.path.full.name
     base = target.backups.read_manifest(name)
     if base is None:

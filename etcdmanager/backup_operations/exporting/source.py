@@ -94,9 +94,7 @@ def _from_backup(backups: BackupStore, name: str) -> ExportSource:
 
 
 def _from_point(point: RestorePoint, chains: _Chains) -> ExportSource:
-    path, warnings = point.path, []
-    if not point.is_complete:
-        warnings.append(f"this is the nearest earlier point; changes after {format_timestamp(point.at)} may be missing")
+    path, warnings = point.path, list(point.warnings)
     if later := [chain.started_at for chain in chains if chain > path.lineage]:
         warnings.append(f"this point precedes the restore or gap at {format_timestamp(min(later))}")
     return ExportSource(backup=path.full.name, at=point.at, path=path if path.spans else None, warnings=tuple(warnings))

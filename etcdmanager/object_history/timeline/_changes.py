@@ -117,7 +117,8 @@ class _ChainScan:
             return
         oldest = segment.moments[0].at
         # A chain's first delta is written when the chain starts, so a later one means that deltas have expired.
-        has_expired = oldest - self._reader.chain.started_at > timedelta(seconds=1)
+        skew = max((abs(fault.offset_seconds) for fault in segment.clock_faults), default=0)
+        has_expired = (oldest - self._reader.chain.started_at).total_seconds() > 1 + skew
         if is_continuation:
             is_before = has_expired
         elif isinstance(self._since, datetime):
@@ -158,6 +159,9 @@ class _ChainScan:
             for gap in reversed(times.undated)
             if gap.last_revision >= max(first, unread) and gap.first_revision <= last_undated
         ]
+        for fault in segment.clock_faults:
+            if fault.is_step and (_as_time(self._since) or fault.end) <= fault.end:
+                yield HistoryGap(kind=GapKind.UNDATED, reason=str(fault), start=fault.start, end=fault.end)
         for change in segment.changes:
             revision = change.revision
             if not unread <= revision <= last:

@@ -22,7 +22,7 @@ class DeltaTimes:
         self.undated = [
             HistoryGap(
                 kind=GapKind.UNDATED,
-                reason=f"revisions {first} to {last} were written while no leader was recording changes",
+                reason=f"revisions {first} to {last} were written while recording was stopped or delayed",
                 start=self.find_time(first - 1) if first > segment.first else previous,
                 end=self.find_time(last),
                 first_revision=first,

@@ -129,4 +129,5 @@ def _list_backups(backups: BackupStore) -> list[ListedBackup]:
 
 
 def _convert_restore_point(point: RestorePoint) -> TimelinePoint:
-    return TimelinePoint(revision=point.path.revision, time=point.at, chain=point.path.lineage)
+    gap = HistoryGap(kind=GapKind.UNDATED, reason=point.doubt) if point.doubt else None
+    return TimelinePoint(revision=point.path.revision, time=point.at, chain=point.path.lineage, gap=gap)

@@ -44,7 +44,7 @@ class GapKind(StrEnum):
     MISSING = "missing"
     #: A delta is corrupt, or access to it is denied.
     UNREADABLE = "unreadable"
-    #: The changes are known, but they happened earlier than their recorded times.
+    #: The changes are known, but their recorded times may be wrong.
     UNDATED = "undated"
     #: A new delta chain started. Any key may have a different value afterwards, and revisions may repeat.
     NEW_CHAIN = "new-chain"
@@ -92,7 +92,7 @@ class TimelinePoint:
     chain: DeltaChainId | None
     #: The name of the full backup to read if `chain` is None.
     backup: str = ""
-    #: The period between this point and the requested time, if changes in it may be missing. Commands must report it.
+    #: Set if changes up to the requested time may be missing or misdated. Commands must report it.
     gap: HistoryGap | None = None
 
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
-from agents.errors import SpecError
+from agents.errors import AgentError, SpecError, none_on_error
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas.chain import DeltaChainId
@@ -73,6 +73,11 @@ class Timeline:
             NotFoundError: If the store has no data for the revision.
         """
         return find_point_by_revision(self._backups, revision, chain)
+
+    def check_time(self, at: datetime) -> HistoryGap | None:
+        """Return a gap if the recorded times may put changes on the wrong side of `at`, and otherwise None."""
+        point = none_on_error(AgentError, lambda: RestorePointFinder(self._backups).find_by_time(at, nearest=True))
+        return HistoryGap(kind=GapKind.UNDATED, reason=point.doubt) if point and point.doubt else None
 
     def list_backup_times(self, *, before: datetime) -> list[datetime]:
         """Return the times of the complete full backups before a time, newest first."""

@@ -36,6 +36,8 @@ class HistoryReader:
         self, timeline: Timeline, decoded: DecodedValues, *, scratch: Path, excluded: Sequence[ObjectSelector]
     ) -> None:
         self._timeline, self._decoded, self._scratch, self._excluded = timeline, decoded, scratch, excluded
+        #: The ranges of revisions that were recorded late, among the changes that have been read, by first revision.
+        self.undated: dict[int, HistoryGap] = {}
 
     def read_changes(
         self, since: Bound, select: Callable[[bytes], bool], gaps: list[HistoryGap]
@@ -44,7 +46,9 @@ class HistoryReader:
         for item in self._timeline.changes(since=since, until=None, select=select):
             if isinstance(item, TimedChange):
                 yield item
-            elif item.loses_changes and item not in gaps and (since is None or item.kind is not GapKind.BEFORE_HISTORY):
+            elif not item.loses_changes:
+                self.undated.setdefault(item.first_revision, item)
+            elif item not in gaps and (since is None or item.kind is not GapKind.BEFORE_HISTORY):
                 gaps.append(item)
 
     def read_deletions(

@@ -100,25 +100,16 @@ class HistorySearch:
         if at is not None:
             return self._read_matching(scope, at) if scope.needs_content else self.read_at(scope.selectors, at)
         if since is None and not scope.needs_content:
-            return self.read_before_deletion(scope.selectors, now=now)
-        starts = [since] if since is not None else [now - period if period else None for period in _SEARCH_PERIODS]
-        for start in starts:
-            result = SearchResult()
-            deletions, uninstalls = self._reader.read_deletions(start, scope.may_contain, result.gaps)
-            roles, chosen = self._reader.select_deleted(scope, deletions)
-            if since is None:
-                chosen = choose_last_command(chosen, [each for each in uninstalls if each.key in roles])
-                # A command that began before the period has been seen only in part.
-                if isinstance(start, datetime) and any(each.time < start + NEARBY for each in chosen):
-                    continue
-            if chosen:
-                result.may_lack_deletions = since is not None and bool(result.gaps)
-                result.first_revision = 0 if since is None else min(chosen, key=lambda each: each.position).revision
-                self._read_incident(result, chosen, roles, deletions)
-                return result
-        raise _make_not_found_error(
-            f"found no deletion of {scope} in {'the recorded history' if since is None else 'that period'}", result.gaps
-        )
+            result = self.read_before_deletion(scope.selectors, now=now)
+        else:
+            result = self._find_incident(scope, since, now)
+        # Times decide which deletions are in the period, and which belong to the same command.
+        result.gaps += [
+            gap
+            for gap in self._reader.undated.values()
+            if any(gap.first_revision <= each.revision <= gap.last_revision for each in result.deletions)
+        ]
+        return result
 
     def read_at(self, selectors: Sequence[ObjectSelector], point: TimelinePoint) -> SearchResult:
         """Return the selected objects and their dependents as they were at `point`.
@@ -162,6 +153,27 @@ class HistorySearch:
         """Return the latest recorded UID of `CLUSTER_IDENTITY`, or "" if it is unknown. Nothing is decoded."""
         with self._timeline.open_state(self._timeline.resolve("latest", now=now), scratch=self._scratch) as state:
             return _read_cluster_uid(state)
+
+    def _find_incident(self, scope: Scope, since: Bound, now: datetime) -> SearchResult:
+        doubt = self._timeline.check_time(since) if isinstance(since, datetime) else None
+        starts = [since] if since is not None else [now - period if period else None for period in _SEARCH_PERIODS]
+        for start in starts:
+            result = SearchResult(gaps=[doubt] if doubt else [])
+            deletions, uninstalls = self._reader.read_deletions(start, scope.may_contain, result.gaps)
+            roles, chosen = self._reader.select_deleted(scope, deletions)
+            if since is None:
+                chosen = choose_last_command(chosen, [each for each in uninstalls if each.key in roles])
+                # A command that began before the period has been seen only in part.
+                if isinstance(start, datetime) and any(each.time < start + NEARBY for each in chosen):
+                    continue
+            if chosen:
+                result.may_lack_deletions = since is not None and any(gap.loses_changes for gap in result.gaps)
+                result.first_revision = 0 if since is None else min(chosen, key=lambda each: each.position).revision
+                self._read_incident(result, chosen, roles, deletions)
+                return result
+        raise _make_not_found_error(
+            f"found no deletion of {scope} in {'the recorded history' if since is None else 'that period'}", result.gaps
+        )
 
     def _read_matching(self, scope: Scope, point: TimelinePoint) -> SearchResult:
         result = SearchResult(gaps=[point.gap] if point.gap else [])

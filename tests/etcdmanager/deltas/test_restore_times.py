@@ -19,8 +19,10 @@ from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.latest_point import LatestPoint, find_latest_point
 from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
-from etcdmanager.deltas.segment import DeltaSegment, RevisionTime
+from etcdmanager.deltas.segment import ClockFault, DeltaSegment, RevisionTime
 from etcdmanager.deltas.store import DeltaStore
+from etcdmanager.object_history.timeline.timeline import Timeline
+from etcdmanager.recovery.backup_choice import find_backup_before
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
 
@@ -45,7 +47,7 @@ class DeltaTimeline:
         self.backups.write_snapshot(name, [content])
         self.backups.commit(name, make_upstream_meta(), replace(manifest(content), revision=revision, taken_at=at))
 
-    def add_delta(self, first: int, *moments: tuple[float, int], undated: int = 0) -> None:
+    def add_delta(self, first: int, *moments: tuple[float, int], undated: int = 0, **fields) -> None:
         """Write a delta that starts at revision `first`. Each moment is a pair of (minutes after noon, revision).
 
         Revisions up to `undated` have no timestamps, because no collector was running when they were written.
@@ -54,7 +56,9 @@ class DeltaTimeline:
         missed = ((first, undated),) if undated else ()
         self.deltas.write(
             CHAIN_ID,
-            DeltaSegment(cluster_id=1, first=first, last=seen[-1].revision, changes=(), moments=seen, undated=missed),
+            DeltaSegment(
+                cluster_id=1, first=first, last=seen[-1].revision, changes=(), moments=seen, undated=missed, **fields
+            ),
         )
 
     def start_next_chain(self, minutes: float, *, revision: int) -> None:
@@ -104,6 +108,49 @@ def test_restore_to_time_when_delta_collector_was_down_requires_nearest_flag(roo
     assert [room.find_revision_at(minutes) for minutes in (1, 8, 8.5)] == [105, 120, 120]
     room.add_full_backup(minutes_after_noon(6), revision=105)
     assert room.find_revision_at(5) == 105, "the backup shows that nothing was written until it was taken"
+
+
+def test_time_that_the_clock_passed_twice_is_refused(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105), (5, 110))
+    room.add_delta(111, (3, 115), (6, 120), (8, 125))
+    with pytest.raises(NotFoundError, match="stepped by -120s"):
+        room.find_revision_at(4)
+    assert [room.find_revision_at(2), room.find_revision_at(4, nearest=True), room.find_revision_at(7)] == [
+        105,
+        105,
+        120,
+    ]
+
+
+def test_time_is_refused_if_a_later_delta_reports_that_the_clock_was_wrong(room: DeltaTimeline) -> None:
+    fault = ClockFault(start=minutes_after_noon(2), end=minutes_after_noon(9), offset_seconds=60, is_step=True)
+    room.add_delta(101, (1, 105), (5, 110))
+    room.add_delta(111, (9, 115), clock_faults=(fault,))
+    for _ in ("separate", "merged"):
+        with pytest.raises(NotFoundError, match="stepped"):
+            room.find_revision_at(4)
+        assert "stepped" in str(Timeline(room.backups).check_time(minutes_after_noon(4)))
+        assert room.find_revision_at(1.5) == 105
+        room.deltas.merge(CHAIN_ID, room.deltas.list()[CHAIN_ID])
+
+
+def test_time_in_a_pause_has_a_warning_only_if_an_old_version_recorded_it(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105), (3, 110), unchecked=((101, 110),))
+    room.add_delta(111, (5, 115))
+    room.deltas.merge(CHAIN_ID, room.deltas.list()[CHAIN_ID])
+    finder = RestorePointFinder(room.backups)
+
+    assert "if the store was slow" in finder.find_by_time(minutes_after_noon(2)).warnings[0]
+    assert "times are approximate" in str(Timeline(room.backups).resolve("12:02", now=minutes_after_noon(9)).gap)
+    assert finder.find_by_time(minutes_after_noon(4)).warnings == ()
+
+
+def test_backup_that_started_long_after_its_name_adds_no_later_writes(room: DeltaTimeline) -> None:
+    room.add_delta(101, (1, 105), (2.5, 110), (4, 115))
+    room.add_full_backup(minutes_after_noon(2), revision=110)
+
+    assert room.find_revision_at(2.25) == 105
+    assert find_backup_before(room.backups, "2026-11-20T12:02:15Z") == "2026-11-20T12:00:00Z-000001"
 
 
 def test_leader_status_extends_restorable_time_past_last_delta(room: DeltaTimeline) -> None:
