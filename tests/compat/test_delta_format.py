@@ -1,4 +1,4 @@
-"""Check that released versions read the deltas that this version writes, as they must after a downgrade."""
+"""Exchange deltas with released versions, as an upgrade and a downgrade do."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime, encode_segment
+from etcdmanager.deltas.segment import Change, ClockFault, DeltaSegment, RevisionTime, decode_segment, encode_segment
 from tests.support.released import RELEASES, unpack_released
 
 READ_DELTA = """
@@ -16,14 +16,26 @@ from etcdmanager.deltas.segment import decode
 (change,) = decode(sys.stdin.buffer.read(), where="stdin").changes
 print(change.revision, change.key, change.value, change.lease, hasattr(change, "version"))
 """
+WRITE_DELTA = """
+import sys
+from etcdmanager.deltas.segment import decode, encode
+sys.stdout.buffer.write(encode(decode(sys.stdin.buffer.read(), where="stdin")))
+"""
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_released_version_reads_delta_with_key_versions(tmp_path: Path, commit: str) -> None:
+def test_released_version_reads_new_delta_and_writes_one_with_unchecked_times(tmp_path: Path, commit: str) -> None:
     change = Change(revision=7, key=b"k", value=b"v", lease=9, create_revision=3, version=2)
     moments = (RevisionTime(at=datetime(2026, 1, 1, tzinfo=UTC), revision=7),)
-    delta = encode_segment(DeltaSegment(cluster_id=1, first=7, last=7, changes=(change,), moments=moments))
+    faults = (ClockFault(start=moments[0].at, end=moments[0].at, offset_seconds=5, is_step=True),)
+    delta = encode_segment(
+        DeltaSegment(cluster_id=1, first=7, last=7, changes=(change,), moments=moments, clock_faults=faults)
+    )
     source = unpack_released(tmp_path / "released", commit)
     done = subprocess.run([sys.executable, "-c", READ_DELTA], input=delta, cwd=source, capture_output=True, check=False)
     has_key_versions = commit not in RELEASES[:2]
     assert done.stdout.decode() == f"7 b'k' b'v' 9 {has_key_versions}\n", done.stderr
+
+    done = subprocess.run([sys.executable, "-c", WRITE_DELTA], input=delta, cwd=source, capture_output=True, check=True)
+    old = decode_segment(done.stdout, where="sample")
+    assert (old.changes[0].value, old.moments, old.unchecked) == (b"v", moments, ((7, 7),))

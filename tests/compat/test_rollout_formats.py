@@ -1,4 +1,4 @@
-"""Exchange the documents of a rollout with 0.3.0 (format version 3), whose agents take part in their own upgrade."""
+"""Exchange the documents of a rollout with format versions 3 and later, whose agents take part in their own upgrade."""
 
 import os
 import subprocess
@@ -17,10 +17,10 @@ from tests.fakes.rollout_simulation import Simulation
 from tests.support.released import RELEASES, unpack_released
 
 
-@pytest.fixture(scope="module")
-def run_released(tmp_path_factory):
-    """Return a function that runs Python code with the modules of 0.3.0, and returns its output."""
-    source = unpack_released(tmp_path_factory.mktemp("released") / "source", RELEASES[2])
+@pytest.fixture(scope="module", params=RELEASES[2:], ids=lambda commit: commit[:7])
+def run_released(tmp_path_factory, request):
+    """Return a function that runs Python code with the modules of a release, and returns its output."""
+    source = unpack_released(tmp_path_factory.mktemp("released") / "source", request.param)
 
     def run(code, stdin=b""):
         environment = os.environ | {"PYTHONPATH": str(source)}

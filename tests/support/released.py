@@ -11,7 +11,12 @@ from tests.support.etcd_binaries import ROOT
 
 RELEASED = "2dd289a36c5a84e6cb24953bc183f7df47c82f46"
 #: The commit of each format version, oldest first.
-RELEASES = (RELEASED, "9dabec59bea392db8d57cdc61487719a6817783c", "ec4153ae5d5c68e064497ad59abe5cb3e0ac1542")
+RELEASES = (
+    RELEASED,
+    "9dabec59bea392db8d57cdc61487719a6817783c",
+    "ec4153ae5d5c68e064497ad59abe5cb3e0ac1542",
+    "f76f04b3ecfea13998faa32e6c8265ff139b4b69",
+)
 
 
 def unpack_released(directory: Path, commit: str = RELEASED) -> Path:
