@@ -26,6 +26,7 @@ from datetime import timedelta
 from itertools import product
 
 from agents.errors import AgentError, none_on_error
+from agents.host.containerd import CONTAINERD_CONFIG
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import read_bytes_if_exists
 from nodeup.engine._deferred_changes import defer_dependent_changes
@@ -36,7 +37,6 @@ from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import MAX_DIFF_BYTES, File
 from nodeup.resources.protocol import RunContext
-from nodeup.resources.readiness import CONTAINERD_CONFIG
 from nodeup.resources.revert import FileRevert
 from nodeup.resources.systemctl import START_DEADLINE
 from nodeup.resources.unit import RAN_MARKER_DIRECTORY, Unit, has_job, is_starting

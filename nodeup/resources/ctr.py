@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from agents.errors import AgentError, none_on_error
+from agents.host.containerd import CONTAINERD_SOCKET, read_containerd_socket
 from agents.host.protocol import CommandResult, Host
 from nodeup.resources._long_command import STALL_TIMEOUT, run_while_progressing
-from nodeup.resources.readiness import CONTAINERD_SOCKET, GrpcSocket, find_readiness_endpoint
 
 #: The containerd namespace that holds kubelet's containers and images.
 NAMESPACE = "k8s.io"
@@ -20,10 +20,8 @@ def build_ctr_command(host: Host) -> tuple[str, ...]:
 
     It sets a connect timeout, because ctr otherwise retries indefinitely if containerd is down or hung.
     """
-    endpoint = find_readiness_endpoint("containerd.service", host)
-    address = (
-        ("--address", endpoint.path) if isinstance(endpoint, GrpcSocket) and endpoint.path != CONTAINERD_SOCKET else ()
-    )
+    socket = read_containerd_socket(host)
+    address = () if socket == CONTAINERD_SOCKET else ("--address", socket)
     return ("ctr", *address, "--connect-timeout", "5s", "--namespace", NAMESPACE)
 
 

@@ -6,12 +6,12 @@ A service becomes ready some time after its process starts.
 from __future__ import annotations
 
 import re
-import tomllib
 from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError
+from agents.host.containerd import read_containerd_socket
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
 
@@ -25,12 +25,9 @@ ACTIVE_DEADLINE = timedelta(seconds=15)
 CRASH_LOOP_RESTARTS = 5
 
 KUBELET_CONFIG = "/var/lib/kubelet/kubelet.conf"
-CONTAINERD_CONFIG = "/etc/containerd/config.toml"
 _KUBELET_FLAGS = "/etc/sysconfig/kubelet"
-_CONTAINERD_FLAGS = "/etc/sysconfig/containerd"
 #: kubelet's default. Source: the kubelet reference for --healthz-port.
 _HEALTHZ_PORT = 10248
-CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 #: kubelet's socket for device plugins. The path is part of the device plugin API and does not depend on kubelet's
 #: settings.
 _PLUGINS_SOCKET = "/var/lib/kubelet/device-plugins/kubelet.sock"
@@ -69,7 +66,7 @@ def find_readiness_endpoint(unit: str, host: Host) -> ReadinessEndpoint | None:
         case "kubelet.service":
             return _read_kubelet_endpoint(host)
         case "containerd.service":
-            return _read_containerd_endpoint(host)
+            return GrpcSocket(path=read_containerd_socket(host))
         case _:
             return None
 
@@ -98,14 +95,3 @@ def _read_kubelet_endpoint(host: Host) -> HealthEndpoint | None:
     if address in {"0.0.0.0", "::"}:  # noqa: S104 - kubelet's bind address, which is probed through loopback
         address = "::1" if ":" in address else "127.0.0.1"
     return HealthEndpoint(address=address, port=port) if port else None
-
-
-def _read_containerd_endpoint(host: Host) -> GrpcSocket:
-    flag = re.search(r"--address[= ](/\S+)", read_text_if_exists(host, _CONTAINERD_FLAGS))
-    if flag:
-        return GrpcSocket(path=flag[1].strip("\"'"))
-    try:
-        address = tomllib.loads(read_text_if_exists(host, CONTAINERD_CONFIG)).get("grpc", {}).get("address")
-    except (tomllib.TOMLDecodeError, AttributeError):
-        address = None
-    return GrpcSocket(path=address if isinstance(address, str) and address else CONTAINERD_SOCKET)

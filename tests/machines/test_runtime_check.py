@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from agents.host.containerd import CONTAINERD_SOCKET
 from agents.host.rooted import RootedHost
 from nodeup.cluster.rollout.node._health_runtime import TEST_POD, probe_runtime
 from nodeup.resources.container_restart import connect_to_runtime
-from nodeup.resources.readiness import CONTAINERD_SOCKET
 from tests.kubernetes.assets import CONTAINERD, PAUSE, RUNTIME, unpack_debian_packages
 from tests.kubernetes.images import Image, save
 from tests.kubernetes.programs import containerd_programs, stand_ins

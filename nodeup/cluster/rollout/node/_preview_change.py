@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from agents.errors import SpecError
+from agents.host.containerd import CONTAINERD_CONFIG, CONTAINERD_SOCKET
 from agents.paths import canonical_path
 from agents.values.versions import Version
 from nodeup.explain.leaves import iter_leaves
@@ -14,7 +15,6 @@ from nodeup.planners.containerd import plan_containerd
 from nodeup.planners.context import PlanContext
 from nodeup.resources.content import reveal_literal
 from nodeup.resources.file import File
-from nodeup.resources.readiness import CONTAINERD_CONFIG, CONTAINERD_SOCKET
 from nodeup.spec.kernel_parameters import normalize_sysctl_line
 from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section

@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from agents.host.containerd import CONTAINERD_SOCKET
 from agents.host.rooted import RootedHost
 from nodeup.cluster.rollout.node._health import HealthFailure, await_health, measure_baseline
 from nodeup.cluster.rollout.node._health_runtime import TEST_POD
 from nodeup.cluster.rollout.node._own_node import OwnNode
 from nodeup.cluster.rollout.node._trial_steps import Baseline
 from nodeup.resources.container_restart import connect_to_runtime
-from nodeup.resources.readiness import CONTAINERD_SOCKET, KUBELET_CONFIG
+from nodeup.resources.readiness import KUBELET_CONFIG
 from tests.fakes.clock import FakeClock
 from tests.fakes.cri_runtime import FakeRuntime
 
