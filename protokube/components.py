@@ -5,7 +5,7 @@ Each component is imported only if it is enabled, so that other nodes do not pay
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from agents.clock import Clock
 from agents.host.protocol import Host
@@ -37,16 +37,27 @@ def build_components(
         from protokube.fast_recovery.component import FastRecoveryComponent
 
         components.append(FastRecoveryComponent(host, clock, environment))
-    if config.node_name and (config.rollout.enabled or config.health.enabled):
-        from protokube.watch.component import NodeWatchComponent
-
-        components.append(node_watch := NodeWatchComponent(config.node_name, host, clock))
-        if config.rollout.enabled:
-            from protokube.rollout.component import RolloutComponent
-
-            components.append(RolloutComponent(config, node_watch, host, clock, environment))
-        if config.health.enabled:
-            from protokube.health.component import HealthComponent
-
-            components.append(HealthComponent(config.health, node_watch, host, clock, environment))
+    if config.node_name and (config.certificates is not None or config.rollout.enabled or config.health.enabled):
+        components.extend(_build_node_components(config, host, clock, environment))
     return tuple(components)
+
+
+def _build_node_components(
+    config: ProtokubeConfig, host: Host, clock: Clock, environment: Mapping[str, str]
+) -> Iterator[ProtokubeComponent]:
+    """Create the watch on this machine's Node, and the components that use it."""
+    from protokube.watch.component import NodeWatchComponent
+
+    yield (node_watch := NodeWatchComponent(config.node_name, host, clock))
+    if config.certificates is not None:
+        from protokube.restores.component import RestoresComponent
+
+        yield RestoresComponent(config, node_watch, host, clock)
+    if config.rollout.enabled:
+        from protokube.rollout.component import RolloutComponent
+
+        yield RolloutComponent(config, node_watch, host, clock, environment)
+    if config.health.enabled:
+        from protokube.health.component import HealthComponent
+
+        yield HealthComponent(config.health, node_watch, host, clock, environment)

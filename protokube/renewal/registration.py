@@ -3,6 +3,7 @@
 A kubelet certificate can create its own Node, so the existence of a Node does not prove that the machine is still part
 of the cluster. The API server assigns a Node's UID and creation time, however, and a client cannot restore them. A
 certificate is therefore renewed only for the Node object that it was issued for, and deleting that object ends renewal.
+A restore does not end it: see `protokube.renewal.predecessors`.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from agents.kube.api import Document
 from agents.pki.expiry import get_issued_lifetime
 from agents.pki.reading import read_certificate_facts
 from agents.pki.renewal_protocol import NODE_UID_PREFIX
+from agents.values.timestamps import parse_timestamp
 
 #: The time that a new machine has to register its Node after kops-controller issued its certificate. Registration
 #: normally takes a minute or two. A longer time would let the key of a briefly used machine register a new Node.
@@ -25,6 +28,13 @@ class NodeRegistration:
 
     uid: str
     created: datetime
+
+
+def parse_registration(node: Document) -> NodeRegistration:
+    """Parse a Node from the API server."""
+    metadata = node["metadata"]
+    created = parse_timestamp(metadata["creationTimestamp"], where=f"node {metadata['name']}")
+    return NodeRegistration(uid=str(metadata["uid"]), created=created)
 
 
 def is_issued_for_registration(certificate_pem: bytes, node: NodeRegistration) -> bool:

@@ -17,8 +17,8 @@ from agents.pki.keypair import Keypair, is_signed_by, load_private_key
 from agents.pki.reading import CertificateFacts, read_certificate_facts
 from agents.pki.renewal_protocol import renew_certificate
 from agents.secret import Secret
-from agents.values.timestamps import parse_timestamp
-from protokube.renewal.registration import NodeRegistration, is_issued_for_registration
+from protokube.renewal.predecessors import list_predecessors
+from protokube.renewal.registration import NodeRegistration, is_issued_for_registration, parse_registration
 from protokube.renewal.requests import find_denial_reason, select_requests_to_sign
 
 log = logging.getLogger(__name__)
@@ -116,7 +116,7 @@ def _process_request(
     # certificate expired first, the Node would stay Ready, and kops-controller would refuse to replace the certificate.
     if "O=system:nodes" not in certificate.subject.split(","):
         return _sign_request(host, api, request, clock)
-    if request.approved is None and not is_issued_for_registration(request.certificate, node):
+    if request.approved is None and not _belongs_to_node(api, request.certificate, node):
         # Do not deny the request, because an operator cannot approve a denied request.
         raise SpecError(
             f"node {request.node} was registered at {node.created:%Y-%m-%d %H:%M} UTC with a certificate that was not "
@@ -166,12 +166,13 @@ def _submit_response(api: KubeApi, request: RenewalRequest, *, issued: bytes = b
 
 def _read_registration(api: KubeApi, name: str) -> NodeRegistration | None:
     """Return the registration of a node, or None if the cluster has no Node with this name."""
-    try:
-        metadata = api.get(f"/api/v1/nodes/{name}")["metadata"]
-    except NotFoundError:
-        return None
-    created = parse_timestamp(metadata["creationTimestamp"], where=f"node {name}")
-    return NodeRegistration(uid=str(metadata["uid"]), created=created)
+    return none_on_error(NotFoundError, lambda: parse_registration(api.get(f"/api/v1/nodes/{name}")))
+
+
+def _belongs_to_node(api: KubeApi, certificate: bytes, node: NodeRegistration) -> bool:
+    """Return True if a certificate was issued for a Node, or for a Node that it replaced after a restore."""
+    matches = partial(is_issued_for_registration, certificate)
+    return matches(node) or any(map(matches, list_predecessors(api).get(node.uid, ())))
 
 
 def _changes_issuer(host: Host, certificate: bytes) -> bool:

@@ -1,1 +1,1 @@
-"""Follow single Kubernetes objects, such as this machine's Node, with one watch each and no list requests."""
+"""Follow single Kubernetes objects, such as this machine's Node, with one watch each and no polling."""

@@ -29,8 +29,13 @@ class NodeWatchComponent:
         """The Node's last known state, or None if the Node does not exist or has not been received yet."""
         return self._watcher.latest
 
+    @property
+    def snapshot(self) -> tuple[LocalNode | None, int]:
+        """`node` together with the etcd revision at which it was current, which is 0 until the API server responds."""
+        return self._watcher.snapshot
+
     def subscribe(self, on_change: Callable[[], object]) -> None:
-        """Make the event loop call `on_change` after each change of the Node."""
+        """Make the event loop call `on_change` after each change of `snapshot`."""
         self._subscribers.append(on_change)
 
     async def run(self, daemon: Daemon) -> None:

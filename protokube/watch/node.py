@@ -43,6 +43,8 @@ class LocalNode:
     #: None if the node has never reported on a task.
     task_status: TaskStatus | None = None
     conditions: Mapping[str, NodeCondition] = field(default_factory=dict)
+    #: The primary range of pod addresses, or "" if none is assigned.
+    pod_range: str = ""
 
     @property
     def pending_task(self) -> str:
@@ -58,6 +60,7 @@ def parse_local_node(node: Mapping[str, Any]) -> LocalNode:
         name=metadata["name"],
         uid=metadata["uid"],
         resource_version=metadata["resourceVersion"],
+        pod_range=(node.get("spec") or {}).get("podCIDR", ""),
         applied=parse_applied_configuration(node),
         task=get_annotation(node, TASK_ANNOTATION),
         task_status=parse_task_status(node),

@@ -35,8 +35,8 @@ ORDER = {
     "nodeup/cluster": "etcd_manager_cli rollout removal rotation preflight",
     "protokube": """
         spec certificates instance_lock background component peers permit
-        addons balancer hosts marker renewal fast_recovery watch rollout health volumes components peer_controller
-        status loop output doctor manual cli
+        addons balancer hosts marker renewal fast_recovery watch restores rollout health volumes components
+        peer_controller status loop output doctor manual cli
         """,
 }
 #: The compatibility code is outside the layering.

@@ -131,9 +131,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @contextmanager
-def running_components(machine: NodeMachine, name: str, *, role: str = "Node") -> Iterator[None]:
+def running_components(machine: NodeMachine, name: str, *, role: str = "Node", **settings: Any) -> Iterator[None]:
     """Run a node's components, and check that they stop although their watches are still open."""
-    config = ProtokubeConfig(cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=INTERVAL))
+    config = ProtokubeConfig(
+        cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=INTERVAL), **settings
+    )
     components, stopping = build_components(config, machine.host, SystemClock(), {}), threading.Event()
 
     async def run() -> None:
@@ -176,12 +178,12 @@ def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: C
         wait_until(lambda: len(cluster.get_conditions("idle")) == 2)
         wait_for_checks(machine, 10)
     before = cluster.list_requests("idle")
-    assert [request for request in before if request != "patch nodes"] == ["watch nodes"]
+    assert [request for request in before if request != "patch nodes"] == ["list nodes", "watch nodes"]
 
     with running_components(machine, "idle"):
-        wait_until(lambda: cluster.list_requests("idle") != before)
+        wait_until(lambda: len(cluster.list_requests("idle")) >= len(before) + 2)
         wait_for_checks(machine, 20)
-    assert cluster.list_requests("idle") == [*before, "watch nodes"]
+    assert cluster.list_requests("idle") == [*before, "list nodes", "watch nodes"]
     assert machine.starts == []
 
 

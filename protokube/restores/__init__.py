@@ -1,0 +1,1 @@
+"""Bring nodes back in line with the cluster after etcd was restored, whichever tool restored it."""
