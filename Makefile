@@ -85,7 +85,7 @@ fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on mem
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
 .PHONY: conformance test-root test-machines test-kubernetes test-aws test-control-planes test-certificates
-.PHONY: test-api-server test-aws-trial test-rollout test-vm test-release
+.PHONY: test-api-server test-aws-trial test-restores test-rollout test-vm test-release
 .PHONY: crash-matrix simulate soak bench
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	@test -n "$(CORPUS)$(KOPS_REPOSITORY)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
@@ -107,6 +107,7 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/object_history/undelete/test_never_destroys.py \
 		tests/nodeup/cluster/rollout/*/test_real_api_server.py tests/nodeup/cluster/removal/test_real_api_server.py \
 		tests/nodeup/cluster/rotation/test_real_*.py \
+		tests/protokube/restores/test_real_restores.py \
 		tests/protokube/watch/test_real_api_server.py tests/etcdmanager/recording/test_real_api_server.py \
 		tests/agents/kube/test_real_api_server.py tests/agents/kube/test_kubeconfig_forms.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"
@@ -116,6 +117,9 @@ test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node K
 
 test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, with the real kops if KOPS is set (needs root)
 	$(PYTEST) -s -x tests/aws/test_lifecycle.py
+
+test-restores: $(VENV) $(ETCD)  ## time restores on the mock region, with three control planes if KOPS is set (needs root)
+	$(PYTEST) -s -x tests/aws/test_restores.py
 
 test-aws-trial: $(VENV) $(ETCD)  ## run the script of aws-trial on the mock region (needs root, KOPS and KOPS_PROGRAMS)
 	@test -n "$(KOPS)" || { echo "make test-aws-trial: set KOPS and KOPS_PROGRAMS (docs/design/testing.md)" >&2; exit 3; }

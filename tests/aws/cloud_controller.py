@@ -1,6 +1,6 @@
 """A stand-in for the AWS cloud controller manager, whose image is not available to tests.
 
-It initializes nodes, routes their pod ranges, and deletes the nodes of terminated instances.
+It initializes nodes, routes their pod ranges, and deletes the nodes of terminated instances once they are not Ready.
 Source: "Cloud Controller Manager" in the Kubernetes documentation.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from tests.aws.kubernetes_api import ApiError, KubernetesApi
+from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
 from tests.aws.region.account import REGION, Account
 from tests.machines.harness.network import Network
 
@@ -30,7 +30,8 @@ class CloudController:
             for node in nodes:
                 path, instance = f"/api/v1/nodes/{node['metadata']['name']}", instances.get(node["metadata"]["name"])
                 if instance is None:
-                    self._api.request("DELETE", path)
+                    if not is_ready(node):
+                        self._api.request("DELETE", path)
                     continue
                 if any(taint["key"] == _UNINITIALIZED for taint in node["spec"].get("taints", ())):
                     self._initialize(path, node, instance)

@@ -20,14 +20,16 @@ from agents.kube.node_annotations import parse_applied_configuration
 from agents.pki.keyset import Keyset
 from tests.aws.builtin_installation import BuiltinInstallation
 from tests.aws.cloud_controller import CloudController
-from tests.aws.installation import BUCKET, CLUSTER, Installation
+from tests.aws.installation import BUCKET, CLUSTER, WORKER_GROUP, Installation
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
 from tests.aws.region.account import REGION, get_tags
 from tests.aws.region.region import Region, run_periodically
 from tests.aws.writer import Writer
+from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.write_state_store import write_administrator, write_kubeconfig
 from tests.machines.harness.bed import Bed
+from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.support.etcd_binaries import ROOT
 
@@ -54,7 +56,7 @@ def running_cluster(executable: Path, kops: type[KopsInstallation] = KopsInstall
         write_administrator(bed.directory / "administrator", ca_keyset, datetime.now(UTC))
         address, kubeconfig = region.load_balancer_address(), bed.directory / "administrator/kubeconfig"
         write_kubeconfig(kubeconfig, address, kubeconfig.parent)
-        cluster = Cluster(region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig)
+        cluster = Cluster(bed, region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig)
         stack.enter_context(
             run_periodically(CloudController(cluster.api, region.account, bed.network).reconcile, seconds=2)
         )
@@ -63,13 +65,17 @@ def running_cluster(executable: Path, kops: type[KopsInstallation] = KopsInstall
 
 
 class Cluster:
-    def __init__(self, region: Region, installation: Installation, api: KubernetesApi, kubeconfig: Path) -> None:
+    def __init__(
+        self, bed: Bed, region: Region, installation: Installation, api: KubernetesApi, kubeconfig: Path
+    ) -> None:
         self.region, self.installation, self.api, self.kubeconfig = region, installation, api, kubeconfig
         self.writer = Writer(api)
+        self.check = ClusterCheck(bed, kubeconfig, self.machines)
 
     def reconnect(self) -> None:
         """Send further requests to the region's current load balancer, with the same credentials."""
         self.api.address = self.region.load_balancer_address()
+        write_kubeconfig(self.kubeconfig, self.api.address, self.kubeconfig.parent)
 
     def instances(self, group_prefix: str = "") -> list[Any]:
         """Return the running instances whose instance group's name starts with the prefix, sorted by group."""
@@ -79,6 +85,31 @@ class Cluster:
         return [
             instance for group, instance in sorted(groups, key=lambda pair: pair[0]) if group.startswith(group_prefix)
         ]
+
+    def machines(self) -> list[Machine]:
+        """Return the machines that are on."""
+        return list(self.region.hypervisor.machines.values())
+
+    def add_worker(self) -> str:
+        """Grow the workers' group as an autoscaler does, and return the new Node's name once it is Ready."""
+        before = self.instances(WORKER_GROUP)
+        self.region.client("autoscaling").update_auto_scaling_group(
+            AutoScalingGroupName=get_tags(before[0])["aws:autoscaling:groupName"],
+            MaxSize=len(before) + 1,
+            DesiredCapacity=len(before) + 1,
+        )
+        (name,) = {item.id for item in self.instances(WORKER_GROUP)} - {item.id for item in before}
+        eventually(
+            lambda: (node := self.nodes().get(name)) and is_ready(node), within=600, what="the new worker", every=1
+        )
+        return name
+
+    def remove_worker(self, name: str) -> None:
+        """Terminate a worker without a replacement, and wait until its machine shuts down."""
+        self.region.client("autoscaling").terminate_instance_in_auto_scaling_group(
+            InstanceId=name, ShouldDecrementDesiredCapacity=True
+        )
+        eventually(lambda: name not in self.region.hypervisor.machines, within=60, what="the worker to stop")
 
     def volumes(self, tag: str) -> list[dict[str, Any]]:
         """Return the volumes that have a tag with this key."""
@@ -93,7 +124,7 @@ class Cluster:
         return {}
 
     def wait_until_healthy(self, *, within: float = 600) -> None:
-        """Wait until the cluster is healthy, then validate it.
+        """Wait until the cluster is healthy, then validate it and check that it works.
 
         The Ready nodes must be exactly the running instances, and the client's writes must succeed.
         """
@@ -112,6 +143,15 @@ class Cluster:
 
         eventually(is_healthy, within=within, what="all nodes to be Ready", every=2)
         self.installation.validate()
+        self.check.install()
+        self.check.assert_works()
+
+    def etcd_manager(self, *words: str, check: bool = False) -> str:
+        """Run etcd-manager on the operator's workstation, and return its output."""
+        environment = {"KOPS_STATE_STORE": f"s3://{BUCKET}", "KOPS_CLUSTER_NAME": CLUSTER, "PYTHONPATH": str(ROOT)}
+        result = self.region.run(ROOT / ".venv/bin/etcd-manager", *words, environment=environment, timeout=900)
+        assert result.returncode == 0 or not check, result.stdout + result.stderr
+        return result.stdout + result.stderr
 
     def nodeup(self, *words: str, timeout: float = 600) -> subprocess.CompletedProcess[str]:
         """Run nodeup on the operator's workstation, and print its output."""

@@ -38,7 +38,7 @@ from tests.aws.installation import (
 from tests.aws.region.account import ACCOUNT
 from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region
 from tests.kubernetes import kops_files
-from tests.kubernetes.assets import kubernetes_version
+from tests.kubernetes.assets import HELLO, kubernetes_version
 from tests.kubernetes.images import Image, save
 from tests.kubernetes.kops_site import CHANNEL, REGISTRY, WEB, fit_spec, plugin_variables
 from tests.kubernetes.programs import CACHE, kubernetes_programs, older_kubernetes_programs, stand_ins
@@ -145,6 +145,7 @@ class KopsInstallation:
 
     def publish_images(self) -> None:
         images = {image["canonical"] for image in json.loads(self.kops("get", "assets", "--output=json"))["images"]}
+        images.add(HELLO)
         for reference in images - self._pushed:
             self._push(reference)
         self._pushed |= images

@@ -42,6 +42,14 @@ class KubernetesApi:
             raise ApiError(f"{method} {path}: {response.status} {text[:300]!r}")
         return dict(json.loads(text))
 
+    def is_missing(self, path: str) -> bool:
+        """Return True if the API server responds that an object does not exist."""
+        try:
+            self.request("GET", path)
+        except ApiError as error:
+            return str(error).startswith(f"GET {path}: 404 ")
+        return False
+
     def items(self, path: str) -> list[dict[str, Any]]:
         return list(self.request("GET", path)["items"])
 

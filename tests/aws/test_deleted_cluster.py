@@ -47,7 +47,8 @@ def test_deleted_cluster_runs_again_with_its_data(executable: Path) -> None:
         except HarnessError:
             print(cluster.diagnostics())
             raise
-        written = min(cluster.writer.acknowledged.values())
+        cluster.check.install()
+        written = time.time()
         eventually(lambda: time.time() > written + RECOVERY_POINT_SECONDS + 5, within=60, what="data to lose", every=1)
         for etcd in ("main", "events"):
             wait_for_output(cluster, f"list-backups {etcd}", "verified")

@@ -2,12 +2,12 @@
 
 The tests are steps that build on each other. A client writes to the API throughout. No step logs in to a machine:
 everything goes through the AWS APIs and the state store. Assertions may read a machine's journal and status. The first
-four steps run without kops. If the KOPS environment variable is set, all eight run with the real kops
+five steps run without kops. If the KOPS environment variable is set, all nine run with the real kops
 (docs/design/testing.md).
 
-After each step, all nodes must be Ready, both etcd clusters must be healthy, and IAM must not have denied any request.
-With kops, `kops validate cluster` must pass. No acknowledged write may be lost, except in the last seconds before all
-volumes are deleted.
+After each step, the cluster must work, both etcd clusters must be healthy, and IAM must not have denied any request.
+With kops, `kops validate cluster` must pass. No acknowledged write may be lost, except by a restore and in the last
+seconds before all volumes are deleted.
 
 In the mock region, encrypted volumes contain random bytes, and appear as NVMe devices two seconds after EC2 reports
 them as attached. The volumes of a terminated instance stay in use for ten seconds after shutdown. The state bucket is
@@ -27,11 +27,12 @@ import pytest
 
 from agents.kube.node_annotations import parse_applied_configuration
 from tests.aws.cluster import Cluster, running_cluster
-from tests.aws.installation import BUCKET, CLUSTER, CONTROL_PLANE_GROUP, EXTRA_MOUNT, WORKER_GROUP
+from tests.aws.installation import CLUSTER, CONTROL_PLANE_GROUP, EXTRA_MOUNT, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.kubernetes_api import is_ready
+from tests.aws.restore_scenario import restore_and_undo
 from tests.machines.harness.shell import eventually
-from tests.support.etcd_binaries import ROOT, VERSION, etcd_binaries
+from tests.support.etcd_binaries import VERSION, etcd_binaries
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(3000)]
 needs_kops = pytest.mark.skipif(not KOPS, reason="this step needs the real kops: set KOPS (docs/design/testing.md)")
@@ -79,6 +80,13 @@ def test_control_plane_and_worker_come_up(cluster: Cluster) -> None:
         return len(pods) == 2 and all(map(is_ready, pods))
 
     eventually(etcd_pods_are_ready, within=120, what="the pods that carry etcd's labels", every=2)
+
+
+def test_cluster_works_after_restore_and_undo(cluster: Cluster) -> None:
+    late_worker = restore_and_undo(cluster)
+
+    cluster.remove_worker(late_worker)
+    cluster.api.request("DELETE", f"/api/v1/nodes/{late_worker}")
 
 
 def test_certificates_are_renewed_after_config_change_and_reboot(cluster: Cluster) -> None:
@@ -198,7 +206,7 @@ def test_remote_restore_recovers_from_loss_of_all_instances_and_volumes(cluster:
 
     for etcd in ("main", "events"):
         eventually(
-            lambda etcd=etcd: "S1-" in run_etcd_manager(cluster, "status", etcd),
+            lambda etcd=etcd: "S1-" in cluster.etcd_manager("status", etcd),
             within=600,
             what="etcd-manager to refuse to form an empty cluster",
             every=5,
@@ -206,7 +214,7 @@ def test_remote_restore_recovers_from_loss_of_all_instances_and_volumes(cluster:
     assert not cluster.nodes(), "an empty cluster must not be formed"
     options = ("--at", "latest", "--binaries", str(etcd_binaries(VERSION)), "--yes", "--cluster", CLUSTER)
     for etcd in ("main", "events"):
-        print(run_etcd_manager(cluster, "restore-backup", etcd, *options, check=True))
+        print(cluster.etcd_manager("restore-backup", etcd, *options, check=True))
 
     cluster.wait_until_healthy()
     wait_for_members(cluster, 3)
@@ -249,17 +257,9 @@ def wait_for_members(cluster: Cluster, count: int) -> None:
     for etcd in ("main", "events"):
 
         def is_healthy(etcd: str = etcd) -> bool:
-            return bool(re.search(rf"\bok\s+{count}/{count}\b", run_etcd_manager(cluster, "status", etcd)))
+            return bool(re.search(rf"\bok\s+{count}/{count}\b", cluster.etcd_manager("status", etcd)))
 
         eventually(is_healthy, within=600, what=f"{count} healthy members of etcd {etcd}", every=5)
-
-
-def run_etcd_manager(cluster: Cluster, *words: str, check: bool = False) -> str:
-    """Run etcd-manager on the operator's workstation, which can reach only the state store."""
-    environment = {"KOPS_STATE_STORE": f"s3://{BUCKET}", "KOPS_CLUSTER_NAME": CLUSTER}
-    result = cluster.region.run(ROOT / ".venv/bin/etcd-manager", *words, environment=environment, timeout=900)
-    assert result.returncode == 0 or not check, result.stdout + result.stderr
-    return result.stdout + result.stderr
 
 
 def list_attachments(cluster: Cluster) -> dict[str, list[str]]:

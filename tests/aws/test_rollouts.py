@@ -160,6 +160,7 @@ def assert_healthy(cluster: Cluster) -> None:
     nodes = list_nodes(cluster)
     assert [node["metadata"]["name"] for node in nodes if node["spec"].get("unschedulable") or not is_ready(node)] == []
     cluster.installation.validate()
+    cluster.check.assert_works()
     assert cluster.writer.find_lost_writes() == {}
     assert cluster.region.account.denied == []
 

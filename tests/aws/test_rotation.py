@@ -220,15 +220,12 @@ def test_backup_from_before_the_rotation_gives_a_working_cluster(workstation: Wo
 
     assert "nodeup rotate all repair" in run(*restore)
 
-    # A kubelet registers only at its start, and the backup has no Node for the workers that joined later.
-    cluster = workstation.cluster
-    late = [instance.id for instance in cluster.instances(WORKER_GROUP)[1:]]
-    cluster.region.client("ec2").reboot_instances(InstanceIds=late)
-    cluster.wait_until_healthy()
+    workstation.cluster.wait_until_healthy()
     run("nodeup", "rotate", "all", "repair", *QUICKLY, "--restart-pods", "--ignore-tokens")
     assert workstation.cluster.api.request("GET", f"{SECRETS}/deleted")["data"] == PASSWORD
     assert_pods_reach_api(workstation)
     workstation.kops.validate()
+    workstation.cluster.check.assert_works()
 
 
 def test_encryption_key_alone_is_aborted_and_then_replaced(workstation: Workstation) -> None:
@@ -242,3 +239,4 @@ def test_encryption_key_alone_is_aborted_and_then_replaced(workstation: Workstat
         command = "cat /proc/$(pgrep -xo kube-apiserver)/root/srv/kubernetes/*/encryptionconfig.yaml"
         assert len(set(re.findall(r"name: (\S+)", workstation.cluster.inspect(instance, command)))) == 1
     workstation.run("nodeup", "rotate")
+    workstation.cluster.check.assert_works()

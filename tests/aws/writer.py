@@ -32,6 +32,11 @@ class Writer:
         present = {item["metadata"]["name"] for item in self._api.items(_PATH)}
         return {name: at for name, at in acknowledged.items() if name not in present}
 
+    def forget_lost_writes(self) -> None:
+        """Stop expecting the writes that a restore has discarded on purpose."""
+        for name in self.find_lost_writes():
+            del self.acknowledged[name]
+
     def count_since(self, start: float) -> int:
         return sum(at >= start for at in list(self.acknowledged.values()))
 

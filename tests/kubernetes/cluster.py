@@ -9,6 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from tests.kubernetes import addons
+from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.machines.harness.bed import Bed
@@ -23,6 +24,7 @@ class Cluster:
         self.bed = bed
         self.control_plane = ControlPlane(bed, KubernetesSite(bed, executable))
         self.worker = bed.machine("worker-a", 12)
+        self.check = ClusterCheck.for_administrator(bed, self.control_plane.site.administrator, lambda: self.machines)
 
     @property
     def machines(self) -> tuple[Machine, Machine]:
@@ -42,7 +44,10 @@ class Cluster:
         enroll_and_boot_worker(self.bed, control_plane, self.worker, lives=lives)
         self.wait_for_nodes()
         route_pods(self.bed, control_plane, self.machines)
-        self.wait_for_pod_responses()
+        self.check.install()
+        control_plane.wait_for_pods("hello", len(self.machines), within=240)
+        self.check.assert_works()
+        control_plane.say("the cluster works")
 
     def reboot(self) -> None:
         """Reboot both machines together, and wait until the cluster has recovered."""
@@ -67,26 +72,13 @@ class Cluster:
         self.control_plane.say("the worker reaches a pod at the Service address")
         self._wait_for_control_plane()
         self.wait_for_nodes()
-        self.wait_for_pod_responses()
+        self.check.assert_works()
 
     def wait_for_nodes(self) -> None:
         """Wait until both nodes are Ready in their current boot."""
         for machine in self.machines:
             machine.wait_for_boot(240)
             self.control_plane.wait_for_node(machine, within=240)
-
-    def wait_for_pod_responses(self) -> None:
-        """Wait until each machine has reached the web server of every node through the Service address."""
-        self.control_plane.wait_for_pods("hello", len(self.machines), within=240)
-        for machine in self.machines:
-            missing = {self._pod_on(each) for each in self.machines}
-
-            def all_answered(machine: Machine = machine, missing: set[str] = missing) -> bool:
-                missing.discard(self._query_service(machine))
-                return not missing
-
-            eventually(all_answered, within=60, what=f"both pods to respond to {machine.name}", every=0.1)
-        self.control_plane.say("both nodes reach both pods at the Service address")
 
     @staticmethod
     def _query_service(machine: Machine) -> str:
@@ -100,7 +92,3 @@ class Cluster:
         control_plane.wait_for_nodeup(240)
         control_plane.say("nodeup has finished on the control plane node")
         control_plane.wait_for_api()
-
-    def _pod_on(self, machine: Machine) -> str:
-        selection = f"--selector app=hello --field-selector spec.nodeName={machine.name}"
-        return self.control_plane.kubectl(f"get pods {selection} --output name").strip().removeprefix("pod/")

@@ -16,7 +16,7 @@ from typing import Any
 from agents.codec.documents import dump_yaml
 from agents.stores.url import open_store
 from tests.kubernetes import kops_files
-from tests.kubernetes.assets import containerd_version, kubernetes_version, unpack_debian_packages
+from tests.kubernetes.assets import HELLO, containerd_version, kubernetes_version, unpack_debian_packages
 from tests.kubernetes.images import save
 from tests.kubernetes.node_config import CONTAINERD_ADDITIONS, KUBELET_DROP_IN, WRAPPER
 from tests.kubernetes.programs import CACHE, containerd_programs
@@ -144,6 +144,7 @@ class KopsSite:
         self.update_cluster(fit)
         for listed in json.loads(self.kops("get", "assets", CLUSTER, "--output=json"))["images"]:
             self._push(listed["canonical"])
+        self._push(HELLO)
 
     def update_cluster(self, edit: Callable[[dict[str, Any]], object]) -> None:
         """Change the cluster's spec, and run `kops update cluster`."""

@@ -166,6 +166,7 @@ def test_apply_restores_deleted_manifest_and_its_pod(cluster: Cluster) -> None:
 
     eventually(lambda: find_pid(machine, "kube-scheduler"), within=90, what="kube-scheduler", every=0.5)
     nodeup(machine, "verify")
+    cluster.check.assert_works()
 
 
 def test_rollout_changes_settings_in_place(cluster: Cluster) -> None:
@@ -190,6 +191,7 @@ def test_rollout_changes_settings_in_place(cluster: Cluster) -> None:
     for machine in cluster.machines:
         assert "--v=3" in read_arguments(machine, "kubelet")
         nodeup(machine, "verify")
+    cluster.check.assert_works()
 
 
 def test_output_leaks_no_secrets_and_key_files_are_owner_only(cluster: Cluster) -> None:
@@ -242,3 +244,4 @@ def test_one_command_brings_back_deleted_namespace_and_keeps_later_writes(cluste
     assert list(map(shop.without_generated_fields, after)) == list(map(shop.without_generated_fields, before))
     assert control_plane.get("configmap later") == later
     assert shop.PASSWORD not in output
+    cluster.check.assert_works()

@@ -20,6 +20,7 @@ import pytest
 from examples.state_store.manifests import ETCD_MANAGER_IMAGE, NEWEST_ETCD
 from tests.kubernetes import addons
 from tests.kubernetes.assets import LIBRARIES, unpack_debian_packages
+from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite, collect_diagnostics
 from tests.kubernetes.images import Image, Members, save, tree_members
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
@@ -130,7 +131,7 @@ class Member(ControlPlane):
 
 
 @pytest.fixture
-def members(executable: Path) -> Iterator[tuple[list[Member], SteadyClient]]:
+def members(executable: Path) -> Iterator[tuple[list[Member], SteadyClient, ClusterCheck]]:
     """Yield three control plane machines that run the upstream agents, and a working client on a worker."""
     with Bed("moving") as bed:
         site = MigrationSite(bed, executable, [f"{PREFIX}.{number}" for number in NUMBERS])
@@ -153,16 +154,19 @@ def members(executable: Path) -> Iterator[tuple[list[Member], SteadyClient]]:
             route_pods(bed, members[0], (worker, *(member.machine for member in members)))
             client = SteadyClient(bed.network, worker, BALANCER, site.administrator, bed.directory / "client.jsonl")
             client.wait()
-            yield members, client
+            machines = (*(member.machine for member in members), worker)
+            check = ClusterCheck.for_administrator(bed, site.administrator, lambda: machines)
+            check.install()
+            yield members, client, check
         except HarnessError:
             print(*(collect_diagnostics(member.machine) for member in members), sep="\n")
             raise
 
 
 def test_migration_from_upstream_and_back_keeps_api_available(
-    members: tuple[list[Member], SteadyClient],
+    members: tuple[list[Member], SteadyClient, ClusterCheck],
 ) -> None:
-    machines, client = members
+    machines, client, check = members
     steps = (("Migrate a control-plane node", (2, 0, 1)), ("Roll back to the upstream agents", (1, 2, 0)))
     for heading, order in steps:
         for index in order:
@@ -174,3 +178,4 @@ def test_migration_from_upstream_and_back_keeps_api_available(
             pause = client.longest_outage("write", started)
             member.say(f"{heading}: {member.machine.name}; longest time without a write {pause:.1f} s")
             assert pause < MAX_OUTAGE_SECONDS
+        check.assert_works()

@@ -19,6 +19,7 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from nodeup.bootstrap.state import CONFIG_COPY
+from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.control_plane import collect_diagnostics
 from tests.kubernetes.kops_site import CLUSTER, KopsSite
 from tests.kubernetes.programs import kops_programs
@@ -65,9 +66,12 @@ def test_real_kops_enrolls_bare_metal_machines_and_rollouts_update_them(executab
             assert_up_to_date(site, machines)
             if os.environ.get("GOLDEN") == "write":
                 record(site, machines)
+            check = ClusterCheck(bed, bed.directory / ".kube/config", lambda: machines, is_kubenet=False)
+            check.install()
             roll_out_kubelet_setting(site, machines)
             roll_out_addon_and_etcd_setting(site, machines)
             roll_out_kops_controller_before_workers(site, machines)
+            check.assert_works()
         except (AssertionError, HarnessError):
             print(*(collect_diagnostics(machine) for machine in machines), sep="\n")
             raise

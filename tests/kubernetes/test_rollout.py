@@ -98,6 +98,12 @@ def client(cluster: ThreeNodeCluster) -> SteadyClient:
     return cluster.client()
 
 
+@pytest.fixture(autouse=True)
+def _end_with_working_cluster(cluster: ThreeNodeCluster) -> Iterator[None]:
+    yield
+    cluster.check.assert_works()
+
+
 def roll_out(workstation: Workstation, client: SteadyClient, *options: str) -> str:
     """Run a rollout that must succeed, print its duration and the client's longest outages, and return its output."""
     started = time.time()
@@ -359,3 +365,4 @@ def test_remove_node_drains_and_deletes_a_worker(cluster: ThreeNodeCluster, work
     assert code == 0, output
     assert name not in read_revisions(workstation)
     cluster.members[0].kubectl("rollout status deployment/web")
+    cluster.workers.pop().power_cut()

@@ -71,6 +71,7 @@ def test_certificate_renewal_causes_no_client_errors(cluster: tuple[Cluster, lis
     for machine in machines:
         expiries = {str(row["name"]): datetime.fromisoformat(str(row["notAfter"])) for row in certificates(machine)}
         assert all(datetime.now(UTC) < end < datetime.now(UTC) + LIFETIME for end in expiries.values()), expiries
+    cluster[0].check.assert_works()
 
 
 def certificates(machine: Machine) -> list[dict[str, object]]:

@@ -55,6 +55,7 @@ def test_worker_clients_fail_over_when_api_server_machine_is_lost(trio: ThreeNod
     lost.start_clock()
     lost.machine.start()
     trio.wait([lost])
+    trio.check.assert_works()
 
 
 def test_control_plane_machine_can_be_replaced_with_blank_disks(trio: ThreeNodeCluster) -> None:
@@ -66,6 +67,7 @@ def test_control_plane_machine_can_be_replaced_with_blank_disks(trio: ThreeNodeC
     print(f"longest time without a write meanwhile: {client.longest_outage('write', started):.1f} s")
     assert trio.members[1].kubectl("get configmap before --output name").strip() == "configmap/before"
     trio.route_pods()
+    trio.check.assert_works()
 
 
 def test_cluster_recovers_after_all_machines_lose_power(trio: ThreeNodeCluster) -> None:
@@ -81,6 +83,7 @@ def test_cluster_recovers_after_all_machines_lose_power(trio: ThreeNodeCluster) 
     trio.members[0].say(f"{client.name}: the API and a pod have responded")
     trio.wait(trio.members)
     assert trio.members[0].kubectl("get configmap before --output name").strip() == "configmap/before"
+    trio.check.assert_works()
 
 
 def test_restore_from_backup_recovers_deleted_object(trio: ThreeNodeCluster) -> None:
@@ -102,3 +105,4 @@ def test_restore_from_backup_recovers_deleted_object(trio: ThreeNodeCluster) -> 
     )
     trio.wait_for_etcd(first)
     print(f"longest time without a write meanwhile: {client.longest_outage('write', started):.1f} s")
+    trio.check.assert_works()

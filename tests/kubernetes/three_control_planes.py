@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.kubernetes import addons
+from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.kubernetes.steady_client import SteadyClient
@@ -31,6 +32,7 @@ class ThreeNodeCluster:
         self.workers = [bed.machine(f"worker-{index}", 21 + index) for index in range(workers)]
         #: The worker on which the client runs.
         self.worker = self.workers[0]
+        self.check = ClusterCheck.for_administrator(bed, self.site.administrator, lambda: self.machines)
 
     @property
     def machines(self) -> tuple[Machine, ...]:
@@ -52,6 +54,8 @@ class ThreeNodeCluster:
             worker.wait_for_boot(400)
             first.wait_for_node(worker, within=400)
         self.route_pods()
+        self.check.install()
+        self.check.assert_works(within=400)
 
     def route_pods(self) -> None:
         """Route the pod ranges to the current machines."""

@@ -1,0 +1,100 @@
+"""Restores of a cluster whose machines have changed since the backup. Run them with `make test-restores`.
+
+If the KOPS environment variable is set, the real kops creates three control-plane nodes (docs/design/testing.md). The
+tests are steps that build on each other. Each restore prints the time until the application serves again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.aws.cluster import Cluster, running_cluster
+from tests.aws.installation import CONTROL_PLANE_GROUP, WORKER_GROUP
+from tests.aws.kops_installation import KopsInstallation
+from tests.aws.restore_scenario import restore, restore_and_undo, take_backup
+from tests.kubernetes.addons import CONTAINER
+from tests.machines.harness.shell import eventually
+
+pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(3000)]
+
+DEFAULT = "/api/v1/namespaces/default"
+ATTACHMENTS = "/apis/storage.k8s.io/v1/volumeattachments"
+
+
+class ThreeControlPlanes(KopsInstallation):
+    def create(self) -> None:
+        self.use_release(self.version)
+        self.create_spec(workers=1)
+        self.grow_control_plane()
+
+
+@pytest.fixture(scope="module")
+def cluster(executable: Path) -> Iterator[Cluster]:
+    with running_cluster(executable, ThreeControlPlanes) as running:
+        running.wait_until_healthy(within=900)
+        yield running
+
+
+def test_cluster_works_after_restore_and_undo(cluster: Cluster) -> None:
+    restore_and_undo(cluster)
+
+    cluster.wait_until_healthy()
+
+
+def test_replacements_register_and_objects_of_terminated_machines_disappear(cluster: Cluster) -> None:
+    gone = [cluster.instances(group)[-1].id for group in (WORKER_GROUP, CONTROL_PLANE_GROUP)]
+    attach_volume(cluster, gone[0])
+    backup = take_backup(cluster)
+    cluster.region.client("ec2").terminate_instances(InstanceIds=gone)
+    cluster.wait_until_healthy()
+    labels = list_labels(cluster)
+    worker = cluster.instances(WORKER_GROUP)[-1].id
+    # A renewed certificate names the UID of the Node that the restore discards.
+    renew_certificate(cluster, worker)
+
+    # Kubernetes takes 50 s to find that a Node is dead, and up to 60 s more to delete its pods.
+    restore(cluster, backup, limit_seconds=240)
+
+    def is_cleaned_up() -> bool:
+        objects = (*cluster.api.items("/api/v1/pods"), *cluster.api.items(ATTACHMENTS))
+        return {*cluster.nodes(), *(item["spec"].get("nodeName") for item in objects)}.isdisjoint(gone)
+
+    eventually(is_cleaned_up, within=480, what="the objects of the terminated machines to disappear", every=2)
+    assert list_labels(cluster) == labels
+    renew_certificate(cluster, worker)
+    boot = cluster.nodes()[worker]["status"]["nodeInfo"]["bootID"]
+    cluster.region.client("ec2").reboot_instances(InstanceIds=[worker])
+    eventually(
+        lambda: cluster.nodes()[worker]["status"]["nodeInfo"]["bootID"] != boot, within=300, what="the reboot", every=2
+    )
+    cluster.wait_until_healthy()
+
+
+def attach_volume(cluster: Cluster, node: str) -> None:
+    """Make the controller manager create a VolumeAttachment, and confirm it as a CSI driver would."""
+    request, metadata, size = cluster.api.request, {"name": "disk"}, {"storage": "1Gi"}
+    common = {"accessModes": ["ReadWriteOnce"], "storageClassName": "disk"}
+    volumes = [{"name": "disk", "persistentVolumeClaim": {"claimName": "disk"}}]
+    container = {**CONTAINER, "volumeMounts": [{"name": "disk", "mountPath": "/disk"}]}
+    specs = {
+        "/api/v1/persistentvolumes": {**common, "capacity": size, "csi": {"driver": "example", "volumeHandle": "1"}},
+        f"{DEFAULT}/persistentvolumeclaims": {**common, "resources": {"requests": size}},
+        f"{DEFAULT}/pods": {"nodeName": node, "containers": [container], "volumes": volumes},
+    }
+    for path, spec in specs.items():
+        request("POST", path, {"metadata": metadata, "spec": spec})
+    (attachment,) = eventually(lambda: cluster.api.items(ATTACHMENTS), within=120, what="the attachment", every=1)
+    request("PATCH", f"{ATTACHMENTS}/{attachment['metadata']['name']}/status", {"status": {"attached": True}})
+
+
+def list_labels(cluster: Cluster) -> dict[str, dict[str, str]]:
+    return {name: node["metadata"]["labels"] for name, node in cluster.nodes().items()}
+
+
+def renew_certificate(cluster: Cluster, worker: str) -> None:
+    """Run the command that protokube would run in ten months."""
+    command = "/opt/kops/bin/nodeup certs renew kubelet --keep-keys --yes"
+    cluster.region.hypervisor.machines[worker].run(command, timeout=300)
