@@ -1,9 +1,11 @@
-"""Normalize and compare paths on a node without accessing its file system."""
+"""Name, normalize and compare paths on a node without accessing its file system."""
 
 from __future__ import annotations
 
 import posixpath
 
+CONTAINERD_CONFIG = "/etc/containerd/config.toml"
+CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 #: Standard symlinks of the supported distributions: the merged /usr, and systemd's links in /var (file-hierarchy(7)).
 _LINKS = {
     "/bin": "/usr/bin",

@@ -2914,7 +2914,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "nodeup.doctor.collectors.services": {
         "LAST_LINES": "JOURNAL_LINES",
-        "SOCKET": "agents.host.containerd:CONTAINERD_SOCKET",
+        "SOCKET": "agents.paths:CONTAINERD_SOCKET",
         "STEADY": "MIN_STABLE_UPTIME",
         "look_at_logs": "collect_logs",
         "look_at_services": "collect_services",
@@ -3380,8 +3380,8 @@ NAMES: dict[str, dict[str, str]] = {
     "nodeup.resources.package": {"signed_source": "add_signed_by"},
     "nodeup.resources.protocol": {"STATE_DIRECTORY": "nodeup.paths:STATE_DIRECTORY"},
     "nodeup.resources.readiness": {
-        "CONTAINERD_CONFIG": "agents.host.containerd:CONTAINERD_CONFIG",
-        "CONTAINERD_SOCKET": "agents.host.containerd:CONTAINERD_SOCKET",
+        "CONTAINERD_CONFIG": "agents.paths:CONTAINERD_CONFIG",
+        "CONTAINERD_SOCKET": "agents.paths:CONTAINERD_SOCKET",
         "Endpoint": "ReadinessEndpoint",
         "MANY_RESTARTS": "CRASH_LOOP_RESTARTS",
         "endpoint_of": "find_readiness_endpoint",

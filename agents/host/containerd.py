@@ -7,9 +7,8 @@ import tomllib
 
 from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
+from agents.paths import CONTAINERD_CONFIG, CONTAINERD_SOCKET
 
-CONTAINERD_CONFIG = "/etc/containerd/config.toml"
-CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 _FLAGS = "/etc/sysconfig/containerd"
 
 

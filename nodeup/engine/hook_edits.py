@@ -26,9 +26,9 @@ from datetime import timedelta
 from itertools import product
 
 from agents.errors import AgentError, none_on_error
-from agents.host.containerd import CONTAINERD_CONFIG
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import read_bytes_if_exists
+from agents.paths import CONTAINERD_CONFIG
 from nodeup.engine._deferred_changes import defer_dependent_changes
 from nodeup.engine.edits import EditOrigin, Overwrite
 from nodeup.engine.graph import Step, StepDependency, StepGraph

@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from agents.errors import AgentError, none_on_error
-from agents.host.containerd import CONTAINERD_SOCKET, read_containerd_socket
+from agents.host.containerd import read_containerd_socket
 from agents.host.protocol import CommandResult, Host
+from agents.paths import CONTAINERD_SOCKET
 from nodeup.resources._long_command import STALL_TIMEOUT, run_while_progressing
 
 #: The containerd namespace that holds kubelet's containers and images.

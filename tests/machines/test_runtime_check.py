@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from agents.host.containerd import CONTAINERD_SOCKET
 from agents.host.rooted import RootedHost
+from agents.paths import CONTAINERD_SOCKET
 from nodeup.cluster.rollout.node._health_runtime import TEST_POD, probe_runtime
 from nodeup.resources.container_restart import connect_to_runtime
 from tests.kubernetes.assets import CONTAINERD, PAUSE, RUNTIME, unpack_debian_packages

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from agents.errors import DeadlineError, TransientError
-from agents.host.containerd import CONTAINERD_CONFIG
+from agents.paths import CONTAINERD_CONFIG
 from agents.service.status import WaitingEntry
 from nodeup.engine.diff import diff_resource
 from nodeup.resources.readiness import (

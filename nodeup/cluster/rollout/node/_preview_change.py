@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from agents.errors import SpecError
-from agents.host.containerd import CONTAINERD_CONFIG, CONTAINERD_SOCKET
-from agents.paths import canonical_path
+from agents.paths import CONTAINERD_CONFIG, CONTAINERD_SOCKET, canonical_path
 from agents.values.versions import Version
 from nodeup.explain.leaves import iter_leaves
 from nodeup.planners.containerd import plan_containerd

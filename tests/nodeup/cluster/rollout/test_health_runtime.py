@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from agents.host.containerd import CONTAINERD_SOCKET
 from agents.host.rooted import RootedHost
+from agents.paths import CONTAINERD_SOCKET
 from nodeup.cluster.rollout.node._health import HealthFailure, await_health, measure_baseline
 from nodeup.cluster.rollout.node._health_runtime import TEST_POD
 from nodeup.cluster.rollout.node._own_node import OwnNode
