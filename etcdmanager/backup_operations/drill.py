@@ -12,6 +12,7 @@ from pathlib import Path
 from agents.errors import AccessError, AgentError, BusyError, SpecError, VerificationError
 from etcdmanager.backup_operations.drill_directory import drill_work_directory
 from etcdmanager.backups.formats.manifest import VerificationRecord
+from etcdmanager.backups.restoring.restorable import find_version_refusal
 from etcdmanager.backups.restoring.verify_deep import (
     DrillObservation,
     LiveClusterKeyCounts,
@@ -19,6 +20,7 @@ from etcdmanager.backups.restoring.verify_deep import (
     read_live_counts,
     run_restore_drill,
 )
+from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.verify import VerifiedBackup, estimate_db_size, verify_light
 from etcdmanager.control.drills import DrillFile, DrillResult
@@ -27,6 +29,7 @@ from etcdmanager.control.url_hints import has_cluster
 from etcdmanager.peering.work import WorkKind, find_exclusion
 from etcdmanager.programs.etcd_for_backup import EtcdSearch, prepare_etcd_for_backup, require_etcd_for_backup
 from etcdmanager.status.upstream import find_upstream_cluster
+from etcdmanager.status.versions import read_cluster_versions
 from etcdmanager.target.node_config import load_node_config
 from etcdmanager.target.target import Target, current_user
 
@@ -55,6 +58,7 @@ def run_drill(
 
     Raises:
         VerificationError: If the backup fails a check.
+        RefusedError: If the cluster has no etcd that opens the backup, even if this machine has one.
         BusyError: If a restore is in progress, or another drill is using this node's volume.
     """
     config = target.config_path
@@ -65,6 +69,10 @@ def run_drill(
     listed = backups.resolve(backup_name)
     should_record = may_record and not is_upstream and (listed.has_manifest or has_cluster(target.store))
     name, size, kind = listed.text, estimate_db_size(listed, backups.read_manifest(listed.text)), "light"
+    if not is_upstream:  # Upstream copies the keys into whichever version it runs.
+        versions = read_cluster_versions(target.store, target.etcd)
+        if (refusal := find_version_refusal(read_data_version(backups, name), versions)) is not None:
+            raise refusal
     directories = search.directories
     prepare_etcd_for_backup(backups, name, directories, may_download=search.may_download)
     started = time.monotonic()

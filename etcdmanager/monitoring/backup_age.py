@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from agents.errors import AgentError, none_on_error
 from etcdmanager.backups.storage.freshness import (
     FreshnessResult,
     check_freshness,
@@ -12,6 +13,7 @@ from etcdmanager.backups.storage.freshness import (
 )
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import STALE_AFTER
+from etcdmanager.status.versions import build_reported_versions
 from etcdmanager.target.target import Target
 
 
@@ -23,7 +25,8 @@ def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResul
     now = datetime.now(UTC) + report.clock_offset
     if report.upstream is not None:
         return check_upstream_freshness(report.upstream.backups, now=now, max_age=max_age), len(listed)
-    observed = read_freshness_info(backups, listed)
+    versions = build_reported_versions(none_on_error(AgentError, target.control.read_spec), report, datetime.now(UTC))
+    observed = read_freshness_info(backups, listed, versions)
     stale_after = timedelta.min if report.leader_lost else STALE_AFTER
     result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
     return result, len(listed)

@@ -11,8 +11,10 @@ from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, RefusedError, none_on_error
 from agents.host.local import LocalHost
-from agents.values.versions import Version
+from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
+from etcdmanager.backups.restoring.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.restoring.restore_tool import build_binaries_report, choose_restore_tool
+from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.programs.cache import ProgramCache
@@ -37,19 +39,19 @@ def require_etcd_for_backup(
     Raises:
         NotFoundError: If one of the two is missing and `may_download` is false.
     """
-    version = _read_writer_version(backups, name)
+    data = read_data_version(backups, name) or parse_data_version(backups.read_meta(name).etcd_version)
     # The programs run in another working directory.
     places = [str(Path(directory).expanduser().absolute()) for directory in directories]
     places += [str(Path(on_path).absolute().parent)] if (on_path := shutil.which(ETCD)) else []
     cache = ProgramCache(os.environ)
     try:
-        _require_etcd_and_tool(version, (*places, *cache.etcd_directories))
+        _require_etcd_and_tool(data, (*places, *cache.etcd_directories))
     except (NotFoundError, RefusedError) as error:
-        release = Release(program=ETCD, version=str(version), platform=cache.platform)
+        release = Release(program=ETCD, version=str(data.writer), platform=cache.platform)
         # The cause matters only if another version, an untrusted binary or an incomplete installation was found.
         cause = "" if str(error).endswith("found none") else f" ({error})"
         cache.provide([release], may_download=may_download, purpose=f"restore backup {name}{cause}")
-        _require_etcd_and_tool(version, (*places, *cache.etcd_directories))
+        _require_etcd_and_tool(data, (*places, *cache.etcd_directories))
     return (*places, *cache.etcd_directories)
 
 
@@ -58,7 +60,7 @@ def prepare_etcd_for_backup(backups: BackupStore, name: str, directories: Sequen
 
     Unreadable metadata is left for that check to report. A failed download is raised, and is not the backup's fault.
     """
-    if none_on_error(AgentError, lambda: _read_writer_version(backups, name)) is None:
+    if none_on_error(AgentError, lambda: read_data_version(backups, name)) is None:
         return
     try:
         require_etcd_for_backup(backups, name, directories, may_download=may_download)
@@ -68,13 +70,8 @@ def prepare_etcd_for_backup(backups: BackupStore, name: str, directories: Sequen
         log.warning("%s; without --download or --binaries, the backup is only checked for corruption", error)
 
 
-def _read_writer_version(backups: BackupStore, name: str) -> Version:
-    manifest = backups.read_manifest(name)
-    return Version.parse((manifest.server_version if manifest else "") or backups.read_meta(name).etcd_version)
-
-
-def _require_etcd_and_tool(version: Version, directories: Sequence[str]) -> None:
+def _require_etcd_and_tool(data: DataVersion, directories: Sequence[str]) -> None:
     finder = EtcdBinaryFinder(LocalHost(), directories)
-    selected = finder.find(str(version))
+    selected = find_etcd_for_data(finder, data)
     reports = [build_binaries_report(found) for found in (selected, *finder.find_all())]
-    choose_restore_tool(reports, run_as=selected.version, written_by=version)
+    choose_restore_tool(reports, run_as=selected.version, written_by=data.storage)

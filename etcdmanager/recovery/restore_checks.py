@@ -7,6 +7,8 @@ from datetime import UTC, datetime
 
 from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
 from agents.values.timestamps import format_timestamp
+from agents.values.versions import Version
+from etcdmanager.backups.restoring.restorable import ClusterVersions, choose_restore_version, parse_data_version
 from etcdmanager.backups.restoring.safety_rules import (
     ClusterAncestry,
     RestoreCandidate,
@@ -25,6 +27,7 @@ from etcdmanager.maintenance.membership_safety import find_unresponsive_members_
 from etcdmanager.recovery.cancel import cancel_queued_restore, restore_in_progress_error
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.read import read_report
+from etcdmanager.status.versions import read_cluster_versions
 from etcdmanager.target.target import Target
 
 
@@ -87,7 +90,12 @@ def check_restore(
     )
     live = control.read_leader_report()
     chosen = infer_cluster_id(chosen, live)
+    versions = read_cluster_versions(target.store, target.etcd, spec) or ClusterVersions(wanted=spec.version)
+    version = choose_restore_version(parse_data_version(chosen.server_version, chosen.storage_version), versions)
+    if isinstance(version, Version) and version != spec.version:
+        spec = replace(spec, etcd_version=str(version))
     situation = RestoreTargetState(
+        versions=versions,
         spec=_spec_without_gone_members(target, spec, overrides.gone),
         live=live,
         silent=()

@@ -165,6 +165,8 @@ class ClusterStatus:
     alarms: tuple[AlarmStatus, ...] = ()
     #: The etcd versions that are installed on every member.
     common_versions: tuple[str, ...] = ()
+    #: The etcd releases that every machine of a restore would have, or have a later patch of.
+    runnable_versions: tuple[str, ...] = ()
     #: Result of the last consistency check, or None if none has run yet.
     hashes: ConsistencyCheckStatus | None = None
     #: Time of the newest verified backup, or None if there is none.

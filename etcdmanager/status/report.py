@@ -14,6 +14,7 @@ from etcdmanager.control.leader_report import LeaderReport
 from etcdmanager.deltas.collect import DeltaCollectorStatus
 from etcdmanager.etcd.responses import Member, parse_alarms
 from etcdmanager.leader.actions import describe_action
+from etcdmanager.leader.rules.restore_refusals import find_runnable_versions
 from etcdmanager.leader.rules.versions import find_common_versions
 from etcdmanager.leader.state.view import ClusterView, DataDirState, ObservedPeer, Running, determine_phase
 from etcdmanager.peering.messages import MemberDescription
@@ -207,6 +208,7 @@ def build_cluster_status(view: ClusterView, picture: ObservedState) -> m.Cluster
         certificates_until=min((item.not_after for item in picture.certificates), default=None),
         alarms=tuple(m.AlarmStatus(member=item.format_subject(names), alarm=item.alarm.name) for item in view.alarms),
         common_versions=tuple(str(version) for version in find_common_versions(view.configured_peers)),
+        runnable_versions=tuple(map(str, find_runnable_versions(view, spec.member_count))) if spec else (),
         hashes=m.ConsistencyCheckStatus(
             at=hashes.at, revision=hashes.revision, equal=hashes.is_consistent, odd=hashes.divergent_peers
         )

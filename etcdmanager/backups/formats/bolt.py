@@ -21,11 +21,12 @@ import mmap
 import os
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import IO
 
 from agents.codec.documents import parse_json
-from agents.errors import VerificationError
+from agents.errors import SpecError, VerificationError, none_on_error
+from agents.values.versions import Version
 from etcdmanager.backups.formats.bolt_leaves import (
     BRANCH_FLAG,
     LEAF_ELEMENT,
@@ -86,6 +87,8 @@ class DatabaseContents:
     members: tuple[StoredMember, ...] = ()
     #: Number of key-value pairs in all buckets. Before 3.6, `etcdutl snapshot status` reports this as TOTAL KEYS.
     entries: int = 0
+    #: The oldest etcd that opens the database, such as "3.6.0". Empty if the database does not record it.
+    storage_version: str = field(default="", compare=False)
     size_bytes: int
 
 
@@ -376,6 +379,10 @@ def _count_contents(bolt: BoltReader, *, skip_keys: bool = False) -> DatabaseCon
                 contents = _add_key_counts(contents, bolt.iter_key_summaries(value_at, value_size))
             case b"meta":
                 contents = _add_meta_values(contents, {key: bolt.data[at : at + size] for _, key, at, size in pairs})
+            case b"cluster":
+                values = {key: bolt.data[at : at + size] for _, key, at, size in pairs}
+                version = _later_version(contents.storage_version, values.get(b"clusterVersion", b""))
+                contents = replace(contents, storage_version=version, entries=contents.entries + len(values))
             case b"members":
                 members = sorted(
                     (_parse_member(key, bolt.data[at : at + size]) for _, key, at, size in pairs),
@@ -410,7 +417,13 @@ def _add_meta_values(contents: DatabaseContents, values: Mapping[bytes, bytes]) 
         term=int.from_bytes(term, "big") if len(term) == 8 else 0,
         compacted_revision=REVISION.unpack_from(compacted)[0] if len(compacted) >= REVISION.size else 0,
         entries=contents.entries + len(values),
+        storage_version=_later_version(contents.storage_version, values.get(b"storageVersion", b"")),
     )
+
+
+def _later_version(known: str, recorded: bytes) -> str:
+    version = none_on_error(SpecError, lambda: Version.parse(recorded.decode(errors="replace")))
+    return known if version is None or (known and Version.parse(known) > version) else str(version)
 
 
 def _parse_member(key: bytes, value: bytes) -> StoredMember:

@@ -16,9 +16,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from agents.errors import AgentError, TransientError
+from agents.errors import AgentError, TransientError, VerificationError
 from agents.host.child import run_child
 from agents.host.os_errors import translate_os_errors
+from etcdmanager.backups.formats.bolt import read_metadata
 
 #: Size of bbolt's two meta pages at the largest page size that machines use.
 _META_PAGES_BYTES = 2 * (64 << 10)
@@ -57,6 +58,14 @@ class DataDirectory:
     def size_bytes(self) -> int:
         """Return the total size of the files that a copy of this data directory needs."""
         return sum(path.stat().st_size for path in (*self.list_snap_files(), *self.list_wal_files()))
+
+    def read_storage_version(self) -> str:
+        """Return the oldest etcd that opens the database, or "" if the database is unreadable or records none."""
+        try:
+            with self.database.open("rb") as file:
+                return read_metadata(file).storage_version
+        except (OSError, VerificationError):
+            return ""
 
     def read_meta_pages(self) -> bytes:
         """Return the database's meta pages, or b"" if there is no database.

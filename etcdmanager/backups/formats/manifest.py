@@ -59,6 +59,8 @@ class BackupManifest:
     label: str
     #: The version that the etcd server reported, which may differ from the configured version.
     server_version: str
+    #: The oldest etcd that opens the database. It is older than `server_version` during an upgrade.
+    storage_version: str = field(default="", metadata={"omitempty": True})
     cluster_id: Int64
     member_id: Int64
     members: tuple[ManifestMember, ...]

@@ -25,17 +25,21 @@ from typing import TYPE_CHECKING
 
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError, VerificationError
+from agents.host.local import LocalHost
 from etcdmanager.backups.formats.data_directory import DataDirectory, copy_files, replace_path_in_error
 from etcdmanager.backups.formats.wal import commit_all_entries
 from etcdmanager.backups.importing._stopped_member import open_stopped_member
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.restoring.disk_space import compute_salvage_space
+from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
+from etcdmanager.backups.restoring.restorable import parse_data_version
 from etcdmanager.backups.restoring.scratch_etcd import find_etcd_binaries, run_scratch_etcd
 from etcdmanager.backups.scratch_directory import scratch_directory
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.taking.take import BackupParameters, BackupTaker
 from etcdmanager.backups.verifying import verify
 from etcdmanager.backups.verifying.survey import disable_auth, read_settings
+from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.etcd.snapshot import SnapshotVerifier
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
 
@@ -154,7 +158,9 @@ class DataDirectorySalvager:
 
         All entries of the copy's write-ahead log are first marked as committed.
         """
-        etcd = find_etcd_binaries(order.spec.etcd_version, self._directories)
+        stored = await asyncio.to_thread(DataDirectory.from_path(copy).read_storage_version)
+        finder = EtcdBinaryFinder(LocalHost(), self._directories)
+        etcd = find_etcd_for_data(finder, parse_data_version(order.spec.etcd_version, stored))
         await asyncio.to_thread(_disable_auth_in, DataDirectory.from_path(copy))
         extra_entries = await asyncio.to_thread(commit_all_entries, copy / "member/wal")
         log.info("the backup includes %d raft log entries that were not known to be committed", extra_entries)

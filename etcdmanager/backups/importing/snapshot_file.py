@@ -117,6 +117,7 @@ def import_snapshot(
         reason=order.reason,
         label=order.label,
         server_version=order.spec.etcd_version,
+        storage_version=contents.storage_version,
         cluster_id=0,
         member_id=0,
         members=(),

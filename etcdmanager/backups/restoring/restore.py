@@ -33,14 +33,15 @@ from agents.values.versions import Version
 from etcdmanager.backups.formats.bolt import DatabaseSummary, read_summary
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
 from etcdmanager.backups.restoring.disk_space import free_blocks, require_restore_space
+from etcdmanager.backups.restoring.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.restoring.restore_tool import (
     RestoreArguments,
     RestoreTool,
     build_restore_command,
     choose_restore_tool,
-    detect_writer_version,
 )
 from etcdmanager.backups.stalls import timeout_on_stall, watch_process_activity
+from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.survey import disable_auth, has_controller_leases, read_settings, read_survey
 from etcdmanager.backups.verifying.verify import VerifiedBackup, download_and_verify, estimate_db_size
@@ -108,10 +109,9 @@ async def prepare_restore(
     """
     started = time.monotonic()
     version = Version.parse(order.etcd_version)
-    # Check version compatibility before downloading. The check is repeated later, because the manifest may have a more
-    # accurate version than the metadata.
-    meta = await asyncio.to_thread(backups.read_meta, order.backup)
-    choose_restore_tool(binaries, run_as=version, written_by=Version.parse(meta.etcd_version))
+    # Check the version before downloading. The check is repeated with the version that the database records.
+    if (declared := await asyncio.to_thread(read_data_version, backups, order.backup)) is not None:
+        _choose_tool(binaries, version, declared)
     if order.name not in order.initial_cluster:
         raise SpecError(
             f"{order.name} is not one of the members to restore: {', '.join(sorted(order.initial_cluster))}"
@@ -132,8 +132,8 @@ async def prepare_restore(
                 if report is not None:
                     report(progress)
 
-            verified, writer = await asyncio.to_thread(_download_snapshot, order, backups, work, stop, report_progress)
-            tool = choose_restore_tool(binaries, run_as=version, written_by=writer)
+            verified, data = await asyncio.to_thread(_download_snapshot, order, backups, work, stop, report_progress)
+            tool = _choose_tool(binaries, version, data)
             await _run_restore_tool(tool, order, work, verified, report_progress)
             database = work / "data/member/snap/db"
             hashed, has_controllers = await asyncio.gather(
@@ -165,9 +165,14 @@ async def prepare_restore(
     )
 
 
+def _choose_tool(binaries: Sequence[BinariesReport], version: Version, data: DataVersion) -> RestoreTool:
+    written_by = data.storage if version.minor == data.storage.minor else data.writer
+    return choose_restore_tool(binaries, run_as=version, written_by=written_by)
+
+
 def _download_snapshot(
     order: RestoreParameters, backups: BackupStore, work: Path, stop: threading.Event, report: ProgressCallback
-) -> tuple[VerifiedBackup, Version]:
+) -> tuple[VerifiedBackup, DataVersion]:
     """Unpack the backup into the directory `work`, verify it, and return it with the etcd version that wrote it.
 
     This function runs in a thread and ends soon after the `stop` event is set.
@@ -201,7 +206,7 @@ def _download_snapshot(
                 )
             with translate_os_errors("write", file.name):
                 disable_auth(file, size_bytes=unpacked)
-    return verified, detect_writer_version(verified.server_version, settings.storage_version)
+    return verified, parse_data_version(verified.server_version, settings.storage_version)
 
 
 def _require_within_quota(order: RestoreParameters, file: IO[bytes], size_bytes: int) -> None:

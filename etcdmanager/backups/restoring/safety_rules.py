@@ -4,7 +4,7 @@
     S3  a live copy has, or may have, newer data           --discard-newer
     S7  the last restore is less than ten minutes old      --again
     S8  the backup is, or may be, from another cluster     --clone
-    S9  the cluster's etcd version cannot open the backup  no override: restore with a compatible spec
+    S9  the cluster has no etcd that opens the backup      no override: see `restorable`
     S10 free disk space                                    checked on the members, which need the space
     paused                                                 no override: the leader does not start a restore until
     `resume`
@@ -21,7 +21,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from agents.values.timestamps import format_timestamp
-from agents.values.versions import Version
 from etcdmanager.backups.formats.bolt import StoredMember
 from etcdmanager.backups.formats.manifest import BackupManifest
 from etcdmanager.backups.restoring._origin import (
@@ -29,7 +28,8 @@ from etcdmanager.backups.restoring._origin import (
     has_member_id_from_cluster_token,
     is_cluster_id_derived_from,
 )
-from etcdmanager.backups.restoring.restore_tool import can_open_data, detect_writer_version
+from etcdmanager.backups.restoring.restorable import ClusterVersions, find_version_refusal, parse_data_version
+from etcdmanager.backups.restoring.restore_tool import detect_writer_version
 from etcdmanager.backups.verifying.verify import VerifiedBackup
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.leader_report import LeaderReport
@@ -65,6 +65,8 @@ class RestoreCandidate:
     end: BackupPosition
     #: The version of etcd that wrote the data.
     server_version: str
+    #: The oldest etcd that opens the data, or "" if unknown.
+    storage_version: str = ""
     #: The kops cluster name and the etcd cluster name that the data belongs to. Empty if unknown.
     cluster: str = ""
     etcd_cluster: str = ""
@@ -88,6 +90,7 @@ def build_restore_candidate(verified: VerifiedBackup) -> RestoreCandidate:
                 verified.server_version, verified.survey.settings.storage_version if verified.survey else ""
             )
         ),
+        storage_version=manifest.storage_version if manifest else "",
         cluster=manifest.cluster if manifest else "",
         etcd_cluster=manifest.etcd_cluster if manifest else "",
         members=verified.contents.members or list_manifest_members(manifest),
@@ -153,6 +156,8 @@ class RestoreTargetState:
     #: The operator's request to pause the leader, which may already have expired. None if no pause is recorded.
     pause: LeaderPause | None = None
     ancestry: ClusterAncestry = ClusterAncestry()
+    #: The members' etcd versions, or None if only the version in `spec` is known.
+    versions: ClusterVersions | None = None
     now: datetime
 
 
@@ -164,7 +169,7 @@ def check_restore_rules(
         _check_newer_data(wish, chosen, found),
         _check_recent_restore(wish, found.last, found.now),
         _check_other_cluster(wish, chosen, found),
-        _check_etcd_version(chosen, found.spec),
+        _check_etcd_version(chosen, found),
         _check_pause(found.pause, found.now),
     )
     return tuple(refusal for refusal in results if refusal is not None)
@@ -282,11 +287,7 @@ def _check_pause(pause: LeaderPause | None, now: datetime) -> RestoreRefusal | N
     )
 
 
-def _check_etcd_version(chosen: RestoreCandidate, spec: ClusterSpec) -> RestoreRefusal | None:
-    writer, run_as = Version.parse(chosen.server_version), spec.version
-    if can_open_data(writer, run_as=run_as):
-        return None
-    return RestoreRefusal(
-        code="S9-etcd-version",
-        reason=f"the cluster is configured for etcd {run_as}, which cannot open a backup of etcd {writer}",
-    )
+def _check_etcd_version(chosen: RestoreCandidate, state: RestoreTargetState) -> RestoreRefusal | None:
+    data = parse_data_version(chosen.server_version, chosen.storage_version)
+    refusal = find_version_refusal(data, state.versions or ClusterVersions(wanted=state.spec.version))
+    return None if refusal is None else RestoreRefusal(code=refusal.code, reason=str(refusal), instead=refusal.hint)

@@ -25,6 +25,8 @@ from agents.errors import DeadlineError, RefusedError, TransientError, Verificat
 from agents.host.child import start_child
 from agents.host.local import LocalHost
 from etcdmanager.backups.progress import ProgressCallback
+from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
+from etcdmanager.backups.restoring.restorable import parse_data_version
 from etcdmanager.backups.restoring.restore import RestoreParameters, prepare_restore
 from etcdmanager.backups.restoring.restore_tool import build_binaries_report
 from etcdmanager.backups.restoring.watchdog import kill_if_orphaned
@@ -124,7 +126,10 @@ async def restore_to_scratch(  # noqa: PLR0913 - the backup, the paths and the c
         NotFoundError: If no suitable etcd is installed (`etcd-binary-missing`).
     """
     inventory = EtcdBinaryFinder(LocalHost(), directories)
-    selected = inventory.find(written_by)
+    manifest = await asyncio.to_thread(backups.read_manifest, backup)
+    selected = find_etcd_for_data(
+        inventory, parse_data_version(written_by, manifest.storage_version if manifest else "")
+    )
     order = RestoreParameters(
         backup=backup,
         incoming=room / "data",

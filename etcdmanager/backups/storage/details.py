@@ -5,9 +5,16 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from agents.errors import AccessError, AgentError
+from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from etcdmanager.backups.formats.encryption import NOT_ENCRYPTED
 from etcdmanager.backups.formats.manifest import BackupManifest
+from etcdmanager.backups.restoring.restorable import (
+    ClusterVersions,
+    DataVersion,
+    find_version_refusal,
+    parse_data_version,
+    try_parse_data_version,
+)
 from etcdmanager.backups.storage.store import MANIFEST_READ_CONCURRENCY, BackupStore, ListedBackup
 
 
@@ -23,6 +30,8 @@ class BackupDetails:
     #: unreadable object is one that a restore needs.
     error: AccessError | None = None
     data_error: AccessError | None = None
+    #: The reason why the cluster's etcd cannot restore this backup, or None if it can.
+    refusal: RefusedError | None = None
 
     @property
     def is_complete(self) -> bool:
@@ -32,7 +41,12 @@ class BackupDetails:
         )
 
     @property
-    def state(self) -> str:
+    def is_restorable(self) -> bool:
+        """Whether the backup is complete and readable, and the cluster has an etcd that opens it."""
+        return self.is_complete and self.data_error is None and self.refusal is None
+
+    @property
+    def state(self) -> str:  # noqa: PLR0911 - one result for each condition
         """The backup's condition in a few words. Capitals mark a problem."""
         if not self.listed.size_bytes:
             return "NO DATA"
@@ -43,6 +57,8 @@ class BackupDetails:
             return "UNREADABLE MANIFEST"
         if not self.is_complete:
             return f"WRONG SIZE{encrypted_suffix}"
+        if self.refusal is not None:
+            return f"NOT RESTORABLE{encrypted_suffix}"
         if self.manifest is None or not self.manifest.is_verified:
             return f"unverified{encrypted_suffix}"
         return (
@@ -52,7 +68,9 @@ class BackupDetails:
         )
 
 
-def read_backup_details(backups: BackupStore, listed: tuple[ListedBackup, ...]) -> list[BackupDetails]:
+def read_backup_details(
+    backups: BackupStore, listed: tuple[ListedBackup, ...], cluster: ClusterVersions | None = None
+) -> list[BackupDetails]:
     """Read the details of each backup in parallel and return them, newest first."""
 
     def read_row(backup: ListedBackup) -> BackupDetails:
@@ -65,13 +83,26 @@ def read_backup_details(backups: BackupStore, listed: tuple[ListedBackup, ...]) 
             )
         except AgentError:
             version = ""
+        data = try_parse_data_version(version, inspection.manifest.storage_version if inspection.manifest else "")
         return BackupDetails(
             listed=backup,
             manifest=inspection.manifest,
             version=version,
             error=inspection.error,
             data_error=inspection.data_error,
+            refusal=find_version_refusal(data, cluster),
         )
 
     with ThreadPoolExecutor(max_workers=MANIFEST_READ_CONCURRENCY) as pool:
         return list(pool.map(read_row, reversed(listed)))
+
+
+def read_data_version(backups: BackupStore, name: str) -> DataVersion | None:
+    """Return the etcd versions of a backup, or None if its documents are missing, unreadable or invalid."""
+    try:
+        manifest = backups.read_manifest(name)
+        if manifest is not None and manifest.server_version:
+            return parse_data_version(manifest.server_version, manifest.storage_version)
+        return parse_data_version(backups.read_meta(name).etcd_version)
+    except (AccessError, NotFoundError, SpecError, VerificationError):
+        return None

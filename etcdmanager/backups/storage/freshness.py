@@ -9,11 +9,13 @@ No I/O.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import IntEnum
 
 from agents.values.durations import format_age
+from etcdmanager.backups.restoring.restorable import ClusterVersions, find_version_refusal
+from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.listing import MAX_CLOCK_SKEW
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.backups.storage.upstream import UpstreamBackups
@@ -45,6 +47,8 @@ class BackupFreshnessInfo:
     #: True if this backup holds the newest data, regardless of timestamps. If this is False for all backups, the backup
     #: with the newest timestamp counts as the latest.
     is_latest: bool = False
+    #: The reason why the cluster's etcd cannot restore this backup, or "" if it can.
+    refusal: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +92,8 @@ def check_freshness(
         return FreshnessResult(
             level=CheckLevel.CRITICAL, message=f"{summary}, expected at most {format_age(max_age)}", age=age
         )
+    if good.refusal:
+        return FreshnessResult(level=CheckLevel.CRITICAL, message=f"{summary}, but {good.refusal}", age=age)
     warnings = []
     if future_count := sum(
         (b.dated_ahead and now - b.taken_at < WRONG_CLOCK_REPORT_PERIOD) or not recency(b)[1] for b in backups
@@ -150,11 +156,18 @@ def check_upstream_freshness(backups: UpstreamBackups, *, now: datetime, max_age
     return FreshnessResult(level=CheckLevel.WARNING, message=message, age=age)
 
 
-def read_freshness_info(backups: BackupStore, listed: Sequence[ListedBackup]) -> tuple[BackupFreshnessInfo, ...]:
+def read_freshness_info(
+    backups: BackupStore, listed: Sequence[ListedBackup], cluster: ClusterVersions | None = None
+) -> tuple[BackupFreshnessInfo, ...]:
     """Collect the input for the freshness check from a listing, reading only the manifests that affect the result."""
     latest = backups.find_latest(listed) if listed else None
     by_data = sorted(listed, key=lambda backup: backup is latest)
-    return build_freshness_info(listed, backups.find_newest_verified(by_data, at_most=1), latest=latest)
+    return tuple(
+        replace(info, refusal=str(find_version_refusal(read_data_version(backups, info.name), cluster) or ""))
+        if info.verified and cluster is not None
+        else info
+        for info in build_freshness_info(listed, backups.find_newest_verified(by_data, at_most=1), latest=latest)
+    )
 
 
 def build_freshness_info(

@@ -232,6 +232,7 @@ class BackupTaker:
             reason=order.reason,
             label=order.label,
             server_version=status.version,
+            storage_version=counted.storage_version,
             cluster_id=members.cluster_id,
             member_id=status.member_id,
             members=tuple(

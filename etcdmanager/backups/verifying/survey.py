@@ -20,10 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from agents.errors import SpecError, none_on_error
-from agents.values.versions import Version
 from etcdmanager.backups.contents.kubernetes_value import describe_value
-from etcdmanager.backups.formats.bolt import REVISION, BoltReader
+from etcdmanager.backups.formats.bolt import REVISION, BoltReader, read_metadata
 from etcdmanager.backups.formats.bolt_leaves import read_key_field
 
 #: The default of kube-apiserver's --etcd-prefix.
@@ -66,13 +64,11 @@ def read_settings(file: IO[bytes], *, size_bytes: int) -> DatabaseSettings:
     with _open_bolt(file, size_bytes) as bolt:
         values = {
             (bucket, key): bolt.data[at : at + size]
-            for bucket, key, at, size in _iter_bucket_pairs(bolt, b"auth", b"cluster", b"meta", b"alarm")
+            for bucket, key, at, size in _iter_bucket_pairs(bolt, b"auth", b"alarm")
         }
-    recorded = (values.get(name, b"") for name in ((b"cluster", b"clusterVersion"), (b"meta", b"storageVersion")))
-    versions = [version for text in recorded if (version := _try_parse_version(text)) is not None]
     return DatabaseSettings(
         auth_enabled=values.get((b"auth", b"authEnabled")) == b"\x01",
-        storage_version=str(max(versions)) if versions else "",
+        storage_version=read_metadata(file).storage_version,
         has_alarms=any(bucket == b"alarm" for bucket, _ in values),
     )
 
@@ -169,7 +165,3 @@ def _iter_bucket_pairs(bolt: BoltReader, *buckets: bytes) -> Iterator[tuple[byte
         if name in buckets:
             for _, key, at, size in bolt.iter_bucket(bucket_at, bucket_size):
                 yield name, key, at, size
-
-
-def _try_parse_version(text: bytes) -> Version | None:
-    return none_on_error(SpecError, lambda: Version.parse(text.decode(errors="replace")))

@@ -15,6 +15,7 @@ from agents.errors import AccessError
 from agents.exit_codes import ExitCode
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
+from etcdmanager.backup_queries.restorable_windows import exclude_refused_bases
 from etcdmanager.backups.storage.deleted import count_deleted_backups, describe_deleted_backups, format_recovery_hint
 from etcdmanager.backups.storage.details import BackupDetails, read_backup_details
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
@@ -25,6 +26,7 @@ from etcdmanager.control.recorder import is_recorder_store
 from etcdmanager.deltas.point_in_time import RestorableWindow, RestorePointFinder
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.read import require_cluster
+from etcdmanager.status.versions import read_cluster_versions
 from etcdmanager.target.target import Target
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
@@ -50,7 +52,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """List the backups.
 
-    The exit code is 2 if the newest backup is incomplete, unreadable or missing, and 5 if the store has no configured
+    The exit code is 2 if the newest backup is missing or cannot be restored, and 5 if the store has no configured
     cluster.
     """
     target = resolve_target(arguments, arguments.etcd)
@@ -69,8 +71,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.since:
         oldest = parse_since(arguments.since, now=now, backups=backups)
         selected = tuple(backup for backup in listed if backup.taken_at >= oldest)
-    rows = read_backup_details(backups, selected)
+    versions = read_cluster_versions(target.store, target.etcd)
+    rows = read_backup_details(backups, selected, versions)
     windows = RestorePointFinder(backups).list_windows()
+    # A window can start before --since.
+    earlier = tuple(backup for backup in listed if windows and backup not in selected)
+    windows = exclude_refused_bases(windows, [*rows, *read_backup_details(backups, earlier, versions)])
     headers = (*_COLUMNS, *_WIDE_COLUMNS) if arguments.output == "wide" else _COLUMNS
     latest = backups.find_latest(listed) if listed else None
     cells = [
@@ -85,6 +91,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     text += f"\n! {describe_deleted_backups(deleted)}; {format_recovery_hint(backups.url)}" if deleted else ""
     text += _format_read_errors(rows)
+    if refusals := [row.refusal for row in rows if row.refusal is not None]:
+        text += f"\n! {len(refusals)} of {len(rows)} backups cannot be restored: {format_error_with_hint(refusals[0])}"
     command = _choose_restore_command(target) if windows else ""
     text += "".join(f"\n{_format_restore_window(window, command, now)}" for window in windows)
     items, points = [_build_document(row) for row in rows], [_build_window_document(window) for window in windows]
@@ -97,7 +105,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         | ({"deletedBackups": deleted, "hint": format_recovery_hint(backups.url)} if deleted else {}),
         text,
     )
-    return ExitCode.OK if rows and rows[0].is_complete and rows[0].data_error is None else ExitCode.FINDING
+    return ExitCode.OK if rows and rows[0].is_restorable else ExitCode.FINDING
 
 
 def _format_read_errors(rows: list[BackupDetails]) -> str:
@@ -187,10 +195,11 @@ def _build_document(row: BackupDetails) -> dict[str, object]:
         **encode_attributes(row.listed, "taken_at", "size_bytes"),
         "etcdVersion": row.version,
         "state": row.state,
+        "restorable": row.is_restorable,
         **encode_attributes(row.listed, "kept", "dated_ahead"),
     }
-    if row.error is not None:
-        document |= {"code": row.error.code, "error": str(row.error)}
+    if (error := row.error or row.refusal) is not None:
+        document |= {"code": error.code, "error": str(error)}
     if manifest is not None:
         document |= {
             **encode_attributes(manifest, "revision", "keys", "leases", "db_size_bytes"),

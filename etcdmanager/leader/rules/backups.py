@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import datetime, timedelta
 
+from etcdmanager.backups.restoring.restorable import find_version_refusal
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.replaced_data import ReplacedData
+from etcdmanager.etcd.features import get_major_minor
 from etcdmanager.leader.actions import DeleteBackups, Notice, RefuseBackup, RuleResult, TakeBackup
 from etcdmanager.leader.rules.quarantine import is_raft_leader
+from etcdmanager.leader.rules.restore_refusals import build_cluster_versions
+from etcdmanager.leader.rules.versions_path import try_parse_version
 from etcdmanager.leader.state.backup_stats import BackupStats
 from etcdmanager.leader.state.view import ObservedPeer, Running
 from etcdmanager.member.storage.trash import token_from_trash_name
@@ -37,6 +42,17 @@ def report_backups_from_the_future(view: Running) -> RuleResult:
         ),
         hint="check the clocks of the machines; the backup name `latest` still selects the newest data",
     )
+
+
+def report_unrestorable_backup(view: Running) -> RuleResult:
+    """Report that the cluster has no etcd with which to restore its newest backup."""
+    newest = view.seen.maintenance.backups.newest
+    if newest is None:
+        return None
+    refusal = find_version_refusal(newest.version, build_cluster_versions(view.seen, view.seen.spec))
+    if refusal is None:
+        return None
+    return Notice(code="backup-not-restorable", reason=f"{newest.name}: {refusal}", hint=refusal.hint)
 
 
 def backup_on_request(view: Running) -> RuleResult:
@@ -167,6 +183,19 @@ def is_backup_of_running_cluster(view: Running, backup: BackupStats | None) -> b
     }
 
 
+def backup_after_downgrade(view: Running) -> RuleResult:
+    """Back up a member that runs an earlier minor version than the one that took the newest backup.
+
+    The later deltas then have a base that does not need the later version.
+    """
+    newest = view.seen.maintenance.backups.newest
+    if newest is None or newest.version is None:
+        return None
+    older = {p.id for p in view.healthy_peers if _get_minor_version(p) < get_major_minor(newest.version.writer)}
+    sources = tuple(peer for peer in select_healthy_backup_sources(view) if peer in older)
+    return TakeBackup(peers=sources, why="post-downgrade") if sources else None
+
+
 def periodic_backup(view: Running) -> RuleResult:
     """Take a backup if the newest backup in the store is older than the backup interval.
 
@@ -207,11 +236,25 @@ def select_healthy_backup_sources(view: Running) -> tuple[str, ...]:
 def rank_backup_sources(peers: tuple[ObservedPeer, ...]) -> tuple[str, ...]:
     """Return the IDs of the serving peers, in order of preference as a backup source.
 
-    The first criterion prefers this project's managers to upstream managers. The second prefers raft followers to the
-    raft leader. The third prefers the highest raft index.
+    The first criterion prefers this project's managers to upstream managers. The second prefers the earliest minor
+    version, whose backups every member can open. The third prefers raft followers to the raft leader. The fourth
+    prefers the highest raft index.
     """
     serving = [p for p in peers if p.is_serving]
     ordered = sorted(
-        serving, key=lambda p: (not p.is_ours, is_raft_leader(p), -(p.etcd.raft_index if p.etcd else 0), p.id)
+        serving,
+        key=lambda p: (
+            not p.is_ours,
+            _get_minor_version(p),
+            is_raft_leader(p),
+            -(p.etcd.raft_index if p.etcd else 0),
+            p.id,
+        ),
     )
     return tuple(p.id for p in ordered)
+
+
+def _get_minor_version(peer: ObservedPeer) -> tuple[int, int]:
+    """Return the minor version that a peer runs. An unknown version sorts last."""
+    version = try_parse_version(peer.etcd.version) if peer.etcd is not None else None
+    return get_major_minor(version) if version is not None else (sys.maxsize, 0)

@@ -9,10 +9,14 @@ from __future__ import annotations
 from datetime import timedelta
 
 from agents.values.timestamps import format_timestamp
+from agents.values.versions import Version
+from etcdmanager.backups.restoring.restorable import ClusterVersions
+from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.leader.actions import RejectCommand, RuleResult
 from etcdmanager.leader.rules.lifecycle import find_peers_lacking_version
-from etcdmanager.leader.state.view import DataDirState, ObservedPeer, Restoring
+from etcdmanager.leader.rules.versions_path import try_parse_version
+from etcdmanager.leader.state.view import ClusterView, DataDirState, ObservedPeer, Restoring
 
 RETRY_HINT = "the old cluster was not changed; fix the cause and queue the restore again"
 
@@ -163,6 +167,27 @@ def select_restore_members(peers: tuple[ObservedPeer, ...], count: int) -> tuple
     usable = [p for p in peers if p.holds is not DataDirState.DAMAGED and p.is_ours]
     chosen = sorted(usable, key=lambda p: (p.holds is not DataDirState.CLUSTER, p.id))[:count]
     return tuple(sorted(chosen, key=lambda p: p.id))
+
+
+def find_runnable_versions(seen: ClusterView, member_count: int) -> tuple[Version, ...]:
+    """Return the installed etcd releases that all members of a restore can run, oldest first."""
+    peers = select_restore_members(seen.peers, member_count)
+    installed = {version for p in peers for version in p.versions}
+    return tuple(sorted(version for version in installed if all(p.can_run(version) for p in peers)))
+
+
+def build_cluster_versions(seen: ClusterView, spec: ClusterSpec | None) -> ClusterVersions | None:
+    """Return the versions that a restore with this spec can choose from, or None if the spec has no valid version."""
+    if spec is None or (wanted := try_parse_version(spec.etcd_version)) is None:
+        return None
+    running = (try_parse_version(p.etcd_version) for p in seen.configured_peers if p.etcd is not None)
+    has_peers = bool(select_restore_members(seen.peers, spec.member_count))
+    return ClusterVersions(
+        wanted=wanted,
+        running=tuple(filter(None, running)),
+        installed=find_runnable_versions(seen, spec.member_count) if has_peers else None,
+        has_members=bool(seen.configured_peers),
+    )
 
 
 def describe_newer_data(view: Restoring) -> str:

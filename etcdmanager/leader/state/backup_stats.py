@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcdmanager.backups.formats.manifest import BackupManifest
+from etcdmanager.backups.restoring.restorable import DataVersion, try_parse_data_version
 from etcdmanager.backups.storage.listing import is_verified_and_intact
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 
@@ -29,6 +30,8 @@ class BackupStats:
     cluster_id: int = 0
     revision: int = 0
     took: timedelta = timedelta()
+    #: None if no manifest records the etcd version.
+    version: DataVersion | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,4 +102,5 @@ def build_backup_stats(backup: ListedBackup, manifest: BackupManifest | None, *,
         cluster_id=manifest.cluster_id,
         revision=manifest.revision,
         took=timedelta(seconds=manifest.took_seconds),
+        version=try_parse_data_version(manifest.server_version, manifest.storage_version),
     )
