@@ -118,6 +118,7 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     membership.retire_replaced,
     restore_abort.drop_preparations,
     backups.backup_of_member,
+    versions.revert_failed_member,
     membership.wait_without_quorum,
     lifecycle.write_missing_marker,
     lifecycle.note_incarnation,

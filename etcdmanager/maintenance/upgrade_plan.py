@@ -40,6 +40,8 @@ class RestartPrecondition:
     found: str
     open: bool
     leader: bool = field(default=False, metadata={"key": "leaderSeesToIt"})
+    #: False if only the operator can check the precondition. `open` is then False too.
+    checked: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +74,8 @@ def plan_upgrade(target: Target, requested: str) -> UpgradePlan:
         )
     desired = resolve_etcd_version(requested, option="--to", report=report) if requested else spec.version
     rows = [row for row in report.members if row.role == "voter"]
+    # Without quorum, the leader has no member list.
+    rows = rows or [row for row in report.members if row.holds == "cluster"]
     if not rows:
         raise no_members_error(report)
     rows.sort(key=lambda row: (row.serves, row.name == report.cluster.raft_leader, row.name))
@@ -176,7 +180,7 @@ def _build_v2_data_precondition(desired: Version, runners: Sequence[MemberVersio
     if not desired.at_least(3, 6) or all(runner.version.at_least(3, 6) for runner in runners):
         return ()
     found = (
-        "etcd 3.6 does not start if v2 data exists; if the v2 API was ever enabled, "
-        "run `etcdutl check v2store` (3.5.18 and later)"
+        "not checked: etcd 3.6 does not start if v2 data exists; if the v2 API was ever enabled, "
+        "run `etcdutl check v2store --data-dir DIR` (3.5.18 and later) on each member"
     )
-    return (RestartPrecondition(name="v2 API data", found=found, open=True),)
+    return (RestartPrecondition(name="v2 API data", found=found, open=False, checked=False),)

@@ -12,10 +12,13 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 
 from agents.errors import RefusedError
 from agents.host.hosts_file import format_host_lines
 from agents.values.addresses import try_parse_ip
+from agents.values.versions import Version
+from etcdmanager.backups.formats.data_directory import DataDirectory
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.config.spec import EtcdNode, with_scheme
 from etcdmanager.control.backup_request import REASON_UPSTREAM
@@ -137,9 +140,27 @@ class MemberHandlers:
         async with self._member.desire:
             state = await self._require_cluster_state()
             changed = apply_reconfigure_request(state, request, own=self._setup.node)
+            is_other_version = changed.etcd_version != state.etcd_version
+            if is_other_version:
+                await asyncio.to_thread(self._require_data_opens, state, Version.parse(changed.etcd_version))
             if changed != state:
                 await self._member.write_state(changed)
+            if is_other_version:
+                self._member.process.forget_failures()
         await self._member.converge(deadline=_CONVERGENCE_TIMEOUT)
+
+    def _require_data_opens(self, state: m.EtcdState, version: Version) -> None:
+        """Refuse an earlier minor version if etcd has already converted the data to a later one."""
+        if state.cluster is None or version.minor >= Version.parse(state.etcd_version).minor:
+            return
+        path = Path(self._setup.host.local_path(self._setup.layout.data_path(state.cluster.token)))
+        stored = DataDirectory.from_path(path).read_storage_version()
+        if stored and Version.parse(stored).minor > version.minor:
+            raise RefusedError(
+                f"etcd {version} cannot open the data of {self._setup.peer_id}, which has the format of etcd {stored}",
+                code="downgrade-needs-restore",
+                hint=f"repair etcd {state.etcd_version} on that member, or restore a backup from before the upgrade",
+            )
 
     async def stop_etcd(self, header: m.RequestHeader, *, caller: str | None) -> None:
         """Stop etcd and move its data to the trash. Do nothing if the member has already left its cluster."""

@@ -4,8 +4,7 @@
                         exit 0 or 4              (also read by upstream)       exit 0, or 8 after --timeout
 
 The command refuses if the upgrade path is blocked, because a spec with a version that the members cannot run holds up
-every later change, including restores (rule S9). --anyway writes the spec before the binaries are installed, and does
-not wait.
+every later version change. --anyway writes the spec before the binaries are installed, and does not wait.
 
 The leader performs the change (leader/rules/versions.py), which continues if this process exits. To revert a change,
 run the command with the old version. kops also writes the spec, so set the same version in the kops cluster, or its
@@ -124,7 +123,7 @@ def _format_plan(plan: UpgradePlan) -> str:
         lines.append("every member already runs this version or is configured to run it")
     lines += [
         "Before each restart:",
-        *(f" {'✓' if gate.open else '!'} {gate.name:18} {gate.found}" for gate in plan.gates),
+        *(f" {'✓' if gate.open else '!' if gate.checked else '?'} {gate.name:18} {gate.found}" for gate in plan.gates),
     ]
     if blocked is not None:
         stops = "the upgrade then stops" if rows else "no member would restart"

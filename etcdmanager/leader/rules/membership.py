@@ -170,7 +170,8 @@ def wait_without_quorum(view: Running) -> a.RuleResult:
     elif failing and len(failing) + len(responding) >= quorum_size(view.voter_count):
         hint = (
             "no data is lost: fix the error that etcd reports on those members, such as a wrong variable in the "
-            "manager's env (with kops: etcdClusters[].manager.env); the member then starts automatically"
+            "manager's env (with kops: etcdClusters[].manager.env); the member then starts automatically; if a new "
+            "etcd version does not start, request the old one: etcd-manager upgrade --to VERSION"
         )
     else:
         hint = (

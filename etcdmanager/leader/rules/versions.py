@@ -8,16 +8,17 @@ Followers go first and the raft leader goes last.
                                       └─Blocked──▶ reported, with a hint
 
 The leader stores no upgrade state. The members' own versions show how far a change has progressed, so any leader can
-continue where another stopped. To roll a change back, set the old version in the spec while at least one member still
-runs it.
+continue where another stopped. To roll a change back, set the old version in the spec. A member that is down goes
+back first, even without quorum.
 """
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import assert_never
 
 from agents.values.versions import Version
-from etcdmanager.etcd.features import find_known_defect, get_major_minor
+from etcdmanager.etcd.features import find_known_defect, get_major_minor, satisfies_version
 from etcdmanager.leader.actions import (
     CancelDowngrade,
     ChangeVersion,
@@ -35,10 +36,15 @@ from etcdmanager.leader.rules.versions_path import (
     MemberVersions,
     VersionMove,
     VersionStep,
+    can_revert,
     next_version_step,
     try_parse_version,
 )
 from etcdmanager.leader.state.view import ClusterView, ObservedPeer, Running
+
+#: Time after which an etcd that neither exits nor serves counts as failed. A large database may still be loading, but a
+#: restart with the desired version then loses only this much time.
+_HUNG_AFTER = timedelta(seconds=30)
 
 
 def report_missing_binaries(view: Running) -> RuleResult:
@@ -85,6 +91,21 @@ def report_unfit_version(view: Running) -> RuleResult:
             hint = f"install etcd {fixed_versions} on every member, then run etcd-manager upgrade --to VERSION"
             return Notice(code="unfit-etcd-version", reason=f"etcd {version} {defect.why}", hint=hint)
     return None
+
+
+def revert_failed_member(view: Running) -> RuleResult:
+    """Return a member whose etcd does not start to the version in the spec.
+
+    The gates do not apply, because they need the member to serve, and restarting it interrupts nothing. The member
+    itself refuses a minor version that can no longer open its data.
+    """
+    desired = try_parse_version(view.seen.spec.etcd_version) if view.seen.spec is not None else None
+    if desired is None:
+        return None
+    failed = sorted(p.id for p in view.peers if _should_revert(view, p, desired))
+    if not failed:
+        return None
+    return ChangeVersion(peer=view.seen.pick_round_robin("revert_failed_member", failed), to=str(desired))
 
 
 def change_versions(view: Running) -> RuleResult:
@@ -156,6 +177,25 @@ def build_member_versions(peer: ObservedPeer) -> MemberVersions | None:
     )
 
 
+def _should_revert(view: Running, peer: ObservedPeer, desired: Version) -> bool:
+    asked = try_parse_version(peer.etcd_version)
+    if asked is None or asked == desired or peer.etcd is not None or not peer.can_run(desired):
+        return False
+    # Every change starts with a backup (S5), so that backup shows the version from before the change.
+    backup = view.seen.maintenance.backups.verified
+    before = backup.version.writer if backup is not None and backup.version is not None else None
+    ran_desired = before is not None and satisfies_version(before, desired)
+    if asked < desired:
+        # Only a failed downgrade is undone here. An etcd that is too old for its data logs the word "downgrade".
+        return not view.etcd_has_quorum and bool(peer.problem) and (ran_desired or "downgrade" in peer.problem)
+    member = view.find_member(peer)
+    if member is None:
+        is_hung = ran_desired and before is not None and before < asked
+    else:
+        is_hung = view.seen.now - dict(view.seen.not_serving_since).get(member.id, view.seen.now) > _HUNG_AFTER
+    return can_revert(asked, to=desired) and (bool(peer.problem) or is_hung)
+
+
 def _plan_next_member_change(view: Running, step: VersionMove) -> RuleResult:
     """Return the version change for the next member, or the result of the safety check that blocks it."""
     peers = sort_by_restart_order(tuple(p for p in view.peers if p.id in step.peers))
@@ -174,7 +214,8 @@ def _plan_next_member_change(view: Running, step: VersionMove) -> RuleResult:
 def _is_rollback(view: Running, peer: ObservedPeer, to: Version) -> bool:
     """Return True if this change is a rollback.
 
-    A rollback returns a member that fails to start to the version that all other members run.
+    A rollback returns a member that fails to start to the version that all other members run. If the member reports
+    an error, one other member with that version is enough.
     """
     others = [p for p in view.peers if p.id != peer.id]
     at_version = (
@@ -183,7 +224,7 @@ def _is_rollback(view: Running, peer: ObservedPeer, to: Version) -> bool:
         and to in {try_parse_version(p.etcd.version), try_parse_version(p.etcd_version)}
         for p in others
     )
-    return not peer.is_serving and bool(others) and all(at_version)
+    return not peer.is_serving and bool(others) and (any if peer.problem else all)(at_version)
 
 
 def _plan_enable_downgrade(view: Running, desired: Version, to: Version) -> RuleResult:

@@ -109,6 +109,11 @@ def next_version_step(
     return _next_upgrade_step(wanted, runners, available=available, cluster=cluster)
 
 
+def can_revert(asked: Version, *, to: Version) -> bool:
+    """Return whether one step of an upgrade can have led from the version `to` to the version `asked`."""
+    return to < asked and get_major_minor(asked) <= next_minor(to)
+
+
 @lru_cache(maxsize=256)
 def try_parse_version(text: str) -> Version | None:
     """Parse a version, or return None if it is invalid.

@@ -17,6 +17,7 @@ from etcdmanager.leader.rules.versions_path import (
     DowngradeRequired,
     MemberVersions,
     VersionMove,
+    can_revert,
     next_version_step,
 )
 
@@ -64,6 +65,11 @@ def build_version_plan(  # noqa: C901
     `runners` holds the members' versions, and must be in restart order with the raft leader last.
     """
     members, steps = list(runners), list[VersionPlanStep]()
+    for index, member in enumerate(runners):
+        if member.runs is None and can_revert(member.asked, to=wanted) and wanted in available:
+            text = "roll back this member, which is down, unless etcd has already converted its data"
+            steps.append(VersionPlanStep(peer=member.peer, before=str(member.asked), to=str(wanted), text=text))
+            members[index] = replace(member, asked=wanted, runs=wanted)
     for _ in range(_MAX_STEPS):
         next_step = next_version_step(
             wanted, members, available=available, cluster=min(r.version for r in members) if members else None

@@ -152,6 +152,10 @@ class EtcdProcess:
         """The number of consecutive starts after which etcd exited early. It determines the restart backoff."""
         return 0 if self._is_stable() else self._failures
 
+    def forget_failures(self) -> None:
+        """End the restart backoff, because the next start uses another binary."""
+        self._failures = 0
+
     @property
     def last_exit_log_lines(self) -> tuple[str, ...]:
         """The log lines that etcd wrote before its last exit.
