@@ -11,6 +11,7 @@ from agents.host.local import LocalHost
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.control.url_hints import hint_for_empty_store
 from etcdmanager.doctor.examine import collect_doctor_view, run_diagnosis
+from etcdmanager.doctor.time_limit import TimeLimit
 from etcdmanager.doctor.view import DoctorView
 from etcdmanager.status.advice import strip_kops_hints
 from etcdmanager.target.node_config import is_config_for_target
@@ -26,7 +27,14 @@ class Checkup:
     not_fixed: list[str]
 
 
-def run_checkup(target: Target, config: Observed[ManagerConfig | None], *, may_probe: bool, may_fix: bool) -> Checkup:
+def run_checkup(
+    target: Target,
+    config: Observed[ManagerConfig | None],
+    *,
+    may_probe: bool,
+    may_fix: bool,
+    limit: TimeLimit | None = None,
+) -> Checkup:
     """Diagnose a cluster. `may_probe` allows writing and deleting a test object in the store.
 
     `config` belongs to this node's manager. It is None if there is no such manager, and `Unknown` if it is unreadable.
@@ -36,8 +44,9 @@ def run_checkup(target: Target, config: Observed[ManagerConfig | None], *, may_p
     """
     if config is not None and not isinstance(config, Unknown) and not is_config_for_target(config, target):
         config = None  # The user selected another cluster's store, so this machine's state is irrelevant.
+    limit = limit or TimeLimit()
     if config is None:
-        _require_nonempty_store(target)
+        limit.start(lambda: _require_nonempty_store(target))()
 
     def collect(*, probe: bool) -> DoctorView:
         return collect_doctor_view(
@@ -48,11 +57,13 @@ def run_checkup(target: Target, config: Observed[ManagerConfig | None], *, may_p
             now=_now,
             probe=probe,
             backups=target.backups_for_checks,
+            limit=limit,
         )
 
     view, diagnosis = run_diagnosis(lambda: collect(probe=may_probe), with_kops=bool(target.kops_cluster))
     fixed, not_fixed = _apply_fixes(target, view, diagnosis) if may_fix else ([], [])
     if fixed:
+        limit = TimeLimit()
         _, diagnosis = run_diagnosis(lambda: collect(probe=False), with_kops=bool(target.kops_cluster))
     return Checkup(diagnosis=diagnosis, fixed=fixed, not_fixed=not_fixed)
 

@@ -6,11 +6,10 @@ Collection errors are recorded in the view as `Unknown` values and are never rai
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import datetime
 
-from agents.diagnostics.diagnosis import DiagnosedProblem, Diagnosis, Unknown, diagnose
+from agents.diagnostics.diagnosis import NOT_CHECKED, DiagnosedProblem, Diagnosis, Unknown, diagnose
 from agents.host.protocol import Host
 from agents.stores.protocol import Store
 from etcdmanager.backups.storage.store import BackupStore
@@ -18,6 +17,7 @@ from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.doctor.collectors.node import collect_node_view
 from etcdmanager.doctor.collectors.store import collect_store_view, to_store_time
 from etcdmanager.doctor.rules.recorder import select_rules
+from etcdmanager.doctor.time_limit import TIMED_OUT, TimeLimit
 from etcdmanager.doctor.view import DoctorNodeView, DoctorView
 from etcdmanager.status.advice import insert_cluster_name, strip_kops_hints
 
@@ -31,37 +31,44 @@ def collect_doctor_view(  # noqa: PLR0913 - a released signature
     now: Callable[[], datetime],
     probe: bool,
     backups: BackupStore | None = None,
+    limit: TimeLimit | None = None,
 ) -> DoctorView:
     """Collect the state of the backup store and of this node concurrently.
 
     `config` is this node's manager configuration. It is None if this machine is not a control-plane node, and `Unknown`
     if the configuration cannot be read. Pass `backups` to count only the backups that its keys accept.
     """
-    with ThreadPoolExecutor(max_workers=2) as pool:
-        store_future = pool.submit(collect_store_view, store, etcd, now=now, probe=probe, backups=backups)
-        node = DoctorNodeView()
+    limit = limit or TimeLimit()
+
+    def collect_node() -> DoctorNodeView:
         if isinstance(config, Unknown):
-            node = DoctorNodeView(volume=config)
-        elif config is not None:
-            node = collect_node_view(host, config, etcd, now=now)
-        store_view = store_future.result()
-        # Use the store's clock. If the local clock is wrong, the leader lock would appear expired and all backups would
-        # appear old.
-        return DoctorView(now=to_store_time(now(), store_view.clock_ahead), etcd=etcd, store=store_view, node=node)
+            return DoctorNodeView(volume=config)
+        return DoctorNodeView() if config is None else collect_node_view(host, config, etcd, now=now)
+
+    wait_for_node = limit.start(collect_node)
+    store_view = collect_store_view(store, etcd, now=now, probe=probe, backups=backups, limit=limit)
+    if isinstance(node := wait_for_node(), Unknown):
+        node = DoctorNodeView(volume=NOT_CHECKED if config is None else node)
+    # Use the store's clock. If the local clock is wrong, the leader lock would appear expired and all backups would
+    # appear old.
+    return DoctorView(now=to_store_time(now(), store_view.clock_ahead), etcd=etcd, store=store_view, node=node)
 
 
 def run_diagnosis(look: Callable[[], DoctorView], *, with_kops: bool = True) -> tuple[DoctorView, Diagnosis]:
     """Collect the cluster's state and diagnose it, then repeat both steps to confirm any findings.
 
     The parts of the state are collected at different moments, so a cluster that is changing can appear broken in a
-    single collection.
+    single collection. The first result stands if the time runs out during the second collection.
     """
     view = look()
     before = _evaluate_rules(view, with_kops=with_kops)
     if not before.findings:
         return view, before
-    view = look()
-    return view, keep_confirmed_findings(before, _evaluate_rules(view, with_kops=with_kops))
+    second_view = look()
+    after = _evaluate_rules(second_view, with_kops=with_kops)
+    if any(reason == TIMED_OUT.reason for _, reason in after.unseen):
+        return view, before
+    return second_view, keep_confirmed_findings(before, after)
 
 
 def _evaluate_rules(view: DoctorView, *, with_kops: bool = True) -> Diagnosis:

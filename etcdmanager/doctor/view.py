@@ -83,6 +83,8 @@ class StoreView:
     #: The cluster's creation time according to its marker, or else the time of the oldest backup. None if neither is
     #: available.
     created: datetime | None = None
+    #: The longest time that reading or writing one small object took.
+    latency: timedelta = timedelta()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,7 +10,8 @@ import argparse
 
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
-from agents.diagnostics.diagnosis import try_observe
+from agents.diagnostics.diagnosis import Unknown, try_observe
+from agents.errors import TransientError
 from agents.exit_codes import ExitCode
 from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
@@ -36,11 +37,18 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Diagnose the cluster, repair it if --fix is given, and print the result. Exit with code 2 if problems remain."""
     from etcdmanager.doctor.checkup import run_checkup
+    from etcdmanager.doctor.time_limit import TimeLimit
 
     config = try_observe(lambda: load_node_config(arguments.etcd, path=arguments.config))
-    target = resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT)
+    limit = TimeLimit()
+    target = limit.start(lambda: resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT))()
+    if isinstance(target, Unknown):
+        raise TransientError(
+            "timed out looking up the cluster: the store is slow or does not respond",
+            hint="check the network path to the store; --backup-store URL skips the lookup in the state store",
+        )
     with explaining_deletion(target):
-        checkup = run_checkup(target, config, may_probe=not arguments.read_only, may_fix=arguments.fix)
+        checkup = run_checkup(target, config, may_probe=not arguments.read_only, may_fix=arguments.fix, limit=limit)
     diagnosis, fixed, not_fixed = checkup.diagnosis, checkup.fixed, checkup.not_fixed
     lines = [
         f"{target.cluster} {target.etcd}",

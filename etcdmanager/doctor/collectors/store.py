@@ -7,26 +7,35 @@ That test is skipped while upstream etcd-manager is the leader.
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, try_observe, value_or_none
+from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, Value, try_observe, value_or_none
 from agents.errors import AccessError, AgentError, NotFoundError, VerificationError, none_on_error
 from agents.stores.protocol import STORE_FULL, STORE_READ_ONLY, Store
 from etcdmanager.backups.storage.deleted import count_deleted_backups
-from etcdmanager.backups.storage.freshness import FreshnessResult, check_freshness, read_freshness_info
+from etcdmanager.backups.storage.freshness import (
+    BackupFreshnessInfo,
+    FreshnessResult,
+    check_freshness,
+    read_freshness_info,
+)
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.audit_log import ELECTED_SUFFIX, AuditLog
 from etcdmanager.control.created_marker import parse_created_marker
 from etcdmanager.control.drills import DrillFile
 from etcdmanager.control.store import CONTROL, CREATED_KEY, LOCK_KEY, ControlStore
 from etcdmanager.doctor.collectors.leader_clock import measure_leader_clock_offset
+from etcdmanager.doctor.time_limit import TIMED_OUT, TimeLimit
 from etcdmanager.doctor.view import CreatedMarkerState, ProbeFailureKind, StoreProbeStep, StoreView
 from etcdmanager.election.lock import decode_lock_record
+from etcdmanager.election.lock_record import LOCK_REQUEST_TIMEOUT
 from etcdmanager.election.store_check import STORE_UNFIT, check_conditional_writes
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import STALE_AFTER
+from etcdmanager.status.versions import build_reported_versions
 
 #: Maximum age of the newest backup: twice kops' backup interval of 15 minutes, plus the time that a large backup takes.
 MAX_BACKUP_AGE = timedelta(minutes=40)
@@ -35,51 +44,61 @@ _ABANDONED_PROBE_AGE = timedelta(hours=1)
 
 
 def collect_store_view(
-    store: Store, etcd: str, *, now: Callable[[], datetime], probe: bool, backups: BackupStore | None = None
+    store: Store,
+    etcd: str,
+    *,
+    now: Callable[[], datetime],
+    probe: bool,
+    backups: BackupStore | None = None,
+    limit: TimeLimit | None = None,
 ) -> StoreView:
     """Collect the state of the backup store. If `probe` is true, also test permissions by writing an object."""
-    control, backups = ControlStore(store), backups or BackupStore(store)
+    control, backups, limit = ControlStore(store), backups or BackupStore(store), limit or TimeLimit()
     try:
-        control_view = control.observe()
+        control_view = limit.start(control.observe)()
     except AgentError as error:
         # The store is unreachable, so skip all other reads. They would fail with the same error, and each attempt takes
         # time.
         return StoreView(url=store.url, control=Unknown(str(error)), hint=error.hint)
+    if isinstance(control_view, Unknown):
+        return StoreView(url=store.url, control=control_view)
+    timer, files = _RequestTimer(), store.child(CONTROL)
+    spec = limit.observe(lambda: timer.measure(control.read_spec))
+    deleted = limit.observe(lambda: count_deleted_backups(store, backups.list()))
     # Discard the report's clock offset, because the doctor measures the leader's clock itself below.
-    report = try_observe(lambda: replace(read_live_report(store, etcd), clock_offset=timedelta()))
-    deleted = try_observe(lambda: count_deleted_backups(store, backups.list()))
-    if not isinstance(report, Unknown) and report.upstream is not None:
+    report = limit.observe(lambda: replace(read_live_report(store, etcd), clock_offset=timedelta()))()
+    view = StoreView(url=store.url, control=control_view, spec=spec(), report=report)
+    if report is TIMED_OUT or (not isinstance(report, Unknown) and report.upstream is not None):
         # Upstream uses no lock and records no drill, so any such documents are left from before a rollback.
-        return StoreView(
-            url=store.url,
-            control=control_view,
-            spec=try_observe(control.read_spec),
-            report=report,
-            deleted_backups=deleted,
-        )
-    told_at = None if isinstance(report, Unknown) else report.told_at
-    probe_steps, clock_ahead = _probe_store(store.child(CONTROL), now) if probe else (NOT_CHECKED, NOT_CHECKED)
+        return replace(view, deleted_backups=deleted(), latency=timer.longest)
+    versions = build_reported_versions(value_or_none(view.spec), value_or_none(report), now())
+    marker = limit.observe(lambda: _read_marker_state(control))
+    lock = limit.observe(lambda: none_on_error(NotFoundError, lambda: decode_lock_record(files.read(LOCK_KEY))))
+    freshness = limit.observe(lambda: read_freshness_info(backups, backups.list(), versions))
+    drill = limit.observe(DrillFile(files).read)
+    created = limit.observe(lambda: _read_creation_time(store, backups))
+    probed = limit.start(lambda: _probe_store(files, now, timer))() if probe else NOT_CHECKED
+    probe_steps, clock_ahead = (probed, NOT_CHECKED) if isinstance(probed, Unknown) else probed
     store_now = to_store_time(now(), clock_ahead)
-    ahead = try_observe(lambda: measure_leader_clock_offset(store.child(CONTROL), now=store_now))
+    leaderships = limit.observe(lambda: _list_recent_elections(store, store_now))
+    # A slow write looks like a leader whose clock is behind.
+    ahead = NOT_CHECKED if timer.is_slow else limit.observe(lambda: measure_leader_clock_offset(files, now=store_now))()
+    told_at = None if isinstance(report, Unknown) else report.told_at
     if told_at is not None and isinstance(ahead, timedelta):
         told_at -= ahead
-    return StoreView(
-        url=store.url,
-        control=control_view,
+    return replace(
+        view,
         probe=probe_steps,
         clock_ahead=clock_ahead,
         leader_ahead=ahead,
-        spec=try_observe(control.read_spec),
-        marker=try_observe(lambda: _read_marker_state(control)),
-        lock=try_observe(
-            lambda: none_on_error(NotFoundError, lambda: decode_lock_record(store.child(CONTROL).read(LOCK_KEY)))
-        ),
-        report=report,
-        backups=try_observe(lambda: _check_backup_freshness(backups, told_at, store_now)),
-        deleted_backups=deleted,
-        leaderships=try_observe(lambda: _list_recent_elections(store, store_now)),
-        drill=try_observe(DrillFile(store.child(CONTROL)).read),
-        created=_read_creation_time(store, backups),
+        marker=marker(),
+        lock=lock(),
+        backups=_check_backup_freshness(freshness(), told_at, store_now),
+        deleted_backups=deleted(),
+        leaderships=leaderships(),
+        drill=drill(),
+        created=value_or_none(created()),
+        latency=timer.longest,
     )
 
 
@@ -91,7 +110,36 @@ def to_store_time(now: datetime, clock_ahead: Observed[timedelta]) -> datetime:
     return now if isinstance(clock_ahead, Unknown) else now - clock_ahead
 
 
-def _probe_store(control: Store, now: Callable[[], datetime]) -> tuple[tuple[StoreProbeStep, ...], Observed[timedelta]]:
+class _RequestTimer:
+    """The duration of the slowest of several consecutive requests, including one that is still running."""
+
+    def __init__(self) -> None:
+        self._longest_seconds = 0.0
+        self._started_at: float | None = None
+
+    def measure(self, request: Callable[[], Value]) -> Value:
+        """Run a request. A failed one does not count, because its time was spent on retries."""
+        self._started_at = time.monotonic()
+        try:
+            result = request()
+            self._longest_seconds = self.longest.total_seconds()
+            return result
+        finally:
+            self._started_at = None
+
+    @property
+    def longest(self) -> timedelta:
+        started_at = self._started_at
+        return timedelta(seconds=max(self._longest_seconds, 0 if started_at is None else time.monotonic() - started_at))
+
+    @property
+    def is_slow(self) -> bool:
+        return self.longest >= LOCK_REQUEST_TIMEOUT
+
+
+def _probe_store(
+    control: Store, now: Callable[[], datetime], timer: _RequestTimer
+) -> tuple[tuple[StoreProbeStep, ...], Observed[timedelta]]:
     """Write, read, list and delete a small test object, and test the conditional writes that the lock needs.
 
     If the write succeeds, all other steps run even if some of them fail. Return the result of each step and how far the
@@ -114,7 +162,8 @@ def _probe_store(control: Store, now: Callable[[], datetime]) -> tuple[tuple[Sto
         entry = next((entry for entry in entries if entry.key == key), None)
         if entry is None:
             raise NotFoundError("the test object is missing from the listing")
-        ahead.append(written_at - entry.modified)
+        # The store dated the object at some time during the request.
+        ahead.append(min(max(written_at, entry.modified), written_at + timer.longest) - entry.modified)
 
     def delete() -> None:
         for probe_key in (key, *abandoned):
@@ -122,12 +171,18 @@ def _probe_store(control: Store, now: Callable[[], datetime]) -> tuple[tuple[Sto
 
     written_at = now()
     steps = list(
-        _run_probe_steps([("write", lambda: control.write(key, content)), ("read", read), ("list", check_listing)])
+        _run_probe_steps(
+            [
+                ("write", lambda: timer.measure(lambda: control.write(key, content))),
+                ("read", read),
+                ("list", check_listing),
+            ]
+        )
     )
     if not steps[0].error:
-        steps += _run_probe_steps(
-            [("delete", delete), ("hold a lock", lambda: check_conditional_writes(control.child(_PROBE_PREFIX)))]
-        )
+        steps += _run_probe_steps([("delete", delete)])
+    if not steps[0].error and not timer.is_slow:
+        steps += _run_probe_steps([("hold a lock", lambda: check_conditional_writes(control.child(_PROBE_PREFIX)))])
     return tuple(steps), ahead[0] if ahead else NOT_CHECKED
 
 
@@ -158,14 +213,12 @@ def _read_marker_state(control: ControlStore) -> CreatedMarkerState:
         return CreatedMarkerState.EMPTY
 
 
-def _check_backup_freshness(backups: BackupStore, told_at: datetime | None, now: datetime) -> FreshnessResult:
-    return check_freshness(
-        read_freshness_info(backups, backups.list()),
-        told_at=told_at,
-        now=now,
-        max_age=MAX_BACKUP_AGE,
-        stale_after=STALE_AFTER,
-    )
+def _check_backup_freshness(
+    backups: Observed[tuple[BackupFreshnessInfo, ...]], told_at: datetime | None, now: datetime
+) -> Observed[FreshnessResult]:
+    if isinstance(backups, Unknown):
+        return backups
+    return check_freshness(backups, told_at=told_at, now=now, max_age=MAX_BACKUP_AGE, stale_after=STALE_AFTER)
 
 
 def _list_recent_elections(store: Store, now: datetime) -> tuple[datetime, ...]:

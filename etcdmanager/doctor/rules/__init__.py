@@ -20,6 +20,7 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     ),
     DoctorRule(id="EM006", title="the member's state file is corrupt", check=node.check_state_file),
     DoctorRule(id="EM010", title="the backup store cannot be read", check=store.check_store_reachable),
+    DoctorRule(id="EM009", title="the backup store is slow", check=store.check_store_speed),
     DoctorRule(id="EM011", title="permission denied in the backup store", check=store.check_store_permissions),
     DoctorRule(id="EM014", title="the backup store is full", check=store.check_store_full),
     DoctorRule(id="EM015", title="a backup store operation failed", check=store.check_store_operations),

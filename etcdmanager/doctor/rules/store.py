@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import fields
 from datetime import timedelta
 
 from agents.diagnostics.diagnosis import (
@@ -19,7 +20,9 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.storage.deleted import describe_deleted_backups, format_recovery_hint
 from etcdmanager.backups.storage.freshness import CheckLevel
 from etcdmanager.control.backup_request import REASON_DELTAS
+from etcdmanager.doctor.time_limit import TIMED_OUT
 from etcdmanager.doctor.view import CreatedMarkerState, DoctorView, ProbeFailureKind, StoreProbeStep
+from etcdmanager.election.lock_record import LOCK_REQUEST_TIMEOUT
 from etcdmanager.status.advice import CONFIGURE_CLUSTER_COMMAND, STORE_FULL_HINT
 
 #: Object stores report times in whole seconds, so smaller clock differences cannot be measured.
@@ -37,13 +40,14 @@ _FIRST_DRILL_GRACE = timedelta(days=8)
 #: A leader without quorum may step down and leave the leader lock free, in case another manager can reach more members.
 #: This is the maximum time for which it does so. Same as `MAX_STEP_DOWN_AFTER`.
 _MAX_ABSTENTION = timedelta(minutes=10)
+_SLOW_STORE_HINT = "check the network path to the store, any proxy, and whether the store is throttling requests"
 _KOPS_UPDATE_HINT = "(with kops: kops update cluster --yes)"
 
 
 def check_store_reachable(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the backup store cannot be listed."""
     control = view.store.control
-    if isinstance(control, Unknown) and control.reason:
+    if isinstance(control, Unknown) and control.reason and control is not TIMED_OUT:
         yield critical_problem(
             (
                 f"cannot read the backup store {view.store.url}: backups, member repair and leader changes are not "
@@ -52,6 +56,28 @@ def check_store_reachable(view: DoctorView) -> Iterator[DiagnosedProblem]:
             evidence=control.reason,
             fix=view.store.hint
             or "check the network, the machine's credentials (its role or /etc/node-agents) and the URL",
+        )
+
+
+def check_store_speed(view: DoctorView) -> Iterator[DiagnosedProblem]:
+    """Report a store that is too slow for the leader lock, or for the doctor to finish its checks."""
+    store = view.store
+    took = f"a request for one small object took {store.latency.total_seconds():.1f} s"
+    if store.control is TIMED_OUT:
+        yield critical_problem(
+            f"the backup store {store.url} is slow or does not respond",
+            evidence="reading the control directory did not finish within the time limit",
+            fix=_SLOW_STORE_HINT,
+        )
+    elif store.latency >= LOCK_REQUEST_TIMEOUT:
+        yield critical_problem(
+            f"the backup store {store.url} is slow: at this speed, a manager cannot hold the leader lock",
+            evidence=f"{took}, and requests for the lock time out after {LOCK_REQUEST_TIMEOUT.total_seconds():.0f} s",
+            fix=_SLOW_STORE_HINT,
+        )
+    elif any(getattr(store, field.name) is TIMED_OUT for field in fields(store)):
+        yield warning_problem(
+            f"the backup store {store.url} is slow: some checks did not finish", evidence=took, fix=_SLOW_STORE_HINT
         )
 
 
@@ -177,7 +203,9 @@ def check_leader_exists(view: DoctorView) -> Iterator[DiagnosedProblem]:
     yield critical_problem(
         "no manager is the leader: etcd may still be serving, but no backups, repairs or restores will run",
         evidence=f"control/_lock.json: {held}",
-        fix=(
+        fix=_SLOW_STORE_HINT
+        if view.store.latency >= LOCK_REQUEST_TIMEOUT
+        else (
             f"systemctl status etcd-manager@{view.etcd} on each control-plane node; "
             "note that upstream's manager does not use this lock"
         ),
