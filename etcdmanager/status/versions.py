@@ -37,7 +37,8 @@ def build_reported_versions(
     members = [row for row in report.members if row.holds == "cluster"]
     running = _parse_versions(row.asked_version for row in members if row.member_id)
     # Older leaders report only the releases that are identical on all members.
-    installed = _parse_versions(report.cluster.runnable_versions or report.cluster.common_versions)
+    common = _parse_versions(report.cluster.common_versions)
+    installed = _parse_versions(report.cluster.runnable_versions) or (common and (*common, *running))
     return ClusterVersions(wanted=wanted, running=running, installed=installed or None, has_members=bool(members))
 
 

@@ -12,8 +12,9 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import assert_never
 
-from agents.errors import TransientError, VerificationError
+from agents.errors import RefusedError, TransientError, VerificationError
 from agents.values.versions import Version
+from etcdmanager.backups.restoring.restorable import try_parse_data_version
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.claim import RestoreClaim
@@ -613,11 +614,13 @@ class ClusterModel:
             f"{disk.id} has no etcd {to}"
         )
         members = [d for d in self.disks.values() if d.token == disk.token and d.id in self.clusters[disk.token]]
-        assert all(d in self.serving(disk.token) for d in members if d is not disk), (
+        assert disk.crashes or all(d in self.serving(disk.token) for d in members if d is not disk), (
             "two members must never be down at once"
         )
         before, after = get_major_minor(Version.parse(disk.version)), get_major_minor(Version.parse(to))
         assert after[1] - before[1] <= 1, "an upgrade must never skip a minor version"
+        if disk.crashes and after < self.cluster_versions.get(disk.token, (0, 0)):
+            raise RefusedError("the member's data is already converted", code="downgrade-needs-restore")
         assert after >= self.cluster_versions.get(disk.token, (0, 0)), "etcd does not start below the cluster version"
         if after >= (3, 6) > before:
             assert all(Version.parse(d.version).at_least(3, 5, 26) for d in members), (
@@ -695,7 +698,14 @@ class ClusterModel:
         self.last_backup = self.last_backup if replaced else self.now
         self.stored_at = self.now
         token = replaced or disk.token
-        stats = BackupStats(name=name, at=self.now, size_bytes=1, verified=True, cluster_id=hash(token) & 0xFFFF)
+        stats = BackupStats(
+            name=name,
+            at=self.now,
+            size_bytes=1,
+            verified=True,
+            cluster_id=hash(token) & 0xFFFF,
+            version=try_parse_data_version(disk.version),
+        )
         self.maintenance = replace(self.maintenance, backups=LatestBackups(newest=stats, verified=stats))
         self.backup_contents[name] = self.contents[token]
         self.newest = name

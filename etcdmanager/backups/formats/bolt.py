@@ -377,12 +377,9 @@ def _count_contents(bolt: BoltReader, *, skip_keys: bool = False) -> DatabaseCon
                 pass
             case b"key":
                 contents = _add_key_counts(contents, bolt.iter_key_summaries(value_at, value_size))
-            case b"meta":
-                contents = _add_meta_values(contents, {key: bolt.data[at : at + size] for _, key, at, size in pairs})
-            case b"cluster":
-                values = {key: bolt.data[at : at + size] for _, key, at, size in pairs}
-                version = _later_version(contents.storage_version, values.get(b"clusterVersion", b""))
-                contents = replace(contents, storage_version=version, entries=contents.entries + len(values))
+            case b"meta" | b"cluster":
+                add_values = _add_meta_values if name == b"meta" else _add_cluster_values
+                contents = add_values(contents, {key: bolt.data[at : at + size] for _, key, at, size in pairs})
             case b"members":
                 members = sorted(
                     (_parse_member(key, bolt.data[at : at + size]) for _, key, at, size in pairs),
@@ -419,6 +416,11 @@ def _add_meta_values(contents: DatabaseContents, values: Mapping[bytes, bytes]) 
         entries=contents.entries + len(values),
         storage_version=_later_version(contents.storage_version, values.get(b"storageVersion", b"")),
     )
+
+
+def _add_cluster_values(contents: DatabaseContents, values: Mapping[bytes, bytes]) -> DatabaseContents:
+    version = _later_version(contents.storage_version, values.get(b"clusterVersion", b""))
+    return replace(contents, storage_version=version, entries=contents.entries + len(values))
 
 
 def _later_version(known: str, recorded: bytes) -> str:

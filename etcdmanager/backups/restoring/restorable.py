@@ -87,14 +87,16 @@ def find_version_refusal(data: DataVersion | None, cluster: ClusterVersions | No
 def _rank_versions(data: DataVersion, cluster: ClusterVersions) -> list[Version]:
     """Return the versions that a restore may use, best first."""
     wanted, proven = cluster.wanted, sorted(cluster.running)
+    others = [version for version in cluster.installed or () if _can_reach(wanted, start=version)]
+    others.sort(key=lambda version: (find_known_defect(version) is not None, version.minor, -version.patch))
     if proven and get_major_minor(wanted) < get_major_minor(proven[0]):
         # A restore is the only way from etcd 3.5 back to 3.4.
         proven.insert(0, wanted)
-    elif not proven and cluster.has_members and cluster.installed is not None and data.writer < wanted:
+    elif not proven and cluster.has_members:
         # The members may be down because the new version does not start.
-        proven.append(data.writer)
-    others = [version for version in cluster.installed or () if _can_reach(wanted, start=version)]
-    others.sort(key=lambda version: (find_known_defect(version) is not None, version.minor, -version.patch))
+        proven = sorted(
+            v for v in others if v < wanted and satisfies_version(v, data.writer) and not find_known_defect(v)
+        )
     return [*proven, wanted, *others]
 
 

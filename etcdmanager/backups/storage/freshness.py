@@ -88,12 +88,9 @@ def check_freshness(
         return _check_unverified_backups(backups, now, max_age)
     age = max(now - good.taken_at, timedelta(0))
     summary = f"{good.name} is verified and {format_age(age)} old{_format_empty_count(backups)}"
-    if age > max_age:
-        return FreshnessResult(
-            level=CheckLevel.CRITICAL, message=f"{summary}, expected at most {format_age(max_age)}", age=age
-        )
-    if good.refusal:
-        return FreshnessResult(level=CheckLevel.CRITICAL, message=f"{summary}, but {good.refusal}", age=age)
+    if age > max_age or good.refusal:
+        problem = f"but {good.refusal}" if good.refusal else f"expected at most {format_age(max_age)}"
+        return FreshnessResult(level=CheckLevel.CRITICAL, message=f"{summary}, {problem}", age=age)
     warnings = []
     if future_count := sum(
         (b.dated_ahead and now - b.taken_at < WRONG_CLOCK_REPORT_PERIOD) or not recency(b)[1] for b in backups

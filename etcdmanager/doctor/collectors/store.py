@@ -180,9 +180,8 @@ def _probe_store(
         )
     )
     if not steps[0].error:
-        steps += _run_probe_steps([("delete", delete)])
-    if not steps[0].error and not timer.is_slow:
-        steps += _run_probe_steps([("hold a lock", lambda: check_conditional_writes(control.child(_PROBE_PREFIX)))])
+        lock_test = ("hold a lock", lambda: check_conditional_writes(control.child(_PROBE_PREFIX)))
+        steps += _run_probe_steps([("delete", delete)] if timer.is_slow else [("delete", delete), lock_test])
     return tuple(steps), ahead[0] if ahead else NOT_CHECKED
 
 

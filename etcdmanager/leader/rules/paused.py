@@ -57,7 +57,7 @@ def is_allowed_while_paused(action: a.Action, rule: str) -> bool:
     is not, because that change is itself blocked.
     """
     if isinstance(action, a.TakeBackup):
-        return bool(action.requests) or action.why in {"schedule", "post-restore"}
+        return bool(action.requests) or action.why in {"schedule", "post-restore", "post-downgrade"}
     return isinstance(action, _ALLOWED_WHILE_PAUSED) or rule in FINISHING_RULES
 
 

@@ -214,8 +214,8 @@ def _plan_next_member_change(view: Running, step: VersionMove) -> RuleResult:
 def _is_rollback(view: Running, peer: ObservedPeer, to: Version) -> bool:
     """Return True if this change is a rollback.
 
-    A rollback returns a member that fails to start to the version that all other members run. If the member reports
-    an error, one other member with that version is enough.
+    A rollback returns a member that fails to start to the version that all other members run. A member that reports
+    an error may also move to another version, such as a patch release with a fix.
     """
     others = [p for p in view.peers if p.id != peer.id]
     at_version = (
@@ -224,7 +224,7 @@ def _is_rollback(view: Running, peer: ObservedPeer, to: Version) -> bool:
         and to in {try_parse_version(p.etcd.version), try_parse_version(p.etcd_version)}
         for p in others
     )
-    return not peer.is_serving and bool(others) and (any if peer.problem else all)(at_version)
+    return not peer.is_serving and bool(others) and (bool(peer.problem) or all(at_version))
 
 
 def _plan_enable_downgrade(view: Running, desired: Version, to: Version) -> RuleResult:

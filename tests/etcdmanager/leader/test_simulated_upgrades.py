@@ -160,6 +160,45 @@ def test_partial_upgrade_can_be_rolled_back_while_one_member_runs_old_version() 
     assert member_versions(world) == {"3.4.23"}
 
 
+@pytest.mark.parametrize(("count", "failing"), [(1, 1), (2, 1), (3, 1), (3, 2), (3, 3)])
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("3.5.16", "3.5.30"), ("3.4.23", "3.5.16"), ("3.5.30", "3.6.12"), ("3.5.30", "3.5.16"), ("3.6.12", "3.5.30")],
+)
+def test_old_version_undoes_change_wherever_it_stopped(old: str, new: str, count: int, failing: int) -> None:
+    world = make_running_world(old, new, count=count)
+    assert world.spec is not None
+    world.spec = replace(world.spec, etcd_version=new)
+    while len(world.restarts) < failing - 1:
+        world.run_round()
+    world.broken_versions = {new}
+    world.settle(150)
+    assert len(world.restarts) == failing
+
+    request_version(world, old)
+    assert member_versions(world) == {old}
+    assert len(world.serving("token-1")) == count
+
+
+def test_member_that_is_down_is_not_upgraded_without_quorum() -> None:
+    world = make_running_world("3.5.30", "3.6.12", count=1)
+    world.disks["etcd-a"].crashes = True
+    request_version(world, "3.6.12")
+    assert world.restarts == []
+
+
+def test_downgraded_cluster_gets_backup_of_its_own_version() -> None:
+    world = make_running_world("3.6.12", "3.5.30")
+    before = world.maintenance.backups
+    request_version(world, "3.5.30")
+    for disk in world.disks.values():
+        disk.binaries = {"3.5.30"}
+    assert decide_next_action(world.view()).remarks == ()
+
+    world.maintenance = replace(world.maintenance, backups=before)
+    assert notice_codes(decide_next_action(world.view())) == {"backup-not-restorable"}
+
+
 def test_patch_version_is_downgraded_in_place() -> None:
     world = make_running_world("3.5.16", "3.5.1")
     request_version(world, "3.5.1")
