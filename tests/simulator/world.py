@@ -582,7 +582,7 @@ class ClusterModel:
         disk.listening_port, disk.starting = disk.configured_port, self.start_rounds
 
     def _maintain(self, action: a.ChangeVersion | a.EnableDowngrade | a.CancelDowngrade | a.CompareHashes) -> None:
-        token = self.open_to_clients()[0]
+        token = "" if isinstance(action, a.ChangeVersion) else self.open_to_clients()[0]
         match action:
             case a.ChangeVersion(peer=peer, to=to):
                 self._change_version(self._reach_peer(peer, action), to)

@@ -26,6 +26,7 @@ from tests.support.leader_status import (
     make_member_status,
     make_store_with_status,
 )
+from tests.support.snapshot import sample_backups
 
 Run = Callable[..., tuple[int, str, str]]
 CONSENT = ("--yes", "--cluster", CLUSTER)
@@ -254,3 +255,24 @@ def test_minor_version_resolves_to_newest_patch_installed_on_all_members(
 def test_version_passed_as_positional_argument_gets_usage_hint(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command_line(["upgrade", "3.5.30"]) == ExitCode.USAGE
     assert "a version, a time or a member name, it belongs elsewhere" in capsys.readouterr().err
+
+
+def test_plan_does_not_claim_to_have_checked_v2_data(run: Run) -> None:
+    assert " ? v2 API data        not checked" in run("upgrade", "--to", "3.6.12", "--plan")[1]
+
+
+def test_restore_uses_running_etcd_if_spec_names_missing_one(run: Run, store: LocalStore) -> None:
+    sample_backups(Path(store.url.removeprefix("file://")))
+    ControlStore(store).write_spec(ClusterSpec(member_count=3, etcd_version="3.6.12"))
+
+    assert run("restore-backup", "latest", "--no-wait", "--clone", *CONSENT)[0] == ExitCode.OK
+    assert [queued.command.spec for queued in ControlStore(store).observe().commands] == [ORIGINAL_SPEC]
+
+
+def test_all_commands_agree_that_backup_of_removed_etcd_is_not_restorable(run: Run, store: LocalStore) -> None:
+    sample_backups(Path(store.url.removeprefix("file://")), server_version="3.6.12")
+
+    for command in (("list-backups",), ("check",), ("doctor",), ("drill",), ("restore-backup", "latest", *CONSENT)):
+        code, out, err = run(*command)
+        assert code in {ExitCode.FINDING, ExitCode.REFUSED}, command
+        assert "cannot open a backup of etcd 3.6.12" in out + err, command

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import json
 import os
+import threading
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -22,13 +23,16 @@ from etcdmanager.config.flags import load_manager_config
 from etcdmanager.config.spec import ClusterSpec, ManagerConfig
 from etcdmanager.control.audit_log import AuditLog
 from etcdmanager.control.store import ControlStore
+from etcdmanager.doctor.checkup import run_checkup
 from etcdmanager.doctor.collectors.node import collect_node_view, describe_stale_names
 from etcdmanager.doctor.collectors.store import collect_store_view
 from etcdmanager.doctor.examine import collect_doctor_view
 from etcdmanager.doctor.rules.store import check_clock_skew, check_store_reachable
+from etcdmanager.doctor.time_limit import TimeLimit
 from etcdmanager.doctor.view import CreatedMarkerState, DoctorView, ProbeFailureKind, StoreProbeStep, VolumeProblem
+from etcdmanager.target.target import Target
 from tests.etcdmanager.doctor.test_rules import make_cluster_status, make_member_row
-from tests.fakes.store_faults import Fault, FaultyStore
+from tests.fakes.store_faults import Fault, FaultPlan, FaultyStore
 from tests.support.members import write_cas
 from tests.support.snapshot import sample_backups
 
@@ -328,3 +332,25 @@ def test_finding_for_unreachable_store_uses_hint_of_the_store_error(tmp_path: Pa
     assert [finding.fix for finding in check_store_reachable(DoctorView(now=utc_now(), etcd="main", store=view))] == [
         "look at dmesg"
     ]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("stalled", ["list", "read", "write"])
+def test_doctor_blames_stalled_store_within_time_limit(store: LocalStore, stalled: str) -> None:
+    write_leader_status(store)
+    released = threading.Event()
+
+    class StallingPlan(FaultPlan):
+        def match_fault(self, method: str, key: str) -> Fault | None:
+            assert method != stalled or released.wait(60), key
+            return None
+
+    target = Target(cluster="c", etcd="main", store=FaultyStore(store, plan=StallingPlan(())))
+    try:
+        checkup = run_checkup(target, None, may_probe=True, may_fix=False, limit=TimeLimit(timedelta(seconds=0.5)))
+    finally:
+        released.set()
+
+    rules = {finding.rule for finding in checkup.diagnosis.findings}
+    assert "EM009" in rules
+    assert not rules & {"EM010", "EM012"}

@@ -207,6 +207,7 @@ CASES = {
     "EM004": view_with_node(filesystem=replace(DISK, free_inodes=10)),
     "EM005": view_with_node(data_mode=0o755),
     "EM006": view_with_node(state="its 3 bytes do not decode"),
+    "EM009": view_with_store(latency=timedelta(seconds=3)),
     "EM010": replace(HEALTHY_VIEW, store=StoreView(url="s3://b/c", control=Unknown("no route to host"))),
     "EM011": view_with_store(
         probe=(
