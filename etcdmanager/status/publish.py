@@ -215,17 +215,14 @@ def _choose_publish_interval(picture: ObservedState, headline: AgentStatus, *, h
 
 
 def _summarize_members(picture: ObservedState) -> str:
-    """Summarize which members are serving and their versions.
+    """Summarize which members are serving, and their running, configured and installed versions.
 
     The status is published promptly whenever this summary changes, because commands such as `upgrade` wait for those
     changes.
     """
     view = picture.news.view
-    return (
-        " ".join(f"{p.id}={p.is_serving}/{p.etcd.version if p.etcd is not None else ''}" for p in view.peers)
-        if view is not None
-        else ""
-    )
+    peers = view.peers if view is not None else ()
+    return " ".join(f"{p.id}={p.is_serving}/{p.etcd and p.etcd.version}/{p.etcd_version}/{p.versions}" for p in peers)
 
 
 def _summarize_data(picture: ObservedState) -> str:

@@ -116,6 +116,39 @@ def test_rolling_version_change_loses_no_writes(tmp_path: Path, old: str, new: s
 
 
 @pytest.mark.slow
+def test_upgrade_that_fails_on_last_member_is_undone_and_its_backup_restores(tmp_path: Path) -> None:
+    broken = tmp_path / "binaries/etcd-v3.5.16"
+    broken.mkdir(parents=True)
+    (broken.parent / "etcd-v3.4.23").symlink_to(etcd_binaries("3.4.23"))
+    (broken / "etcd").write_text(
+        f'#!/bin/sh\n[ "$1" = --version ] || mkdir {tmp_path}/first || mkdir {tmp_path}/second '
+        f'|| {{ touch {tmp_path}/failed; exit 1; }}\nexec {etcd_binaries("3.5.16")}/etcd "$@"\n'
+    )
+    (broken / "etcd").chmod(0o755)
+    binaries = dict.fromkeys(("etcd-a", "etcd-b", "etcd-c"), broken.parent)
+    with manager_group(tmp_path, 3, version="3.4.23", binaries=binaries) as group:
+
+        async def scenario() -> None:
+            group.start_all()
+            await group.until_healthy()
+            request_version(group, "3.5.16")
+            await wait_until((tmp_path / "failed").exists, group, within=120)
+            group.control.request_backup(BackupRequest(id="r1", requested_by="test", requested_at=datetime.now(UTC)))
+            await wait_until(lambda: group.control.read_backup_response("r1") is not None, group)
+            response, spec = (
+                group.control.read_backup_response("r1"),
+                ClusterSpec(member_count=3, etcd_version="3.4.23"),
+            )
+            assert response is not None
+            group.control.write_spec(spec)
+            await wait_until_all_run_version(group, "3.4.23")
+            command = group.control.queue_restore(backup=response.backup, spec=spec, queued_at=datetime.now(UTC)).name
+            await wait_until(lambda: group.control.read_receipt(command) is not None, group)
+
+        asyncio.run(scenario())
+
+
+@pytest.mark.slow
 def test_upgrade_proceeds_if_idle_cluster_is_compacted_at_latest_revision(
     tmp_path: Path,
 ) -> None:
