@@ -1127,7 +1127,8 @@ NAMES: dict[str, dict[str, str]] = {
         "can_open": "can_open_data",
         "choose_tool": "choose_restore_tool",
         "command_line": "build_restore_command",
-        "written_by": "detect_writer_version",
+        "detect_writer_version": "etcdmanager.backups.formats.restorable:detect_writer_version",
+        "written_by": "etcdmanager.backups.formats.restorable:detect_writer_version",
     },
     "etcdmanager.backups.restoring.revision_bump": {"bump_from": "compute_revision_bump"},
     "etcdmanager.backups.restoring.safety_rules": {

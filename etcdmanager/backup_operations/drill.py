@@ -12,7 +12,7 @@ from pathlib import Path
 from agents.errors import AccessError, AgentError, BusyError, SpecError, VerificationError
 from etcdmanager.backup_operations.drill_directory import drill_work_directory
 from etcdmanager.backups.formats.manifest import VerificationRecord
-from etcdmanager.backups.restoring.restorable import find_version_refusal
+from etcdmanager.backups.formats.restorable import find_version_refusal
 from etcdmanager.backups.restoring.verify_deep import (
     DrillObservation,
     LiveClusterKeyCounts,

@@ -11,7 +11,7 @@ from datetime import timedelta
 from agents.diagnostics.diagnosis import Observed, Unknown, Value, try_observe
 
 #: The doctor responds within 20 s. The rest is for starting Python on a busy machine.
-_TIME_LIMIT = timedelta(seconds=14)
+_TIME_LIMIT = timedelta(seconds=13)
 #: The result of a collector that was still running at the deadline.
 TIMED_OUT = Unknown("no result within the time limit")
 

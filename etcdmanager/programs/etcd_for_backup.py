@@ -11,8 +11,8 @@ from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, RefusedError, none_on_error
 from agents.host.local import LocalHost
+from etcdmanager.backups.formats.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
-from etcdmanager.backups.restoring.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.restoring.restore_tool import build_binaries_report, choose_restore_tool
 from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.store import BackupStore

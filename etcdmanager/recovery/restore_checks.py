@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restorable import ClusterVersions, choose_restore_version, parse_data_version
+from etcdmanager.backups.formats.restorable import ClusterVersions, choose_restore_version, parse_data_version
 from etcdmanager.backups.restoring.safety_rules import (
     ClusterAncestry,
     RestoreCandidate,

@@ -10,7 +10,7 @@ from functools import partial
 from agents.errors import AccessError, NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restorable import ClusterVersions
+from etcdmanager.backups.formats.restorable import ClusterVersions
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.store import ControlStore
 from etcdmanager.status.read import ClusterReport, read_report

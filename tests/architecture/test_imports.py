@@ -354,6 +354,7 @@ def test_only_supervisors_catch_every_exception() -> None:
     # A rollout's task must roll back and report a final status even after a bug, or the node would stay half changed.
     # A bug in the checks of Kubernetes must neither block a restore nor make a finished one look failed.
     supervisors = {
+        "etcdmanager/doctor/time_limit.py",  # It hands the error to the waiting thread.
         "agents/service/daemon.py",
         "etcdmanager/commands/recovery/_kubernetes_output.py",
         "etcdmanager/recovery/kubernetes/_attempt.py",

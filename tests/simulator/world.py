@@ -14,7 +14,7 @@ from typing import assert_never
 
 from agents.errors import RefusedError, TransientError, VerificationError
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restorable import try_parse_data_version
+from etcdmanager.backups.formats.restorable import try_parse_data_version
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.claim import RestoreClaim

@@ -27,12 +27,12 @@ from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError, VerificationError
 from agents.host.local import LocalHost
 from etcdmanager.backups.formats.data_directory import DataDirectory, copy_files, replace_path_in_error
+from etcdmanager.backups.formats.restorable import parse_data_version
 from etcdmanager.backups.formats.wal import commit_all_entries
 from etcdmanager.backups.importing._stopped_member import open_stopped_member
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.restoring.disk_space import compute_salvage_space
 from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
-from etcdmanager.backups.restoring.restorable import parse_data_version
 from etcdmanager.backups.restoring.scratch_etcd import find_etcd_binaries, run_scratch_etcd
 from etcdmanager.backups.scratch_directory import scratch_directory
 from etcdmanager.backups.storage.store import BackupStore

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from agents.errors import NotFoundError
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restorable import DataVersion
+from etcdmanager.backups.formats.restorable import DataVersion
 from etcdmanager.etcd.binaries import EtcdBinaries, EtcdBinaryFinder
 
 

@@ -31,9 +31,9 @@ from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
 from agents.values.versions import Version
 from etcdmanager.backups.formats.bolt import DatabaseSummary, read_summary
+from etcdmanager.backups.formats.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.progress import ProgressCallback, throttle_progress
 from etcdmanager.backups.restoring.disk_space import free_blocks, require_restore_space
-from etcdmanager.backups.restoring.restorable import DataVersion, parse_data_version
 from etcdmanager.backups.restoring.restore_tool import (
     RestoreArguments,
     RestoreTool,

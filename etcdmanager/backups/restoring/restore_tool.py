@@ -13,6 +13,7 @@ from pathlib import PurePath
 
 from agents.errors import RefusedError
 from agents.values.versions import Version
+from etcdmanager.backups.formats.restorable import can_open_data
 from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering.messages import BinariesReport
 
@@ -44,25 +45,6 @@ def build_binaries_report(found: EtcdBinaries) -> BinariesReport:
         has_etcdctl=found.etcdctl is not None,
         has_etcdutl=found.etcdutl is not None,
     )
-
-
-def can_open_data(written_by: Version, *, run_as: Version) -> bool:
-    """Return whether etcd version `run_as` can open data that version `written_by` wrote.
-
-    etcd can open data from its own minor version and from the previous one.
-    """
-    return written_by.major == run_as.major and 0 <= run_as.minor - written_by.minor <= 1
-
-
-def detect_writer_version(declared: str, storage_version: str) -> Version:
-    """Return the etcd version that wrote a backup.
-
-    This is the declared version, unless the database records a later minor version. The declared version of an imported
-    snapshot is only a guess. An earlier `storage_version` is normal during an upgrade.
-    """
-    version = Version.parse(declared)
-    stored = Version.parse(storage_version) if storage_version else version
-    return stored if _minor_version(stored) > _minor_version(version) else version
 
 
 def choose_restore_tool(binaries: Sequence[BinariesReport], *, run_as: Version, written_by: Version) -> RestoreTool:

@@ -23,13 +23,17 @@ from datetime import datetime, timedelta
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.formats.bolt import StoredMember
 from etcdmanager.backups.formats.manifest import BackupManifest
+from etcdmanager.backups.formats.restorable import (
+    ClusterVersions,
+    detect_writer_version,
+    find_version_refusal,
+    parse_data_version,
+)
 from etcdmanager.backups.restoring._origin import (
     has_hostname_in_cluster,
     has_member_id_from_cluster_token,
     is_cluster_id_derived_from,
 )
-from etcdmanager.backups.restoring.restorable import ClusterVersions, find_version_refusal, parse_data_version
-from etcdmanager.backups.restoring.restore_tool import detect_writer_version
 from etcdmanager.backups.verifying.verify import VerifiedBackup
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.leader_report import LeaderReport

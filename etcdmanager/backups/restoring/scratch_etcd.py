@@ -24,9 +24,9 @@ from typing import TYPE_CHECKING
 from agents.errors import DeadlineError, RefusedError, TransientError, VerificationError
 from agents.host.child import start_child
 from agents.host.local import LocalHost
+from etcdmanager.backups.formats.restorable import parse_data_version
 from etcdmanager.backups.progress import ProgressCallback
 from etcdmanager.backups.restoring.local_etcd import find_etcd_for_data
-from etcdmanager.backups.restoring.restorable import parse_data_version
 from etcdmanager.backups.restoring.restore import RestoreParameters, prepare_restore
 from etcdmanager.backups.restoring.restore_tool import build_binaries_report
 from etcdmanager.backups.restoring.watchdog import kill_if_orphaned

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from etcdmanager.backups.formats.encryption import NOT_ENCRYPTED
 from etcdmanager.backups.formats.manifest import BackupManifest
-from etcdmanager.backups.restoring.restorable import (
+from etcdmanager.backups.formats.restorable import (
     ClusterVersions,
     DataVersion,
     find_version_refusal,

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 
 from agents.values.durations import format_age
-from etcdmanager.backups.restoring.restorable import ClusterVersions, find_version_refusal
+from etcdmanager.backups.formats.restorable import ClusterVersions, find_version_refusal
 from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.listing import MAX_CLOCK_SKEW
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup

@@ -299,7 +299,7 @@ def check_control_files(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_spec_readable(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the cluster spec cannot be read or parsed."""
-    spec = view.store.spec
+    spec = None if view.store.spec is TIMED_OUT else view.store.spec
     if isinstance(spec, Unknown) and spec.reason and not isinstance(view.store.control, Unknown) and not view.is_static:
         yield critical_problem(
             "the cluster spec cannot be read",

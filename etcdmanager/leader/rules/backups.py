@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from datetime import datetime, timedelta
 
-from etcdmanager.backups.restoring.restorable import find_version_refusal
+from etcdmanager.backups.formats.restorable import find_version_refusal
 from etcdmanager.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.control.replaced_data import ReplacedData
 from etcdmanager.etcd.features import get_major_minor

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restorable import ClusterVersions
+from etcdmanager.backups.formats.restorable import ClusterVersions
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.leader.actions import RejectCommand, RuleResult

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcdmanager.backups.formats.manifest import BackupManifest
-from etcdmanager.backups.restoring.restorable import DataVersion, try_parse_data_version
+from etcdmanager.backups.formats.restorable import DataVersion, try_parse_data_version
 from etcdmanager.backups.storage.listing import is_verified_and_intact
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
 

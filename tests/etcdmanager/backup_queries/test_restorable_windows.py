@@ -11,7 +11,7 @@ import pytest
 from agents.stores.local import LocalStore
 from agents.values.versions import Version
 from etcdmanager.backup_queries.restorable_windows import exclude_refused_bases
-from etcdmanager.backups.restoring.restorable import ClusterVersions
+from etcdmanager.backups.formats.restorable import ClusterVersions
 from etcdmanager.backups.storage.details import read_backup_details
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas.base_backups import iter_base_backups

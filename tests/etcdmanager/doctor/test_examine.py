@@ -353,4 +353,4 @@ def test_doctor_blames_stalled_store_within_time_limit(store: LocalStore, stalle
 
     rules = {finding.rule for finding in checkup.diagnosis.findings}
     assert "EM009" in rules
-    assert not rules & {"EM010", "EM012"}
+    assert not rules & {"EM010", "EM012", "EM022"}

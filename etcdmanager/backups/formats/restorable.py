@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from agents.errors import RefusedError, SpecError, none_on_error
 from agents.values.etcd_upgrades import has_native_downgrade
 from agents.values.versions import Version
-from etcdmanager.backups.restoring.restore_tool import can_open_data, detect_writer_version
 from etcdmanager.etcd.features import find_known_defect, get_major_minor, next_minor, satisfies_version
 
 
@@ -30,6 +29,25 @@ class DataVersion:
     def opens_with(self, etcd: Version) -> bool:
         """Return whether this etcd version can open the database."""
         return can_open_data(self.writer, run_as=etcd) or can_open_data(self.storage, run_as=etcd)
+
+
+def can_open_data(written_by: Version, *, run_as: Version) -> bool:
+    """Return whether etcd version `run_as` can open data that version `written_by` wrote.
+
+    etcd can open data from its own minor version and from the previous one.
+    """
+    return written_by.major == run_as.major and 0 <= run_as.minor - written_by.minor <= 1
+
+
+def detect_writer_version(declared: str, storage_version: str) -> Version:
+    """Return the etcd version that wrote a backup.
+
+    This is the declared version, unless the database records a later minor version. The declared version of an imported
+    snapshot is only a guess. An earlier `storage_version` is normal during an upgrade.
+    """
+    version = Version.parse(declared)
+    stored = Version.parse(storage_version) if storage_version else version
+    return stored if get_major_minor(stored) > get_major_minor(version) else version
 
 
 def parse_data_version(server_version: str, storage_version: str = "") -> DataVersion:
