@@ -75,6 +75,7 @@ nav:
           - docs/design/decisions/0012-back-up-replaced-data-after-a-restore.md
           - docs/design/decisions/0013-a-manager-for-each-etcd-cluster.md
           - docs/design/decisions/0014-approve-rollouts-through-the-kubernetes-api.md
+          - docs/design/decisions/0015-outlast-the-controllers-leases.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md
