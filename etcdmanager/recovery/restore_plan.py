@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import NotFoundError, RefusedError, VerificationError
@@ -112,6 +112,8 @@ class LocalVerification:
     scratch: Path
     #: Returns the progress callback for the backup with the given name.
     progress_for: Callable[[str], ProgressCallback]
+    #: Receives the unpacked database if it is downloaded. None if the caller does not need it.
+    inspect: Callable[[IO[bytes], VerifiedBackup], None] | None = None
 
 
 def plan_restore(
@@ -147,9 +149,7 @@ def plan_restore(
         # No manager took this backup, so its manifest does not show which cluster it came from or whether clients can
         # use it. Download and verify the backup instead.
         from_manifest = None
-    verified = from_manifest or _verify_backup(
-        target, listed, stored, scratch=verification.scratch, report=verification.progress_for(listed.text)
-    )
+    verified = from_manifest or _verify_backup(target, listed, stored, verification)
     verify_seconds = None if from_manifest else time.monotonic() - started
     if is_upstream and verified.manifest is not None and verified.manifest.encryption_key:
         raise RefusedError(
@@ -230,11 +230,17 @@ def _differing_local_store(target: Target, config_path: str) -> str:
 
 
 def _verify_backup(
-    target: Target, listed: ListedBackup, stored: Sequence[ListedBackup], *, scratch: Path, report: ProgressCallback
+    target: Target, listed: ListedBackup, stored: Sequence[ListedBackup], verification: LocalVerification
 ) -> VerifiedBackup:
     """Download and verify the backup. If it is corrupt, the error's hint names the newest other verified backup."""
     try:
-        return verify_for_restore(target.backups, listed.text, scratch=scratch, report=report)
+        return verify_for_restore(
+            target.backups,
+            listed.text,
+            scratch=verification.scratch,
+            report=verification.progress_for(listed.text),
+            inspect=verification.inspect,
+        )
     except VerificationError as error:
         if alternatives := target.backups.find_newest_verified(
             [backup for backup in stored if backup is not listed], at_most=1

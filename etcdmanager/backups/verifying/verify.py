@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -97,9 +97,17 @@ def verify_light(
 
 
 def verify_for_restore(
-    backups: BackupStore, name: str, *, scratch: Path, report: ProgressCallback | None = None
+    backups: BackupStore,
+    name: str,
+    *,
+    scratch: Path,
+    report: ProgressCallback | None = None,
+    inspect: Callable[[IO[bytes], VerifiedBackup], None] | None = None,
 ) -> VerifiedBackup:
-    """Verify a backup like `verify_light`, and check for conditions that would prevent clients from using it."""
+    """Verify a backup like `verify_light`, and check for conditions that would prevent clients from using it.
+
+    `inspect` receives the unpacked database before it is deleted.
+    """
     manifest = backups.read_manifest(name)
     scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryFile(dir=scratch) as file:
@@ -107,7 +115,10 @@ def verify_for_restore(
         verified = download_and_verify(
             backups, name, file, room=scratch, report=report, reopen=manifest is None or not manifest.cluster_id
         )
-        return replace(verified, survey=read_survey(file, size_bytes=verified.snapshot.db_size_bytes))
+        verified = replace(verified, survey=read_survey(file, size_bytes=verified.snapshot.db_size_bytes))
+        if inspect is not None:
+            inspect(file, verified)
+        return verified
 
 
 def load_verified_from_manifest(backups: BackupStore, listed: ListedBackup) -> VerifiedBackup | None:

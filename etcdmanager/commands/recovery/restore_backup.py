@@ -60,7 +60,7 @@ from etcdmanager.control.backup_request import BackupResponse
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.recorder import RESTORE_INSTEAD, require_managed_store
 from etcdmanager.recovery.backup_choice import choose_backup
-from etcdmanager.recovery.kubernetes.survey import KubernetesSurvey, survey_plan
+from etcdmanager.recovery.kubernetes.survey import KubernetesSurvey, UnpackedBackup, survey_plan
 from etcdmanager.recovery.point_in_time import (
     PointInTimePlan,
     PointRequest,
@@ -187,10 +187,12 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
     else:
         # Skip verifying the backup on this machine if the restore is already confirmed and the command will wait for
         # its result. Each member verifies the backup before anything is stopped, so corruption is still reported.
-        is_confirmed = mode is ConfirmationMode.GIVEN
-        plan = _plan(target, backup or request.backup, request, verify=not (is_confirmed and arguments.wait))
+        is_confirmed, unpacked = mode is ConfirmationMode.GIVEN, UnpackedBackup()
+        plan = _plan(
+            target, backup or request.backup, request, verify=not (is_confirmed and arguments.wait), unpacked=unpacked
+        )
         preview = preview_restore(plan, request.overrides, request.binaries)
-        survey = survey_plan(target, plan, scratch=request.scratch, clone=request.overrides.clone)
+        survey = survey_plan(target, plan, scratch=request.scratch, clone=request.overrides.clone, unpacked=unpacked)
         if (exit_code := confirm(add_impact_to_plan(preview, survey), plan.judgement)) is not None:
             return exit_code
         warnings = [*format_data_warnings(plan), *format_store_warnings(plan)] if is_confirmed else []
@@ -240,10 +242,19 @@ def _parse_request(arguments: argparse.Namespace) -> _Request:
 
 
 def _plan(
-    target: Target, backup: str, request: _Request, *, verify: bool, point: PointInTimePlan | None = None
+    target: Target,
+    backup: str,
+    request: _Request,
+    *,
+    verify: bool,
+    point: PointInTimePlan | None = None,
+    unpacked: UnpackedBackup | None = None,
 ) -> RestorePlan:
     verification = LocalVerification(
-        is_required=verify, scratch=request.scratch, progress_for=partial(show_backup_progress, StepReporter())
+        is_required=verify,
+        scratch=request.scratch,
+        progress_for=partial(show_backup_progress, StepReporter()),
+        inspect=unpacked.inspect if unpacked else None,
     )
     return plan_restore(target, backup, request.overrides, verification, point=point)
 

@@ -7,16 +7,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError
 from agents.kube.options import list_unattended_logins
 from etcdmanager.backup_queries.key_selection import KeySelection
 from etcdmanager.backup_queries.live_cluster import LiveEtcdReader
+from etcdmanager.backups.formats.keyspace import open_keyspace
 from etcdmanager.backups.restoring.revision_bump import BUMP
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.object_history.objects.metadata import read_metadata
-from etcdmanager.object_history.timeline.timeline import Timeline, TimelinePoint
+from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, summarize_documents, summarize_stored
 from etcdmanager.target.node_config import load_config_for_target
 from etcdmanager.target.target import Target
@@ -43,10 +44,20 @@ class ClusterIdentity:
 def read_recorded(target: Target, point: TimelinePoint, *, scratch: Path, deadline: float) -> Inventory:
     """Read a backup or a point in the object history. The download stops at the monotonic time `deadline`."""
     with Timeline(_ExpiringBackups(target.backups, deadline)).open_state(point, scratch=scratch) as state:
-        if _SYSTEM_NAMESPACE not in state:
-            return Inventory(cluster_uid="", objects={})
-        objects = {kind: summarize_stored(kind, map(state.get, state.keys(kind.prefix))) for kind in PLAN_KINDS}
-        return Inventory(cluster_uid=_read_uid(state.get(_SYSTEM_NAMESPACE).value), objects=objects)
+        return _read_state(state)
+
+
+def read_database(file: IO[bytes], size_bytes: int) -> Inventory:
+    """Read an unpacked backup, and close its file."""
+    with file, open_keyspace(file, size_bytes=size_bytes) as state:
+        return _read_state(state)
+
+
+def _read_state(state: KeyState) -> Inventory:
+    if _SYSTEM_NAMESPACE not in state:
+        return Inventory(cluster_uid="", objects={})
+    objects = {kind: summarize_stored(kind, map(state.get, state.keys(kind.prefix))) for kind in PLAN_KINDS}
+    return Inventory(cluster_uid=_read_uid(state.get(_SYSTEM_NAMESPACE).value), objects=objects)
 
 
 def read_local_etcd(target: Target, kinds: Sequence[Kind]) -> Inventory:

@@ -7,9 +7,11 @@ import time
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import IO
 
 from agents.stores.kops_state import ClusterState
 from agents.values.timestamps import format_second
+from etcdmanager.backups.verifying.verify import VerifiedBackup
 from etcdmanager.object_history.timeline.timeline import Timeline, TimelinePoint
 from etcdmanager.recovery.kubernetes._attempt import Attempt
 from etcdmanager.recovery.kubernetes._impact import find_changes
@@ -18,6 +20,7 @@ from etcdmanager.recovery.kubernetes._readers import (
     PLAN_KINDS,
     ClusterIdentity,
     LiveReader,
+    read_database,
     read_local_etcd,
     read_recorded,
 )
@@ -48,7 +51,27 @@ class KubernetesSurvey:
     impact: RestoreImpact = RestoreImpact()  # noqa: RUF009 - frozen
 
 
-def survey_plan(target: Target, plan: RestorePlan | PointInTimePlan, *, scratch: Path, clone: bool) -> KubernetesSurvey:
+class UnpackedBackup:
+    """Reads the database that verification has unpacked, because a second download would take too long."""
+
+    #: None if no Kubernetes data was unpacked.
+    attempt: Attempt[Inventory] | None = None
+
+    def inspect(self, file: IO[bytes], verified: VerifiedBackup) -> None:
+        """Start to read the database. The caller may close `file`."""
+        if verified.survey is not None and verified.survey.kubernetes_prefixes:
+            copy = os.fdopen(os.dup(file.fileno()), "rb")
+            self.attempt = Attempt(lambda: read_database(copy, verified.snapshot.db_size_bytes))
+
+
+def survey_plan(
+    target: Target,
+    plan: RestorePlan | PointInTimePlan,
+    *,
+    scratch: Path,
+    clone: bool,
+    unpacked: UnpackedBackup | None = None,
+) -> KubernetesSurvey:
     """Compare the data that a plan restores with the running cluster, or else with its last recorded state."""
     deadline = time.monotonic() + _PLAN_SECONDS
     survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target))
@@ -61,7 +84,7 @@ def survey_plan(target: Target, plan: RestorePlan | PointInTimePlan, *, scratch:
             if "/registry" not in contents.kubernetes_prefixes:
                 return survey
             survey = replace(survey, is_kubernetes=True)
-    survey = _add_backup(survey, point, deadline)
+    survey = _add_backup(survey, point, deadline, unpacked.attempt if unpacked else None)
     if not survey.is_kubernetes or survey.backup is None:
         return survey
     report = plan.judgement.found.live
@@ -89,7 +112,9 @@ def complete_survey(survey: KubernetesSurvey, backup: str, pre_restore: str, *, 
     return survey
 
 
-def _add_backup(survey: KubernetesSurvey, point: TimelinePoint, deadline: float) -> KubernetesSurvey:
+def _add_backup(
+    survey: KubernetesSurvey, point: TimelinePoint, deadline: float, attempt: Attempt[Inventory] | None = None
+) -> KubernetesSurvey:
     target = survey.target
     if target.etcd != "main":
         return replace(survey, is_kubernetes=False)
@@ -99,7 +124,7 @@ def _add_backup(survey: KubernetesSurvey, point: TimelinePoint, deadline: float)
             if not Attempt(lambda: _has_sign_of_kubernetes(target)).wait(deadline):
                 return survey
             survey = replace(survey, is_kubernetes=True)
-    attempt = _start_reading(survey, point, deadline)
+    attempt = attempt or _start_reading(survey, point, deadline)
     if (backup := attempt.wait(deadline)) is None:
         is_kubernetes = survey.is_kubernetes or isinstance(attempt.error, UnreadableObjectError)
         return replace(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import signal
 import socket
 import subprocess
@@ -13,7 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from etcdmanager.backups.progress import ignore_progress
 from etcdmanager.cli import run_command_line
+from etcdmanager.recovery.kubernetes.survey import UnpackedBackup, survey_plan
+from etcdmanager.recovery.restore_checks import RestoreOverrides
+from etcdmanager.recovery.restore_plan import LocalVerification, plan_restore
+from etcdmanager.target.target import Target
 from tests.fakes.leader import run_fake_leader
 from tests.support.etcd_binaries import CACHE
 from tests.support.ports import free_port
@@ -62,6 +68,18 @@ def back_up_kubernetes(etcd: RecordedCluster) -> str:
 
 def test_plain_etcd_does_not_mention_kubernetes(restore: Run) -> None:
     assert "Kubernetes" not in restore("latest") + restore("latest", *YES)
+
+
+@pytest.mark.usefixtures("restore")
+def test_plan_does_not_download_a_verified_backup_again(etcd: RecordedCluster, tmp_path: Path) -> None:
+    target, unpacked = Target(cluster=CLUSTER_NAME, etcd="main", store=etcd.backups.store), UnpackedBackup()
+    verification = LocalVerification(
+        is_required=True, scratch=tmp_path, progress_for=lambda _: ignore_progress, inspect=unpacked.inspect
+    )
+    plan = plan_restore(target, back_up_kubernetes(etcd), RestoreOverrides(), verification)
+    shutil.rmtree(etcd.store_directory / plan.listed.text)
+
+    assert survey_plan(target, plan, scratch=tmp_path, clone=False, unpacked=unpacked).backup
 
 
 def test_result_names_what_is_neither_covered_nor_checked(etcd: RecordedCluster, restore: Run) -> None:
