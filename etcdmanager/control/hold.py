@@ -26,6 +26,7 @@ _ABANDONED_SECONDS = 600
 _NOT_ELECTIONS = (
     "kube-node-lease/",
     "kube-system/apiserver-",
+    "kube-system/kube-apiserver-",
     "kube-system/protokube-addons",
     "kube-system/node-agents-renewal",
 )
@@ -43,6 +44,9 @@ class ControllerLease:
     #: Unix time, by the holder's clock.
     renewed_at: Int64
 
+    def __str__(self) -> str:
+        return f"{self.name} ({self.duration_seconds} s, held by {self.holder})"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientHold:
@@ -58,12 +62,17 @@ class ClientHold:
 ASSUMED_HOLD = ClientHold(seconds=_DEFAULT_LEASE_SECONDS + _EXIT_SECONDS, is_assumed=True)
 
 
+def is_election(name: str) -> bool:
+    """Return True if the Lease NAMESPACE/NAME elects a controller."""
+    return not name.startswith(_NOT_ELECTIONS)
+
+
 def plan_hold(leases: Iterable[ControllerLease], now: datetime) -> ClientHold | None:
     """Return the hold that outlasts as many of the Leases as possible, or None if no controller is elected.
 
     The hold is never shorter than the default, because a controller can be elected after the Leases were read.
     """
-    elections = [lease for lease in leases if not lease.name.startswith(_NOT_ELECTIONS)]
+    elections = [lease for lease in leases if is_election(lease.name)]
     if not elections:
         return None
     # One clock that is ahead, whether the local one or a holder's, must not make the other Leases look abandoned.

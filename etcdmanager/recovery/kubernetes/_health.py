@@ -12,14 +12,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from etcdmanager.backups.restoring.revision_bump import BUMP
+from etcdmanager.control.hold import is_election
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.recovery.kubernetes.model import Concern
 
 _NODE_LEASES = "kube-node-lease/"
 _API_SERVER_LEASES = ("kube-system/apiserver-", "kube-system/kube-apiserver-")
-#: protokube holds these Leases only for the duration of a task.
-_TASK_LOCKS = ("kube-system/protokube-addons", "kube-system/node-agents-renewal")
 _CORE_CONTROLLERS = frozenset({"kube-system/kube-controller-manager", "kube-system/kube-scheduler"})
 #: A Lease is abandoned if it is this much older than the last one written. Kubelets renew theirs every 10 s.
 _ABANDONED_SECONDS = 60
@@ -37,7 +36,7 @@ _MESSAGES = {
         "on each control-plane node, run `crictl stop` on the kube-apiserver container",
     ),
     "controllers-not-stopped": (
-        "Controllers that the restore did not stop, as upstream and releases before 0.5.0 never do",
+        "Controllers that the restore did not stop, because its leader found no Leases, is upstream or predates 0.5.0",
         "now run `crictl stop` on each kube-controller-manager and kube-scheduler, and delete other controllers' pods",
     ),
     "leases-too-long": (
@@ -107,7 +106,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     renewed, was_active = _list_renewed(now, baseline), _list_active(baseline.replaced)
     servers = {name for name in renewed | was_active if name.startswith(_API_SERVER_LEASES)}
     expected = (_list_active(baseline.backup) or was_active) | _CORE_CONTROLLERS
-    controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if _is_controller(name)}
+    controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)}
     survivors = {name for name in controllers & renewed if _is_survivor(name, now, baseline)}
     nodes = set(now[Kind.NODE])
     reporting = _select_nodes(renewed) & nodes
@@ -156,15 +155,12 @@ def find_stranded(now: Inventory, absent_nodes: frozenset[str]) -> tuple[Concern
 def find_uncovered(receipt: RestoreReceipt | None, backup: Inventory | None) -> tuple[Concern, ...]:
     """Return the programs that the restore left with their memory. `receipt` is None after a restore by upstream."""
     hold, leases = receipt.hold if receipt else None, backup[Kind.LEASE] if backup else {}
-    may_have_controllers = not leases or any(map(_is_controller, leases))
+    may_have_controllers = not leases or any(map(is_election, leases))
     return describe_problems(
         {
             "api-servers-stale": [] if receipt and receipt.bumped else ["all"],
             "controllers-not-stopped": ["all"] if hold is None and may_have_controllers else [],
-            "leases-too-long": [
-                f"{lease.name} ({lease.duration_seconds} s, held by {lease.holder})"
-                for lease in (hold.longer_leases if hold else ())
-            ],
+            "leases-too-long": map(str, hold.longer_leases if hold else ()),
         }
     )
 
@@ -199,10 +195,6 @@ def _list_active(inventory: Inventory) -> set[str]:
         for lease in held
         if lease.active_at >= latest - _ABANDONED_SECONDS and lease.revision > revision - BUMP // 2
     }
-
-
-def _is_controller(lease: str) -> bool:
-    return not lease.startswith((_NODE_LEASES, *_API_SERVER_LEASES, *_TASK_LOCKS))
 
 
 def _is_survivor(name: str, now: Inventory, baseline: Baseline) -> bool:

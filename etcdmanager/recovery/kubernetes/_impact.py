@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 
+from etcdmanager.control.hold import ControllerLease, plan_hold
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.recovery.kubernetes.model import Concern
 
 _FINISHED = frozenset({"Complete", "Failed"})
 #: The summary and the fix for each ID.
 _MESSAGES = {
+    "leases-too-long": (
+        "Controllers whose Leases outlast the outage, and which may act on their memory of the replaced data",
+        "stop them before the restore, for example by scaling them to 0, or else restart them right after it",
+    ),
     "version-differs": (
         "The backup is from a different Kubernetes minor version",
         "the restore changes no binaries, but add-ons go back to the backup's; prefer a backup of the same version",
@@ -68,6 +74,7 @@ def find_changes(backup: Inventory, current: Inventory) -> tuple[Concern, ...]:
 
 
 def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    yield "leases-too-long", map(str, _find_longer_leases(current))
     old, new = _find_minor_version(backup), _find_minor_version(current)
     if old and new and old != new:
         yield "version-differs", [f"{old} (the cluster runs {new})"]
@@ -89,6 +96,17 @@ def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Itera
     yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
     then, now = backup[Kind.CRON_JOB], current[Kind.CRON_JOB]
     yield "cron-jobs-repeat", (name for name in then.keys() & now.keys() if now[name].active_at > then[name].active_at)
+
+
+def _find_longer_leases(inventory: Inventory) -> tuple[ControllerLease, ...]:
+    held = [one for one in inventory[Kind.LEASE].values() if one.holder]
+    leases = (
+        ControllerLease(name=one.name, holder=one.holder, duration_seconds=one.lease_seconds, renewed_at=one.active_at)
+        for one in held
+    )
+    _, last_write = max(((one.revision, one.active_at) for one in held), default=(0, 0))
+    hold = plan_hold(leases, datetime.fromtimestamp(last_write, UTC))
+    return hold.longer_leases if hold else ()
 
 
 def _find_minor_version(inventory: Inventory) -> str:

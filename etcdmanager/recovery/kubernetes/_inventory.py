@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Any
 
 from agents.errors import AccessError
-from etcdmanager.backups.contents.kubernetes_value import is_encrypted, is_protobuf
+from etcdmanager.backups.contents.kubernetes_value import is_encrypted, is_protobuf, list_protobuf_fields
 from etcdmanager.backups.formats.keyspace import StoredValue, format_key
 
 
@@ -49,6 +49,7 @@ class Summary:
     conditions: frozenset[str] = frozenset()
     #: The Unix time at which a Lease was last renewed, or a CronJob was last scheduled.
     active_at: int = 0
+    lease_seconds: int = 0
     pod_range: str = ""
     kubelet_version: str = ""
     holder: str = ""
@@ -94,15 +95,13 @@ _CONDITIONS = {Kind.NODE: "status:3.conditions:4", Kind.JOB: "status:3.condition
 
 def summarize_stored(kind: Kind, values: Iterable[StoredValue]) -> dict[str, Summary]:
     """Return the objects in etcd values by name. Raise UnreadableObjectError if one cannot be decoded."""
-    from google.protobuf.message import DecodeError
-
     found = {}
     for stored in values:
         name, value = format_key(stored.key.removeprefix(kind.prefix)), stored.value
         try:
             message = _select(value[4:], "raw:2")[0] if is_protobuf(value) else json.loads(value)
             found[name] = _summarize(kind, name, stored.mod_revision, message)
-        except (DecodeError, ValueError, LookupError, AttributeError) as error:
+        except (ValueError, LookupError, AttributeError) as error:
             cause = "encrypted at rest" if is_encrypted(value) else "corrupt"
             raise UnreadableObjectError(f"{format_key(stored.key)} is {cause}") from error
     return found
@@ -127,6 +126,7 @@ def _summarize(kind: Kind, name: str, revision: int, message: object) -> Summary
         uid=_read_text(message, "metadata:1.uid:5"),
         conditions=frozenset(_read_text(one, "type:1") for one in conditions if _read_text(one, "status:2") == "True"),
         active_at=int(datetime.fromisoformat(time).timestamp()) if isinstance(time, str) else time,
+        lease_seconds=int(_read_text(message, "spec:2.leaseDurationSeconds:2") or 0) if kind is Kind.LEASE else 0,
         **{field: _read_text(message, paths) for field, paths in _TEXTS.get(kind, {}).items()},
     )
 
@@ -147,10 +147,6 @@ def _select(message: object, path: str) -> list[Any]:
 
 def _list_children(message: Any, name: str, number: int) -> list[Any]:
     if isinstance(message, bytes):
-        from google.protobuf.empty_pb2 import Empty
-        from google.protobuf.unknown_fields import UnknownFieldSet
-
-        fields = UnknownFieldSet(Empty.FromString(message))
-        return [fields[index].data for index in range(len(fields)) if fields[index].field_number == number]
+        return list_protobuf_fields(message, number)
     child = message.get(name) if name else message
     return child if isinstance(child, list) else [] if child is None else [child]

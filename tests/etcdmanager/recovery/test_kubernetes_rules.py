@@ -96,3 +96,11 @@ def test_disks_are_not_called_gone_if_the_cluster_was_rebuilt() -> None:
     backup = Inventory(cluster_uid="old", objects={Kind.VOLUME: {"data": Summary(name="data")}})
 
     assert [change.id for change in find_changes(backup, Inventory(cluster_uid="new", objects={}))] == ["other-cluster"]
+
+
+def test_plan_names_the_controllers_that_the_outage_will_not_end() -> None:
+    operator = replace(SCHEDULER, name="cert-manager/controller", holder="pod", lease_seconds=60)
+    current = cluster(operator, replace(SCHEDULER, lease_seconds=15), replace(KUBELET, lease_seconds=40))
+    assert [(change.id, change.objects) for change in find_changes(BACKUP, current)] == [
+        ("leases-too-long", ("cert-manager/controller (60 s, held by pod)",))
+    ]
