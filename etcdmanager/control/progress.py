@@ -50,7 +50,7 @@ RESTORE_PHASES: Mapping[str, str] = MappingProxyType(
     {
         "queued": "wait for the leader to start the restore",
         "prepare": "download, verify, unpack and compare on every member; the old cluster is left untouched",
-        "fence": "cut the old cluster off from its clients, until Kubernetes' controllers (if any) have exited",
+        "fence": "cut the old cluster off from its clients",
         "commit": "swap the data directories and start etcd; clients are served again",
         "verify": "compare hashes, key count and revision of all members",
         "done": "finished",

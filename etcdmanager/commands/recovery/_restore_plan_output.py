@@ -237,6 +237,7 @@ def build_point_in_time_plan_document(plan: PointInTimePlan) -> dict[str, object
     return {
         "revision": path.revision,
         "at": plan.point.at,
+        "warnings": plan.point.warnings,
         "fullBackup": path.full.name,
         "fullRevision": path.full.revision,
         "lineage": str(path.lineage),
