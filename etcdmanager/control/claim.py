@@ -8,7 +8,7 @@ that lost its lease still has writes in flight.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from agents.codec.fields import Int64
@@ -39,6 +39,8 @@ class RestoreClaim:
     #: The amount that the restore adds to the etcd revision. It is chosen once per restore, because all members must
     #: restore identical data. It is 0 in records written by old releases.
     bump: Int64 = 0
+    #: The etcd version that runs the restored data, or "" for the version in the command.
+    etcd_version: str = field(default="", metadata={"omitempty": True})
     #: The data that the members were running before the restore, or None if they had no data.
     replaces: ReplacedData | None = None
     #: The cluster tokens that were in use before this restore. If a member comes back later with one of these tokens,

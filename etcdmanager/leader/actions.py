@@ -110,6 +110,8 @@ class ClaimRestore:
     members: tuple[str, ...]
     replaces: ReplacedData | None = None
     save_first: tuple[str, ...] = ()
+    #: The etcd version that runs the restored data, or "" for the version in the command.
+    etcd_version: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

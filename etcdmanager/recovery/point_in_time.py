@@ -89,6 +89,7 @@ def plan_point_in_time_restore(
         taken_at=point.at,
         end=point.end,
         server_version=base.server_version,
+        storage_version=base.storage_version,
         cluster=base.cluster,
         etcd_cluster=base.etcd_cluster,
         is_moment=True,

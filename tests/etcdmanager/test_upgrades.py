@@ -274,6 +274,25 @@ def test_unsupported_downgrade_is_reported_and_possible_by_restoring_old_backup(
         asyncio.run(scenario())
 
 
+def test_upstream_restore_command_uses_running_etcd_if_spec_names_missing_one(tmp_path: Path) -> None:
+    with manager_group(tmp_path, 1) as group:
+
+        async def scenario() -> None:
+            group.start_all()
+            await group.until_healthy()
+            group.control.request_backup(BackupRequest(id="r1", requested_by="test", requested_at=datetime.now(UTC)))
+            await wait_until(lambda: group.control.read_backup_response("r1") is not None, group)
+            response = group.control.read_backup_response("r1")
+            assert response is not None
+            spec = ClusterSpec(member_count=1, etcd_version="3.5.999")
+            group.control.write_spec(spec)
+            command = group.control.queue_restore(backup=response.backup, spec=spec, queued_at=datetime.now(UTC)).name
+            await wait_until(lambda: group.control.read_receipt(command) is not None, group)
+            assert group.control.read_spec() == spec
+
+        asyncio.run(scenario())
+
+
 async def wait_until(condition: Callable[[], bool], group: ManagerGroup, *, within: float = 60) -> None:
     started = time.monotonic()
     while not condition():

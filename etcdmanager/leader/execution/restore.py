@@ -170,6 +170,7 @@ class RestoreExecutor:
             claimed_at=self._now(),
             bump=bump,
             hold=plan_hold(await read_leases(self._calls, order.view.configured_peers), self._now()),
+            etcd_version=action.etcd_version,
             replaces=action.replaces,
             outdated=tuple(
                 sorted(order.view.incarnations | {peer.cluster_token for peer in order.view.configured_peers})
@@ -217,7 +218,7 @@ class RestoreExecutor:
             backup_name=claim.backup,
             cluster_token=claim.token,
             nodes=order.build_nodes(claim.members),
-            etcd_version=command.spec.etcd_version,
+            etcd_version=claim.etcd_version or command.spec.etcd_version,
             bump_revision=claim.bump or BUMP,
             mark_compacted=True,
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agents.values.versions import Version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.rules.backups import rank_backup_sources
@@ -12,6 +13,7 @@ from etcdmanager.leader.rules.restore_peers import (
 )
 from etcdmanager.leader.rules.restore_refusals import (
     MAX_ATTEMPTS,
+    choose_version_for_command,
     select_restore_members,
 )
 from etcdmanager.leader.state.view import DataDirState, Restoring
@@ -179,6 +181,11 @@ def claim_restore(view: Restoring) -> a.RuleResult:
         if replaces is None and (failure is None or not failure.damage)
         else ()
     )
+    version = choose_version_for_command(view)
     return a.ClaimRestore(
-        command=view.command, members=tuple(p.id for p in members), replaces=replaces, save_first=save_first
+        command=view.command,
+        members=tuple(p.id for p in members),
+        replaces=replaces,
+        save_first=save_first,
+        etcd_version=str(version) if isinstance(version, Version) else "",
     )

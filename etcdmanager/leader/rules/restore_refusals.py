@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from agents.errors import RefusedError
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
-from etcdmanager.backups.formats.restorable import ClusterVersions
+from etcdmanager.backups.formats.restorable import ClusterVersions, DataVersion, choose_restore_version
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.restore_command import BackupPosition
 from etcdmanager.leader.actions import RejectCommand, RuleResult
-from etcdmanager.leader.rules.lifecycle import find_peers_lacking_version
 from etcdmanager.leader.rules.versions_path import try_parse_version
 from etcdmanager.leader.state.view import ClusterView, DataDirState, ObservedPeer, Restoring
 
@@ -113,19 +113,24 @@ def reject_newer_data(view: Restoring) -> RuleResult:
 
 
 def reject_without_binaries(view: Restoring) -> RuleResult:
-    """Reject a restore to an etcd version that is not installed on every target member (safety rule S9)."""
-    spec = view.command.spec
-    lacking = (
-        find_peers_lacking_version(select_restore_members(view.seen.peers, spec.member_count), spec.etcd_version)
-        if spec is not None
-        else ()
-    )
-    if spec is None or not lacking:
+    """Reject a restore if the target members have no common etcd that opens the backup (safety rule S9)."""
+    chosen = choose_version_for_command(view)
+    if isinstance(chosen, Version) or view.command.spec is None:
         return None
-    reason = f"etcd {spec.etcd_version} is not installed on {', '.join(lacking)}"
-    return _reject_if_unclaimed(
-        view, "S9-no-binaries", reason, "install that etcd version, or restore with an installed version"
-    )
+    return _reject_if_unclaimed(view, chosen.code, str(chosen), chosen.hint)
+
+
+def choose_version_for_command(view: Restoring) -> Version | RefusedError:
+    """Return the etcd version that runs the restored data, or the reason why there is none.
+
+    Upstream's tools copy the spec into the command, even if the members cannot run its version yet.
+    """
+    cluster = build_cluster_versions(view.seen, view.command.spec)
+    if cluster is None or cluster.wanted.major != 3:
+        return RefusedError("the restore command has no valid etcd version", code="S9-no-binaries", hint=RETRY_HINT)
+    # The members check the backup's version again before anything is changed.
+    assumed = min((cluster.wanted, *cluster.running))
+    return choose_restore_version(view.queued.backup_version or DataVersion(writer=assumed, storage=assumed), cluster)
 
 
 def reject_unclaimable(view: Restoring) -> RuleResult:

@@ -14,8 +14,10 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
 
-from agents.errors import AgentError
+from agents.errors import AgentError, none_on_error
 from agents.values.versions import Version
+from etcdmanager.backups.formats.restorable import DataVersion
+from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.store import ControlStoreView, QueuedCommand
@@ -139,6 +141,9 @@ class ClusterObserver:
         is_restoring = any(queued.claim is not None and not queued.is_finished for queued in control.commands)
         if not store_away and not ((is_idle or is_restoring) and memory.is_backup_listing_fresh(now)):
             await asyncio.to_thread(self._refresh_backup_listing, memory, control, now)
+        queue = _build_restore_queue(control)
+        if is_restore_pending and not store_away:
+            queue = await asyncio.to_thread(self._add_backup_versions, queue, {b.name for b in memory.backups})
         view = ClusterView(
             cluster_name=self._dependencies.cluster_name,
             now=now,
@@ -151,7 +156,7 @@ class ClusterObserver:
             is_spec_unreadable=documents.is_spec_unreadable,
             marker=documents.marker,
             formation=documents.formation,
-            queue=_build_restore_queue(control),
+            queue=queue,
             requests=tuple(r for r in control.requests if r.id not in memory.answered),
             member_requests=tuple(r for r in control.member_requests if r.id not in memory.answered),
             backups=memory.backups,
@@ -189,6 +194,18 @@ class ClusterObserver:
             else maintenance.drop_removed_members([m.id for m in members], corrupt=corrupt)
         )
         return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view))
+
+    def _add_backup_versions(
+        self, queue: Sequence[QueuedRestore], listed: Collection[str]
+    ) -> tuple[QueuedRestore, ...]:
+        def read(name: str) -> DataVersion | None:
+            # One unreadable backup must not cost the leader its view. The restore reports the error later.
+            return none_on_error(AgentError, lambda: read_data_version(self._dependencies.backups, name))
+
+        return tuple(
+            replace(q, backup_version=read(q.command.backup)) if q.claim is None and q.command.backup in listed else q
+            for q in queue
+        )
 
     async def _query_cluster_version(self, view: ClusterView) -> Version | None:
         """Return etcd's cluster version if a rule needs it, and None otherwise.

@@ -21,6 +21,7 @@ from enum import Enum
 from functools import cached_property
 
 from agents.values.versions import Version
+from etcdmanager.backups.formats.restorable import DataVersion
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX, WRONG_CLOCK_REPORT_PERIOD
 from etcdmanager.control.backup_request import BackupRequest
@@ -143,6 +144,8 @@ class QueuedRestore:
     #: Name of an earlier restore command that this command supersedes, or "". The earlier restore is abandoned even if
     #: it has passed its point of no return.
     supersedes: str = ""
+    #: The etcd versions of the backup. They are read only until the restore starts, and are None if unknown.
+    backup_version: DataVersion | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
