@@ -107,7 +107,8 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/object_history/undelete/test_never_destroys.py \
 		tests/nodeup/cluster/rollout/*/test_real_api_server.py tests/nodeup/cluster/removal/test_real_api_server.py \
 		tests/nodeup/cluster/rotation/test_real_*.py \
-		tests/protokube/restores/test_real_restores.py \
+		tests/protokube/restores/test_real_restores.py tests/etcdmanager/test_restore_ends_controllers.py \
+		tests/etcdmanager/recovery/test_real_api_server.py \
 		tests/protokube/watch/test_real_api_server.py tests/etcdmanager/recording/test_real_api_server.py \
 		tests/agents/kube/test_real_api_server.py tests/agents/kube/test_kubeconfig_forms.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"
