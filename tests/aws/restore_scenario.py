@@ -88,8 +88,7 @@ def restore(cluster: Cluster, backup: str, *, limit_seconds: float = LIMIT_SECON
         eventually(is_restored, within=limit_seconds, what="the restored data", every=1)
         restored = elapsed()
         # The check continues after the limit, so that a failure shows whether the cluster is slow or broken.
-        cluster.check.assert_works(within=limit_seconds + 60 - elapsed())
-        works = elapsed()
+        works = cluster.check.assert_works(within=limit_seconds + 60 - elapsed()) - started
     outage = f"failed from {failures[0]:.0f} and served again after {failures[-1]:.0f}" if failures else "never failed"
     print(f"seconds after the command: data restored {restored:.0f}, application {outage}, check passed {works:.0f}")
     assert works <= limit_seconds

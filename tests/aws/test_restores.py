@@ -62,7 +62,8 @@ def test_replacements_register_and_objects_of_terminated_machines_disappear(clus
         objects = (*cluster.api.items("/api/v1/pods"), *cluster.api.items(ATTACHMENTS))
         return {*cluster.nodes(), *(item["spec"].get("nodeName") for item in objects)}.isdisjoint(gone)
 
-    eventually(is_cleaned_up, within=480, what="the objects of the terminated machines to disappear", every=2)
+    # The controller manager waits six minutes before it detaches a volume that a dead Node reports as in use.
+    eventually(is_cleaned_up, within=600, what="the objects of the terminated machines to disappear", every=2)
     assert list_labels(cluster) == labels
     renew_certificate(cluster, worker)
     boot = cluster.nodes()[worker]["status"]["nodeInfo"]["bootID"]

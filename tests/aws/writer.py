@@ -19,6 +19,7 @@ class Writer:
         self._numbers = itertools.count()
         #: The time of each acknowledgement, by ConfigMap name.
         self.acknowledged: dict[str, float] = {}
+        self._discarded: set[str] = set()
 
     def write(self) -> None:
         name = f"write-{next(self._numbers)}"
@@ -30,12 +31,11 @@ class Writer:
         """Return the acknowledged writes that the cluster does not have."""
         acknowledged = dict(self.acknowledged)
         present = {item["metadata"]["name"] for item in self._api.items(_PATH)}
-        return {name: at for name, at in acknowledged.items() if name not in present}
+        return {name: at for name, at in acknowledged.items() if name not in present and name not in self._discarded}
 
     def forget_lost_writes(self) -> None:
         """Stop expecting the writes that a restore has discarded on purpose."""
-        for name in self.find_lost_writes():
-            del self.acknowledged[name]
+        self._discarded.update(self.find_lost_writes())
 
     def count_since(self, start: float) -> int:
         return sum(at >= start for at in list(self.acknowledged.values()))

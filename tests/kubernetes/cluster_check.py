@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-from agents.errors import AgentError, ConflictError
+from agents.errors import AgentError, ConflictError, NotFoundError
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import Document, KubeApi
@@ -88,8 +88,8 @@ class ClusterCheck:
         claim = {"metadata": {"name": name, **metadata}, "spec": {**common, "resources": {"requests": size}}}
         self.claims[name] = self._create(f"{CORE}/persistentvolumeclaims", claim)["metadata"]["uid"]
 
-    def assert_works(self, *, within: float = 240) -> None:
-        """Wait until all conditions hold at the same time, or fail with the problems that remain."""
+    def assert_works(self, *, within: float = 240) -> float:
+        """Wait until all conditions hold together and return that monotonic time, or fail with the problems."""
         assert self.claims, "call install() before the operation under test"
         name, problems = f"new-{time.time_ns()}", []
 
@@ -101,13 +101,22 @@ class ClusterCheck:
                 problems[:] = [str(error)]
             return not problems
 
-        with suppress(HarnessError):
+        try:
             eventually(works, within=within, what="the cluster to work", every=1)
-            with self.api() as api:
-                api.delete(f"{CORE}/services/{name}")
-                api.delete(f"{APPS}/deployments/{name}")
-            return
-        raise AssertionError("\n  ".join(["the cluster does not work:", *problems]))
+        except HarnessError:
+            raise AssertionError("\n  ".join(["the cluster does not work:", *problems])) from None
+        passed = time.monotonic()
+        eventually(lambda: self._remove_deployment(name), within=120, what="the check's pod to stop", every=0.5)
+        return passed
+
+    def _remove_deployment(self, name: str) -> bool:
+        """Delete a Deployment and its Service. Return True once its pod is gone, which a later test could notice."""
+        with suppress(AgentError), self.api() as api:
+            for path in (f"{CORE}/services/{name}", f"{APPS}/deployments/{name}"):
+                with suppress(NotFoundError):
+                    api.delete(path)
+            return not _select_pods(api.iter_objects(f"{CORE}/pods"), name)
+        return False
 
     def _create(self, path: str, document: Document) -> Document:
         with self.api() as api:
