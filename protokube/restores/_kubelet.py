@@ -1,7 +1,8 @@
-"""Restart kubelet once after each restore. Its containers keep running.
+"""Restart kubelet if a restore has replaced its Node or broken its watches. Its containers keep running.
 
-kubelet creates its Node and CSINode only at startup, and remembers the pods that it has terminated and the statuses
-that it has reported. A machine whose Node was deleted is left alone, because a restart would register it again.
+kubelet creates its Node and CSINode only at startup. It follows all other changes by itself, and is then left alone,
+because a restart takes its pods out of their Services until their next readiness probe. A machine whose Node was
+deleted is also left alone, because a restart would register it again.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _TIMEOUT = timedelta(seconds=30)
 
 
 class KubeletRestarter:
-    """Follows this machine's Node, and restarts kubelet if the revision shows a restore."""
+    """Follows this machine's Node, and restarts kubelet if a restore requires it."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -63,4 +64,5 @@ def _observe(before: _ObservedNode, uid: str, revision: int) -> tuple[_ObservedN
     is_deleted = not is_restored and before.uid not in {"", uid}
     is_member = bool(uid) or before.uid not in {"", before.deleted_uid}
     after = _ObservedNode(revision=revision, uid=uid, deleted_uid=before.uid if is_deleted else before.deleted_uid)
-    return after, is_restored and is_member
+    # If the revision went back, a watch stays silent until etcd reaches its revision again.
+    return after, is_restored and is_member and (uid != before.uid or revision < before.revision)

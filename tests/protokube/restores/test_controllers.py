@@ -40,9 +40,9 @@ def test_every_bump_and_a_lower_revision_count_as_a_restore(live: int) -> None:
 
 @pytest.mark.parametrize(
     ("history", "restarts"),
-    [("-aa", 0), ("|a", 0), ("a|aa", 1), ("a|--b", 1), ("a|-b|a", 2), ("a-", 0), ("a-|-", 0), ("a-|a|-", 1)],
+    [("-aa", 0), ("|a", 0), ("a|aa", 0), ("a|--b", 1), ("a|-b|a", 2), ("a-", 0), ("a-|-", 0), ("a-|a|-", 1)],
 )
-def test_kubelet_restarts_once_per_restore_unless_its_node_was_deleted(history: str, restarts: int) -> None:
+def test_kubelet_restarts_only_if_a_restore_replaced_its_node(history: str, restarts: int) -> None:
     host = FakeHost()
     host.answer(["systemctl", "try-restart"])
 
@@ -104,3 +104,13 @@ def test_configuration_of_another_network_plugin_is_left_alone() -> None:
 
     assert not PodRangeController(host, FakeClock()).reconcile("100.96.2.0/24")
     assert host.files() == files
+
+
+def test_kubelet_restarts_if_the_revision_goes_back() -> None:
+    host = FakeHost()
+    host.answer(["systemctl", "try-restart"])
+
+    for revision in (100, 50):
+        KubeletRestarter(host).reconcile("a", revision)
+
+    assert len(host.commands) == 1
