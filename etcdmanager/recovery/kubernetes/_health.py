@@ -1,7 +1,8 @@
 """Decide which parts of Kubernetes work after a restore. No I/O.
 
 Restored Nodes look Ready and restored Leases look held, whatever became of their machines. So only a Lease that was
-renewed after the restore counts. API servers, controllers and kubelets all renew one.
+renewed after the restore counts. API servers, controllers and kubelets all renew one. The users' workloads are judged
+by the endpoints of their Services.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.recovery.kubernetes.model import Concern
 
+_WEBHOOKS = (Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS)
+#: The kinds that `assess` reads.
+ASSESSED_KINDS = (Kind.NODE, Kind.LEASE, Kind.ENDPOINTS, *_WEBHOOKS)
 _NODE_LEASES = "kube-node-lease/"
 _API_SERVER_LEASES = ("kube-system/apiserver-", "kube-system/kube-apiserver-")
 _CORE_CONTROLLERS = frozenset({"kube-system/kube-controller-manager", "kube-system/kube-scheduler"})
@@ -60,6 +64,18 @@ _MESSAGES = {
         "on each machine, run `systemctl restart kubelet`, or replace the machine",
     ),
     "nodes-not-ready": ("Nodes that report but are not Ready", "find the cause: kubectl describe node NAME"),
+    "services-down": (
+        "Services that had ready endpoints in the backup and have none yet",
+        "find out why their pods are not ready: kubectl get pods -n NAMESPACE",
+    ),
+    "webhooks-down": (
+        "Admission webhooks that reject the requests they match, because their Service has no ready endpoints",
+        "repair the Service's pods, or delete the webhook configuration if it blocks them or is obsolete",
+    ),
+    "volumes-at-risk": (
+        "DISKS MAY BE ERASED: volumes that are back at their old claim and policy Delete",
+        """at once: kubectl patch pv NAME -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'""",
+    ),
     "pod-range-shared": (
         "Nodes that share a pod range",
         "delete the Node whose machine is gone; if both machines run, drain and replace one",
@@ -102,7 +118,7 @@ class Assessment:
 
 
 def assess(now: Inventory, baseline: Baseline) -> Assessment:
-    """Compare the Nodes and Leases with the baseline."""
+    """Compare the cluster with the baseline."""
     renewed, was_active = _list_renewed(now, baseline), _list_active(baseline.replaced)
     servers = {name for name in renewed | was_active if name.startswith(_API_SERVER_LEASES)}
     expected = (_list_active(baseline.backup) or was_active) | _CORE_CONTROLLERS
@@ -113,6 +129,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     ready = {name for name in reporting if "Ready" in now[Kind.NODE][name].conditions}
     were_silent = _select_nodes(baseline.replaced[Kind.LEASE].keys() - was_active)
     missing = baseline.replaced[Kind.NODE].keys() - were_silent - nodes
+    serving, served = _list_serving(now), _list_serving(baseline.backup)
     found: dict[str, Iterable[str]] = {
         "api-servers-silent": servers - renewed,
         "controllers-leaderless": controllers - renewed,
@@ -120,6 +137,8 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         "nodes-silent": nodes - reporting,
         "nodes-missing": missing,
         "nodes-not-ready": reporting - ready,
+        "services-down": served - serving,
+        "webhooks-down": _find_blocking_webhooks(now, baseline.backup),
         # The pods of a node that has not registered again still use its old range.
         "pod-range-shared": _find_shared_ranges(
             [*now[Kind.NODE].values(), *(baseline.replaced[Kind.NODE][name] for name in missing)]
@@ -131,13 +150,15 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         ("API servers answer", servers & renewed, servers),
         ("controllers have new leaders", (controllers & renewed) - survivors, controllers),
         ("nodes report Ready", ready, nodes | missing),
+        ("Services have endpoints", served & serving, served),
     )
     awaited_nodes = (_select_nodes(was_active) & nodes) | missing | reporting
     return Assessment(
         working=tuple(f"{len(good)} of {len(total)} {text}" for text, good, total in counts if total),
         problems=problems,
         has_writes=bool(renewed),
-        is_recovering=not renewed or bool((servers | controllers) - renewed or awaited_nodes - ready),
+        is_recovering=not renewed
+        or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving),
         absent_nodes=frozenset((nodes | baseline.backup[Kind.NODE].keys()) - reporting),
     )
 
@@ -201,6 +222,18 @@ def _is_survivor(name: str, now: Inventory, baseline: Baseline) -> bool:
     holder = now[Kind.LEASE][name].holder
     earlier = (inventory[Kind.LEASE].get(name) for inventory in (baseline.backup, baseline.replaced))
     return bool(_PROCESS_IDENTITY.fullmatch(holder)) and any(lease and lease.holder == holder for lease in earlier)
+
+
+def _list_serving(inventory: Inventory) -> set[str]:
+    return {service for one in inventory[Kind.ENDPOINTS].values() for service in one.services}
+
+
+def _find_blocking_webhooks(now: Inventory, backup: Inventory) -> Iterator[str]:
+    external = {name for name, service in backup[Kind.SERVICE].items() if service.service_type == "ExternalName"}
+    reachable = _list_serving(now) | external
+    for kind in _WEBHOOKS:
+        for one in now[kind].values():
+            yield from (f"{one.name} (Service {service})" for service in one.services - reachable)
 
 
 def _select_nodes(leases: Iterable[str]) -> set[str]:

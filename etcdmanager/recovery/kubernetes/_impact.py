@@ -13,6 +13,10 @@ from etcdmanager.recovery.kubernetes.model import Concern
 _FINISHED = frozenset({"Complete", "Failed"})
 #: The summary and the fix for each ID.
 _MESSAGES = {
+    "volumes-at-risk": (
+        "DISKS MAY BE ERASED: volumes that were retained or rebound since return to their old claim and policy Delete",
+        "snapshot these disks first, or choose a backup from before their claims were deleted",
+    ),
     "leases-too-long": (
         "Controllers whose Leases outlast the outage, and which may act on their memory of the replaced data",
         "stop them before the restore, for example by scaling them to 0, or else restart them right after it",
@@ -73,7 +77,18 @@ def find_changes(backup: Inventory, current: Inventory) -> tuple[Concern, ...]:
     )
 
 
+def find_rescued_volumes(backup: Inventory, current: Inventory) -> Iterator[Summary]:
+    """Yield the volumes whose protection the restore reverts. If the old claim was being deleted, that resumes."""
+    kept = {volume.disk or volume.name: volume for volume in current[Kind.VOLUME].values()}
+    for old in backup[Kind.VOLUME].values():
+        new = kept.get(old.disk or old.name, old)
+        is_rescued = (new.reclaim_policy, new.claim_uid) != (old.reclaim_policy, old.claim_uid)
+        if old.reclaim_policy == "Delete" and old.claim_uid and is_rescued:
+            yield old
+
+
 def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    yield "volumes-at-risk", (_label(one.name, one.disk) for one in find_rescued_volumes(backup, current))
     yield "leases-too-long", map(str, _find_longer_leases(current))
     old, new = _find_minor_version(backup), _find_minor_version(current)
     if old and new and old != new:

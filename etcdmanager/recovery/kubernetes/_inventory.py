@@ -6,7 +6,7 @@ A scratch API server could decode whole objects, but it takes too long to start 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
@@ -15,6 +15,8 @@ from typing import Any
 from agents.errors import AccessError
 from etcdmanager.backups.contents.kubernetes_value import is_encrypted, is_protobuf, list_protobuf_fields
 from etcdmanager.backups.formats.keyspace import StoredValue, format_key
+
+_ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 
 
 class UnreadableObjectError(AccessError):
@@ -32,6 +34,9 @@ class Kind(Enum):
     JOB = "jobs", "/apis/batch/v1/jobs"
     CRON_JOB = "cronjobs", "/apis/batch/v1/cronjobs"
     POD = "pods", "/api/v1/pods"
+    ENDPOINTS = "endpointslices", "/apis/discovery.k8s.io/v1/endpointslices"
+    MUTATING_WEBHOOKS = "mutatingwebhookconfigurations", f"{_ADMISSION}/mutatingwebhookconfigurations"
+    VALIDATING_WEBHOOKS = "validatingwebhookconfigurations", f"{_ADMISSION}/validatingwebhookconfigurations"
 
     def __init__(self, directory: str, path: str) -> None:
         self.prefix, self.path = f"/registry/{directory}/".encode(), path
@@ -55,10 +60,13 @@ class Summary:
     holder: str = ""
     disk: str = ""
     reclaim_policy: str = ""
+    claim_uid: str = ""
     service_type: str = ""
     address: str = ""
     node: str = ""
     volume: str = ""
+    #: The Service for which an EndpointSlice has a ready endpoint, or those without which webhooks reject requests.
+    services: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +89,7 @@ _TEXTS = {
     Kind.VOLUME: {
         "disk": "spec:2.:2.csi:22.volumeHandle:2 spec:2.:2.awsElasticBlockStore:2.volumeID:1",
         "reclaim_policy": "spec:2.persistentVolumeReclaimPolicy:5",
+        "claim_uid": "spec:2.claimRef:4.uid:4",
     },
     Kind.ATTACHMENT: {"node": "spec:2.nodeName:3", "volume": "spec:2.source:2.persistentVolumeName:1"},
     Kind.SERVICE: {
@@ -127,8 +136,31 @@ def _summarize(kind: Kind, name: str, revision: int, message: object) -> Summary
         conditions=frozenset(_read_text(one, "type:1") for one in conditions if _read_text(one, "status:2") == "True"),
         active_at=int(datetime.fromisoformat(time).timestamp()) if isinstance(time, str) else time,
         lease_seconds=int(_read_text(message, "spec:2.leaseDurationSeconds:2") or 0) if kind is Kind.LEASE else 0,
+        services=frozenset(_list_services(kind, name.partition("/")[0], message)),
         **{field: _read_text(message, paths) for field, paths in _TEXTS.get(kind, {}).items()},
     )
+
+
+def _list_services(kind: Kind, namespace: str, message: object) -> Iterator[str]:
+    if kind is Kind.ENDPOINTS:
+        # An endpoint without the condition counts as ready.
+        if any(all(_select(one, "conditions:2.ready:1")) for one in _select(message, "endpoints:2")):
+            yield f"{namespace}/{_read_label(message, 'kubernetes.io/service-name')}"
+    elif kind in {Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS}:
+        for webhook in _select(message, "webhooks:2"):
+            if _read_text(webhook, "failurePolicy:4") == "Fail":
+                for service in _select(webhook, "clientConfig:2.service:1"):
+                    yield f"{_read_text(service, 'namespace:1')}/{_read_text(service, 'name:2')}"
+
+
+def _read_label(message: object, key: str) -> str:
+    """Read a label from JSON's map, or from protobuf's list of pairs."""
+    for entry in _select(message, "metadata:1.labels:11"):
+        if isinstance(entry, dict):
+            return str(entry.get(key, ""))
+        if _read_text(entry, "key:1") == key:
+            return _read_text(entry, "value:2")
+    return ""
 
 
 def _read_text(message: object, paths: str) -> str:

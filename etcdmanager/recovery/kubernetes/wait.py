@@ -9,6 +9,7 @@ from agents.errors import AccessError, DeadlineError, TransientError
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.recovery.kubernetes._attempt import Attempt
 from etcdmanager.recovery.kubernetes._health import (
+    ASSESSED_KINDS,
     Assessment,
     Baseline,
     assess,
@@ -16,6 +17,7 @@ from etcdmanager.recovery.kubernetes._health import (
     find_stranded,
     find_uncovered,
 )
+from etcdmanager.recovery.kubernetes._impact import find_rescued_volumes
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind
 from etcdmanager.recovery.kubernetes._readers import ClusterIdentity
 from etcdmanager.recovery.kubernetes.model import ClusterOutcome, Concern
@@ -24,6 +26,8 @@ from etcdmanager.recovery.kubernetes.survey import KubernetesSurvey
 _POLL_SECONDS = 1.0
 #: The time for a node or server that is not known to have worked before the restore. It covers two kubelet heartbeats.
 _GRACE_SECONDS = 20.0
+#: The number of consecutive readings without a problem. Endpoints are stale until the new leaders have started work.
+_CLEAN_READINGS = 6
 #: The time by which a reading may exceed the deadline.
 _OVERTIME_SECONDS = 5.0
 _UNKNOWN = Inventory(cluster_uid="", objects={})
@@ -33,9 +37,9 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
     """Poll until the cluster works, nothing more is expected to recover, or the monotonic time `deadline` passes."""
     live, backup, replaced = survey.live, survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN
     identity = ClusterIdentity(uid=backup.cluster_uid, revision=receipt.revision if receipt.bumped else 0)
-    baseline, grace_ends = None, time.monotonic() + _GRACE_SECONDS
+    baseline, clean_readings, grace_ends = None, 0, time.monotonic() + _GRACE_SECONDS
     while True:
-        attempt = Attempt(lambda: live.read((Kind.NODE, Kind.LEASE), identity, needs_leases=True))
+        attempt = Attempt(lambda: live.read(ASSESSED_KINDS, identity, needs_leases=True))
         now = attempt.wait(deadline + _OVERTIME_SECONDS)
         if now is None:
             is_known = bool(live.source or live.context)
@@ -52,9 +56,9 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
             found = assess(now, baseline)
             if is_first or not found.has_writes:
                 grace_ends = time.monotonic() + _GRACE_SECONDS
-            if not found.problems or time.monotonic() >= (
-                deadline if found.is_recovering else min(deadline, grace_ends)
-            ):
+            clean_readings = 0 if found.problems else clean_readings + 1
+            is_stuck = found.problems and not found.is_recovering and time.monotonic() >= grace_ends
+            if clean_readings >= _CLEAN_READINGS or is_stuck or time.monotonic() >= deadline:
                 return _conclude(survey, identity, found)
         time.sleep(_POLL_SECONDS)
 
@@ -66,7 +70,9 @@ def describe_unchecked(cause: str) -> ClusterOutcome:
 
 def list_urgent_problems(survey: KubernetesSurvey, receipt: RestoreReceipt | None) -> tuple[Concern, ...]:
     """Return the problems that are known without waiting. `receipt` is None after a restore by upstream."""
-    return find_uncovered(receipt, survey.backup)
+    rescued = find_rescued_volumes(survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN)
+    at_risk = describe_problems({"volumes-at-risk": (volume.name for volume in rescued)})
+    return at_risk + find_uncovered(receipt, survey.backup)
 
 
 def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assessment) -> ClusterOutcome:

@@ -104,3 +104,10 @@ def test_plan_names_the_controllers_that_the_outage_will_not_end() -> None:
     assert [(change.id, change.objects) for change in find_changes(BACKUP, current)] == [
         ("leases-too-long", ("cert-manager/controller (60 s, held by pod)",))
     ]
+
+
+def test_wait_continues_while_a_service_of_the_backup_has_no_endpoints() -> None:
+    slices = {"shop/web-1": Summary(name="shop/web-1", services=frozenset({"shop/web"}))}
+    backup = replace(BACKUP, objects={**BACKUP.objects, Kind.ENDPOINTS: slices})
+    found = assess(cluster(*RENEWED), replace(BASELINE, backup=backup))
+    assert (list_problems(found), found.is_recovering) == (["services-down"], True)

@@ -30,6 +30,9 @@ from tests.support.recorded_cluster import CLUSTER_NAME, recorded_etcd, wait_unt
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 YES = ("--yes", "--cluster", "store", "--discard-newer", "--again")
+KEPT_VOLUME = "/api/v1/persistentvolumes/kept"
+SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces"
 SERVICES = "/api/v1/namespaces/default/services"
 BATCH = "/apis/batch/v1/namespaces/default"
@@ -158,7 +161,12 @@ def cluster(running_cluster: Cluster) -> Cluster:
     for name in ("migrate", "running"):
         cluster.create(f"{BATCH}/jobs", name, job)
     cluster.create(f"{BATCH}/cronjobs", "invoices", {"schedule": "@daily", "jobTemplate": {"spec": job}})
+    add_webhooks(api)
+    claim = {"namespace": "default", "name": "data", "uid": "1"}
+    api.patch(KEPT_VOLUME, {"spec": {"claimRef": claim, "persistentVolumeReclaimPolicy": "Delete"}})
     cluster.backup = cluster.back_up()
+    api.patch(KEPT_VOLUME, {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+    api.delete(f"{WEBHOOKS}/down")
     cluster.running.remove("old")
     for path in ("/api/v1/nodes", "/api/v1/persistentvolumes", SERVICES):
         api.patch(f"{path}/old", {"metadata": {"finalizers": None}})
@@ -176,7 +184,23 @@ def cluster(running_cluster: Cluster) -> Cluster:
     return cluster
 
 
+def add_webhooks(api: KubeApi) -> None:
+    for name, policy, is_ready in (("up", "Fail", True), ("down", "Fail", False), ("optional", "Ignore", False)):
+        metadata = {"name": name, "labels": {"a": "b", "kubernetes.io/service-name": name}}
+        endpoints = [{"addresses": ["100.96.0.5"], "conditions": {"ready": is_ready}}]
+        api.create(SLICES, {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints})
+        webhook = {
+            "name": "hook.example.com",
+            "clientConfig": {"service": {"namespace": "default", "name": name}},
+            "failurePolicy": policy,
+            "sideEffects": "None",
+            "admissionReviewVersions": ["v1"],
+        }
+        api.create(WEBHOOKS, {"metadata": {"name": name}, "webhooks": [webhook]})
+
+
 CHANGES = {
+    "volumes-at-risk": ["kept (vol-kept)"],
     "version-differs": ["1.30 (the cluster runs 1.31)"],
     "nodes-created": ["new"],
     "nodes-deleted": ["old"],
@@ -235,6 +259,8 @@ def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster)
 
     assert result["kubernetes"]["state"] == "degraded"
     assert by_id(result["kubernetes"]["problems"]) == {
+        "volumes-at-risk": ["kept"],
+        "webhooks-down": ["down (Service default/down)"],
         "nodes-silent": ["old"],
         "nodes-missing": ["new"],
         "pod-range-shared": ["new and old (100.96.1.0/24)"],
@@ -242,4 +268,5 @@ def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster)
         "attachments-stranded": ["csi-old (on old)"],
     }
     assert "1 of 1 API servers answer, 1 of 1 controllers have new leaders, 2 of 2 nodes report Ready" in undone
+    assert "1 of 1 Services have endpoints" in undone
     assert undone.endswith("Kubernetes is ready.\n")
