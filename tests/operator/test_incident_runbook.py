@@ -91,7 +91,6 @@ NOT_RUN = {
     "needs a Kubernetes API server": (
         "etcd-manager undelete namespace/shop",
         "kubectl get all,pvc --namespace shop",
-        "kubectl get nodes,pods -A",
         "nodeup rollout --skip-rehearsal",
     ),
     "needs kops and its state store; tests/aws/test_deleted_cluster.py runs most of these": (

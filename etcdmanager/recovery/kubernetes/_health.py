@@ -28,7 +28,7 @@ _CORE_CONTROLLERS = frozenset({"kube-system/kube-controller-manager", "kube-syst
 _ABANDONED_SECONDS = 60
 #: A holder of the form HOST_UUID is one process. Other holders, such as a pod's name, can outlast a restart.
 _PROCESS_IDENTITY = re.compile(r".+_[0-9a-f-]{36}")
-_RESTART = "restart them now: delete the pod, or for a static pod, run `crictl stop` on its container"
+_RESTART = "restart them now: delete the pod, or for a static pod, run `kill $(pidof PROGRAM)` on its node"
 #: The summary and the fix for each ID.
 _MESSAGES = {
     "api-servers-silent": (
@@ -37,11 +37,14 @@ _MESSAGES = {
     ),
     "api-servers-stale": (
         "API servers that may still serve the replaced data from their caches",
-        "on each control-plane node, run `crictl stop` on the kube-apiserver container",
+        "on each control-plane node, run `kill $(pidof kube-apiserver)`; kubelet starts it again",
     ),
     "controllers-not-stopped": (
         "Controllers that the restore did not stop, because its leader found no Leases, is upstream or predates 0.5.0",
-        "now run `crictl stop` on each kube-controller-manager and kube-scheduler, and delete other controllers' pods",
+        (
+            "now run `kill $(pidof kube-controller-manager kube-scheduler)` on each control-plane node, "
+            "and delete the other controllers' pods"
+        ),
     ),
     "leases-too-long": (
         "Controllers whose Leases outlasted the outage, and which may remember the replaced data",
