@@ -20,6 +20,9 @@ class NoManagers(KnownManagers):
         """Return no peer IDs."""
         return ()
 
+    def get_peer_info(self, _peer_id: str) -> None:
+        """Return no address."""
+
 
 def make_isolated_dependencies(backups: BackupStore) -> LeaderDependencies:
     """Return the dependencies of a leader that has only this backup store and no peers."""

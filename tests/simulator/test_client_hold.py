@@ -8,9 +8,18 @@ from tests.simulator.cluster import make_running_cluster
 from tests.simulator.scenario import ScenarioEvent, apply_event
 
 
-def _measure_outage(*, has_controllers=True, before="", during="", seed=0):
+def _inject(world, fault, machine):
+    if fault == "restart":
+        world.kill_manager(machine)
+        world.machines[machine].restart_etcd()
+        world.start_manager(machine)
+    else:
+        apply_event(world, ScenarioEvent(0, fault, machine))
+
+
+def _measure_outage(*, has_controllers=True, before="", during="", seed=0, machines="abc"):
     """Restore, and return the seconds without a write. `before` and `during` the hold, the leader has faults."""
-    world = make_running_cluster("abc", seed=seed)
+    world = make_running_cluster(machines, seed=seed)
     world.has_controllers = has_controllers
 
     async def write_until(holds):
@@ -28,15 +37,20 @@ def _measure_outage(*, has_controllers=True, before="", during="", seed=0):
         apply_event(world, ScenarioEvent(0, "discard"))
         if before:
             await write_until(lambda: world.machines[leader].disk.prepared)
-            apply_event(world, ScenarioEvent(0, before, leader))
+            _inject(world, before, leader)
         if during:
-            await write_until(lambda: world.loop.time() - old.written_at > 3)
-            apply_event(world, ScenarioEvent(0, during, leader))
+            await write_until(lambda: world.loop.time() - old.written_at > 10)
+            _inject(world, during, leader)
         await write_until(lambda: any(etcd.written_at > old.written_at for etcd in world.etcds.values()))
         assert not world.broken
         return world.loop.time() - old.written_at
 
     return world.loop.run(scenario())
+
+
+@pytest.mark.parametrize("machines", ["a", "abc"])
+def test_restart_of_the_leader_and_its_etcd_does_not_restart_the_hold(machines):
+    assert 18 < _measure_outage(during="restart", machines=machines) < 27
 
 
 def test_restore_without_kubernetes_data_does_not_wait():

@@ -212,17 +212,18 @@ class LeaderMemory:
         """Clear the absence record of a peer that responds again."""
         self.absent.pop(peer_id, None)
 
-    def measure_hold(self, view: ClusterView) -> timedelta:
+    def measure_hold(self, view: ClusterView, me: str) -> timedelta:
         """Return the time since the running restore passed its point of no return, or zero if it has not.
 
-        A new leader continues the count. The previous leader's clock may lag, so the count starts no earlier than any
-        member's own record of its restart on the quarantine port. Without those records, the count starts again.
+        A new leader continues the count. Another machine's clock may lag, so the count then starts no earlier than the
+        restart of the local member `me` on the quarantine port. Without a local etcd, the count starts again.
         """
         claim = next((queued.claim for queued in view.queue if queued.claim and not queued.done), None)
         if claim is None or claim.committing_at is None:
             return timedelta()
-        fenced_at = max((peer.started_at or view.now for peer in view.peers), default=view.now)
-        return view.now - self.held_since.setdefault(claim.token, min(view.now, max(claim.committing_at, fenced_at)))
+        fenced_at = next((peer.started_at for peer in view.peers if peer.id == me and peer.started_at), view.now)
+        since = claim.committing_at if claim.holder == me else max(claim.committing_at, fenced_at)
+        return view.now - self.held_since.setdefault(claim.token, min(view.now, since))
 
     def record_backup(self, name: str, now: datetime) -> None:
         """Record the local time of a backup, regardless of the time in its name, and invalidate the cached listing."""

@@ -193,7 +193,7 @@ class ClusterObserver:
             if members is None
             else maintenance.drop_removed_members([m.id for m in members], corrupt=corrupt)
         )
-        return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view))
+        return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view, self._dependencies.me))
 
     def _add_backup_versions(
         self, queue: Sequence[QueuedRestore], listed: Collection[str]

@@ -68,9 +68,6 @@ class OneManager(NoManagers):
     def list_duplicate_endpoints(self, _peer: str) -> tuple[str, ...]:
         return ()
 
-    def get_peer_info(self, _peer: str) -> None:
-        return None
-
     def get_connection(self, _peer: str) -> Any:
         return SimpleNamespace(describe=self._describe)
 
