@@ -1,6 +1,6 @@
 """Restart kubelet if a restore has replaced its Node or broken its watches. Its containers keep running.
 
-kubelet creates its Node and CSINode only at startup. It follows all other changes by itself, and is then left alone,
+kubelet creates its Node and CSINode only at startup. It follows the restored pods by itself, and is then left alone,
 because a restart takes its pods out of their Services until their next readiness probe. A machine whose Node was
 deleted is also left alone, because a restart would register it again.
 """

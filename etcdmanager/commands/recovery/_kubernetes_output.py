@@ -30,7 +30,10 @@ _VERDICTS = {
     "degraded": "The restore succeeded, so do not repeat it. Kubernetes needs the fixes above.",
     "unknown": "The restore succeeded, so do not repeat it. Kubernetes was not fully checked.",
 }
-_OUTAGE = "The Kubernetes API will be cut off from etcd for up to 30 s, so that its controllers restart."
+_OUTAGE = (
+    "The Kubernetes API will be cut off from etcd for up to 30 s, so that its controllers restart.\n"
+    "Pods created since the backup are force-deleted: the restored pods start while those are still shutting down."
+)
 _UNELECTED = "Controllers without leader election are not covered: restart their pods if they keep state in memory."
 _MANUAL_CHECK = "To check: each Lease in use must get a new renewTime in `kubectl get leases -A -o yaml`."
 
@@ -129,7 +132,7 @@ def _format_hold(hold: ClientHold | None) -> list[str]:
     if hold is None:
         return []
     doubt = " Their Leases were unreadable, so restart any whose Lease lasts longer." if hold.is_assumed else ""
-    return [f"Clients were cut off for {hold.seconds} s, so that leader-elected controllers exited.{doubt}"]
+    return [f"Clients were cut off for at least {hold.seconds} s, so that leader-elected controllers exited.{doubt}"]
 
 
 def _format_outcome(outcome: ClusterOutcome) -> list[str]:

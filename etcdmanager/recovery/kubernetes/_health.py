@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from etcdmanager.backups.restoring.revision_bump import BUMP
@@ -132,7 +132,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     ready = {name for name in reporting if "Ready" in now[Kind.NODE][name].conditions}
     were_silent = _select_nodes(baseline.replaced[Kind.LEASE].keys() - was_active)
     missing = baseline.replaced[Kind.NODE].keys() - were_silent - nodes
-    serving, served = _list_serving(now), _list_serving(baseline.backup)
+    serving, served = _list_serving(now, nodes - reporting), _list_serving(baseline.backup)
     found: dict[str, Iterable[str]] = {
         "api-servers-silent": servers - renewed,
         "controllers-leaderless": controllers - renewed,
@@ -227,8 +227,8 @@ def _is_survivor(name: str, now: Inventory, baseline: Baseline) -> bool:
     return bool(_PROCESS_IDENTITY.fullmatch(holder)) and any(lease and lease.holder == holder for lease in earlier)
 
 
-def _list_serving(inventory: Inventory) -> set[str]:
-    return {service for one in inventory[Kind.ENDPOINTS].values() for service in one.services}
+def _list_serving(inventory: Inventory, silent_nodes: Collection[str] = ()) -> set[str]:
+    return {one.service for one in inventory.endpoints if one.is_ready and one.node not in silent_nodes}
 
 
 def _find_blocking_webhooks(now: Inventory, backup: Inventory) -> Iterator[str]:

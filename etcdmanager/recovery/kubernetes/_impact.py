@@ -17,6 +17,14 @@ _MESSAGES = {
         "DISKS MAY BE ERASED: volumes that were retained or rebound since return to their old claim and policy Delete",
         "snapshot these disks first, or choose a backup from before their claims were deleted",
     ),
+    "pods-duplicated": (
+        "TWO COPIES MAY WRITE TO ONE VOLUME: StatefulSet pods replaced since start while their replacements still run",
+        "before the restore, scale their StatefulSets to 0 and wait until the pods are gone; the restore reverts that",
+    ),
+    "services-interrupted": (
+        "Services whose ready pods have all changed since are interrupted until the backup's pods are ready",
+        "none is needed; a pod that is terminating now looks healthy afterwards, but still stops and is replaced",
+    ),
     "leases-too-long": (
         "Controllers whose Leases outlast the outage, and which may act on their memory of the replaced data",
         "stop them before the restore, for example by scaling them to 0, or else restart them right after it",
@@ -58,8 +66,8 @@ _MESSAGES = {
         "update the DNS records that have the old addresses",
     ),
     "jobs-repeat": (
-        "Jobs that finished or were deleted since will run again",
-        "if that is unsafe, choose a later backup or time",
+        "Jobs that finished or were deleted since will run again, or fail if they have no retry left",
+        "if a second run is unsafe, choose a later backup or time; afterwards, check `kubectl get jobs -A`",
     ),
     "cron-jobs-repeat": (
         "CronJobs that ran since may run again at once",
@@ -89,6 +97,7 @@ def find_rescued_volumes(backup: Inventory, current: Inventory) -> Iterator[Summ
 
 def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
     yield "volumes-at-risk", (_label(one.name, one.disk) for one in find_rescued_volumes(backup, current))
+    yield from _compare_pods(backup, current)
     yield "leases-too-long", map(str, _find_longer_leases(current))
     old, new = _find_minor_version(backup), _find_minor_version(current)
     if old and new and old != new:
@@ -111,6 +120,16 @@ def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Itera
     yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
     then, now = backup[Kind.CRON_JOB], current[Kind.CRON_JOB]
     yield "cron-jobs-repeat", (name for name in then.keys() & now.keys() if now[name].active_at > then[name].active_at)
+
+
+def _compare_pods(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    """Compare the pods behind Services. To kubelet, a restore is a forced deletion of the pods created since."""
+    uids = {one.pod: one.pod_uid for one in current.endpoints}
+    yield "pods-duplicated", {one.pod for one in backup.endpoints if uids.get(one.pod, one.pod_uid) != one.pod_uid}
+    then, now = ({(one.service, one.pod_uid) for one in side.endpoints if one.is_ready} for side in (backup, current))
+    kept = {one.service for one in backup.endpoints} & {one.service for one in current.endpoints}
+    changed = {service for service, _ in then ^ now} - {service for service, _ in then & now}
+    yield "services-interrupted", kept & changed
 
 
 def _find_longer_leases(inventory: Inventory) -> tuple[ControllerLease, ...]:

@@ -43,6 +43,18 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Endpoint:
+    """An entry of an EndpointSlice. The slices are much smaller than the pods, which are too slow to read."""
+
+    #: NAMESPACE/NAME of the Service, and of the pod.
+    service: str
+    pod: str
+    pod_uid: str
+    node: str
+    is_ready: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
     """One object. A field has its default if the object or its kind lacks it."""
 
@@ -65,7 +77,8 @@ class Summary:
     address: str = ""
     node: str = ""
     volume: str = ""
-    #: The Service for which an EndpointSlice has a ready endpoint, or those without which webhooks reject requests.
+    endpoints: tuple[Endpoint, ...] = ()
+    #: The Services without which the webhooks of a configuration reject requests.
     services: frozenset[str] = frozenset()
 
 
@@ -79,6 +92,11 @@ class Inventory:
 
     def __getitem__(self, kind: Kind) -> Mapping[str, Summary]:
         return self.objects.get(kind, {})
+
+    @property
+    def endpoints(self) -> list[Endpoint]:
+        """The endpoints of all Services."""
+        return [endpoint for one in self[Kind.ENDPOINTS].values() for endpoint in one.endpoints]
 
 
 #: Each step of a path is a JSON name and its field number in k8s.io/api's generated.proto. A step without a name is a
@@ -136,17 +154,27 @@ def _summarize(kind: Kind, name: str, revision: int, message: object) -> Summary
         conditions=frozenset(_read_text(one, "type:1") for one in conditions if _read_text(one, "status:2") == "True"),
         active_at=int(datetime.fromisoformat(time).timestamp()) if isinstance(time, str) else time,
         lease_seconds=int(_read_text(message, "spec:2.leaseDurationSeconds:2") or 0) if kind is Kind.LEASE else 0,
-        services=frozenset(_list_services(kind, name.partition("/")[0], message)),
+        endpoints=tuple(_list_endpoints(name.partition("/")[0], message)) if kind is Kind.ENDPOINTS else (),
+        services=frozenset(_list_required_services(kind, message)),
         **{field: _read_text(message, paths) for field, paths in _TEXTS.get(kind, {}).items()},
     )
 
 
-def _list_services(kind: Kind, namespace: str, message: object) -> Iterator[str]:
-    if kind is Kind.ENDPOINTS:
-        # An endpoint without the condition counts as ready.
-        if any(all(_select(one, "conditions:2.ready:1")) for one in _select(message, "endpoints:2")):
-            yield f"{namespace}/{_read_label(message, 'kubernetes.io/service-name')}"
-    elif kind in {Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS}:
+def _list_endpoints(namespace: str, message: object) -> Iterator[Endpoint]:
+    service = _read_label(message, "kubernetes.io/service-name")
+    for entry in _select(message, "endpoints:2"):
+        yield Endpoint(
+            service=f"{namespace}/{service}",
+            pod=f"{namespace}/{_read_text(entry, 'targetRef:4.name:3')}",
+            pod_uid=_read_text(entry, "targetRef:4.uid:4"),
+            node=_read_text(entry, "nodeName:6"),
+            # An endpoint without the condition counts as ready.
+            is_ready=all(_select(entry, "conditions:2.ready:1")),
+        )
+
+
+def _list_required_services(kind: Kind, message: object) -> Iterator[str]:
+    if kind in {Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS}:
         for webhook in _select(message, "webhooks:2"):
             if _read_text(webhook, "failurePolicy:4") == "Fail":
                 for service in _select(webhook, "clientConfig:2.service:1"):

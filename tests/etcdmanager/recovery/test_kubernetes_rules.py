@@ -11,12 +11,13 @@ from etcdmanager.control.hold import ClientHold, ControllerLease
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.recovery.kubernetes._health import Assessment, Baseline, assess, find_uncovered
 from etcdmanager.recovery.kubernetes._impact import find_changes
-from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
+from etcdmanager.recovery.kubernetes._inventory import Endpoint, Inventory, Kind, Summary
 
 RESTORED = 1_000_000_100
 SERVER = Summary(name="kube-system/apiserver-a", holder="apiserver-a", active_at=1000, revision=10)
 KUBELET = replace(SERVER, name="kube-node-lease/a", holder="a")
 SCHEDULER = replace(SERVER, name="kube-system/kube-scheduler", holder="a_8d0c6f0e-5b1c-4f55-9d0a-3f1f6f0b7a11")
+ENDPOINT = Endpoint(service="shop/web", pod="shop/web-0", pod_uid="1", node="a", is_ready=True)
 NODE = Summary(name="a", conditions=frozenset({"Ready"}))
 
 
@@ -107,7 +108,7 @@ def test_plan_names_the_controllers_that_the_outage_will_not_end() -> None:
 
 
 def test_wait_continues_while_a_service_of_the_backup_has_no_endpoints() -> None:
-    slices = {"shop/web-1": Summary(name="shop/web-1", services=frozenset({"shop/web"}))}
+    slices = {"shop/web-1": Summary(name="shop/web-1", endpoints=(ENDPOINT,))}
     backup = replace(BACKUP, objects={**BACKUP.objects, Kind.ENDPOINTS: slices})
     found = assess(cluster(*RENEWED), replace(BASELINE, backup=backup))
     assert (list_problems(found), found.is_recovering) == (["services-down"], True)

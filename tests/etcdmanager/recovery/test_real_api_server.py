@@ -167,6 +167,7 @@ def cluster(running_cluster: Cluster) -> Cluster:
     cluster.backup = cluster.back_up()
     api.patch(KEPT_VOLUME, {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
     api.delete(f"{WEBHOOKS}/down")
+    api.patch(f"{SLICES}/up", {"endpoints": [build_endpoint("up", "new")]})
     cluster.running.remove("old")
     for path in ("/api/v1/nodes", "/api/v1/persistentvolumes", SERVICES):
         api.patch(f"{path}/old", {"metadata": {"finalizers": None}})
@@ -184,10 +185,15 @@ def cluster(running_cluster: Cluster) -> Cluster:
     return cluster
 
 
+def build_endpoint(service: str, node: str, *, is_ready: bool = True) -> dict:
+    pod = {"kind": "Pod", "namespace": "default", "name": f"{service}-0", "uid": f"{service}-on-{node}"}
+    return {"addresses": ["100.96.1.5"], "conditions": {"ready": is_ready}, "nodeName": node, "targetRef": pod}
+
+
 def add_webhooks(api: KubeApi) -> None:
     for name, policy, is_ready in (("up", "Fail", True), ("down", "Fail", False), ("optional", "Ignore", False)):
         metadata = {"name": name, "labels": {"a": "b", "kubernetes.io/service-name": name}}
-        endpoints = [{"addresses": ["100.96.0.5"], "conditions": {"ready": is_ready}}]
+        endpoints = [build_endpoint(name, "old", is_ready=is_ready)]
         api.create(SLICES, {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints})
         webhook = {
             "name": "hook.example.com",
@@ -200,6 +206,8 @@ def add_webhooks(api: KubeApi) -> None:
 
 
 CHANGES = {
+    "pods-duplicated": ["default/up-0"],
+    "services-interrupted": ["default/up"],
     "volumes-at-risk": ["kept (vol-kept)"],
     "version-differs": ["1.30 (the cluster runs 1.31)"],
     "nodes-created": ["new"],
@@ -261,6 +269,7 @@ def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster)
     assert by_id(result["kubernetes"]["problems"]) == {
         "volumes-at-risk": ["kept"],
         "webhooks-down": ["down (Service default/down)"],
+        "services-down": ["default/up"],
         "nodes-silent": ["old"],
         "nodes-missing": ["new"],
         "pod-range-shared": ["new and old (100.96.1.0/24)"],
