@@ -195,7 +195,7 @@ def all_data_is_gone(
             wait_for_code(one.group, "S1-cluster-was-created")
             # restore-backup reads this report. A new leader replaces it a few seconds after its first status.
             read_report = ControlStore(one.group.store).read_leader_report
-        wait(one.group, lambda read=read_report: (report := read()) is not None and not report.has_quorum)
+            wait(one.group, lambda read=read_report: (report := read()) is not None and not report.has_quorum)
 
         operator.run(list_backups, shows="restorable to any point")
         operator.run(restore, {"$": " --again"})  # The previous section has just restored the cluster.
