@@ -54,7 +54,7 @@ class _ObservedNode:
     revision: int = 0
     #: The Node's UID at that revision, or "" if the Node did not exist.
     uid: str = ""
-    #: The last Node that was deleted. If a restore brings it back, the undo must remove it for good.
+    #: The last Node that was deleted. If a restore brings it back, the undo must remove it permanently.
     deleted_uid: str = ""
 
 

@@ -1,1 +1,1 @@
-"""What a restore means for Kubernetes: the changes that it discards, and the state of the cluster afterwards."""
+"""Report the effects of a restore on Kubernetes, in its plan and in its result."""
