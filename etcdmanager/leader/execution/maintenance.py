@@ -13,7 +13,7 @@ from agents.errors import AgentError, ConflictError, DeadlineError, NotFoundErro
 from agents.values.sizes import format_size
 from etcdmanager.etcd.client import DEFRAGMENT_TIMEOUT
 from etcdmanager.etcd.hashes import fetch_comparable_hashes
-from etcdmanager.etcd.responses import HashKV
+from etcdmanager.etcd.responses import Alarm, HashKV, RaisedAlarm
 from etcdmanager.leader import actions as a
 from etcdmanager.leader.execution.member_calls import SHORT_TIMEOUT, ActionContext, MemberCalls
 from etcdmanager.leader.state.maintenance import HASH_TIMED_OUT, HashComparison, MemberHash
@@ -65,14 +65,19 @@ class MaintenanceExecutor:
             case a.Compact(revision=revision):
                 await self._compact(order, revision)
             case a.Disarm(alarms=alarms):
-                for raised in alarms:
-                    await self._calls.get_etcd_client(order.select_serving_peer()).disarm(
-                        raised, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
-                    )
-                    names = {member.id: member.name for member in order.view.members or ()}
-                    log.info("disarmed alarm %s of %s", raised.alarm.name, raised.format_subject(names))
+                await self._disarm(order, alarms)
             case _:
                 assert_never(action)
+
+    async def _disarm(self, order: ActionContext, alarms: tuple[RaisedAlarm, ...]) -> None:
+        client = self._calls.get_etcd_client(order.select_serving_peer())
+        names = {member.id: member.name for member in order.view.members or ()}
+        for raised in alarms:
+            await client.disarm(raised, deadline=order.authority.limit_deadline(SHORT_TIMEOUT))
+            log.info("disarmed alarm %s of %s", raised.alarm.name, raised.format_subject(names))
+        if any(raised.alarm is Alarm.CORRUPT for raised in alarms):
+            # The members that left explain only these alarms. etcd may raise another before the next observation.
+            order.memory.maintenance = replace(order.memory.maintenance, odd_left=frozenset())
 
     async def _defragment(self, order: ActionContext, name: str) -> None:
         """Move the raft leadership away from a member, then defragment the member.
