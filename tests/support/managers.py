@@ -26,6 +26,7 @@ from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.store import ControlStore
 from etcdmanager.etcd.client import ClientTls, EtcdClient
 from etcdmanager.etcd.responses import Member
+from etcdmanager.member.runtime.procfs import find_etcds
 from etcdmanager.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
 from tests.support.etcd_binaries import CACHE, VERSION, etcd_binaries
 from tests.support.members import write_cas
@@ -162,9 +163,11 @@ class ManagerGroup:
         pid = manager.etcd_pid()
         manager.process.kill()
         manager.process.wait()
-        if etcd and pid is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        if etcd:
+            # The manager may have died between starting an etcd and recording it.
+            for one in {pid, *(found.pid for found in find_etcds(str(manager.data_dir / "data")))} - {None}:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(one, signal.SIGKILL)
 
     def stop_all(self) -> None:
         """Kill all managers and their etcd processes, by their recorded PIDs."""
