@@ -14,7 +14,7 @@ The next run derives all remaining work from the machine:
     while waiting for a unit to become ready    the wait is repeated, without a restart
     during a download, or while unpacking       the download resumes, or the archive is unpacked again
     while formatting an extra volume            the marker file has the disk's serial number, so it is formatted again
-    inside dpkg                                 `dpkg --configure -a`, and `apt-get install --fix-broken` if needed
+    inside dpkg                                 `dpkg --configure -a`, then apt reinstalls or adds what is missing
 """
 
 from __future__ import annotations

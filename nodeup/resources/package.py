@@ -12,8 +12,10 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Protocol, assert_never
 
-from agents.errors import BusyError, NotFoundError, RefusedError, SpecError, TransientError
+from agents.errors import AgentError, BusyError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.host.protocol import CommandResult, Host
+from agents.host.reading import list_names_if_exists
+from nodeup.resources._dpkg_states import is_configured, parse_unfinished, select_half_removed, select_half_unpacked
 from nodeup.resources.file_locks import find_lock_holder
 from nodeup.resources.protocol import RunContext
 
@@ -40,10 +42,13 @@ _MAX_ATTEMPTS = 3
 #: lock, which it waits for by itself.
 RPM_LOCKS = ("/usr/lib/sysimage/rpm/.rpm.lock", "/var/lib/rpm/.rpm.lock")
 _APT_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1", "APT_LISTCHANGES_FRONTEND": "none"}
-#: dpkg's status abbreviations for an installed and configured package, either selected for installation or held.
-_CONFIGURED = ("ii", "hi")
+#: dpkg records each change in a numbered file here until it exits. apt refuses to work while such a file exists.
+_DPKG_JOURNAL = "/var/lib/dpkg/updates"
+_DPKG_CONFIGURE = ("dpkg", "--force-confdef", "--force-confold", "--configure", "-a")
 _KEEP_CONFIGURATION = ("-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold")
 _APT = ("apt-get", "-o", f"DPkg::Lock::Timeout={LOCK_TIMEOUT_SECONDS}", *_KEEP_CONFIGURATION)
+#: Without --no-remove, apt would resolve a dependency that it cannot install by removing the package that needs it.
+_APT_REPAIR = (*_APT, "install", "--yes", "--no-install-recommends", "--no-remove", "--fix-broken")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,10 +91,12 @@ class PackageSet:
             return None
 
     def apply(self, host: Host, context: RunContext, actual: PackageSet | None) -> None:
-        """Install the missing packages, after configuring any that an earlier run left half-configured."""
+        """Finish an interrupted run of the package manager, and install the missing packages."""
         missing = tuple(name for name in self.names if actual is None or name not in actual.names)
         if missing:
             _select_package_manager(context).install(host, context, missing)
+        else:
+            _select_package_manager(context).try_repair(host, context)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -208,6 +215,10 @@ class _PackageManager(Protocol):
         """Install `names` in one transaction, after waiting for the package database lock."""
         ...
 
+    def try_repair(self, host: Host, context: RunContext) -> None:
+        """Finish an interrupted run, if there is one. A failure is only logged, because upstream would go ahead."""
+        ...
+
 
 class _Apt:
     """The package manager of Debian-based distributions, using dpkg and apt-get."""
@@ -220,7 +231,7 @@ class _Apt:
         if result.exit_code not in {0, 1}:
             raise TransientError(f"dpkg-query exited with {result.exit_code}: {result.stderr.strip()}")
         states = dict(line.split("\t", 1) for line in result.stdout.splitlines() if "\t" in line)
-        found = {name for name in names if states.get(name, "").startswith(_CONFIGURED)}
+        found = {name for name in names if is_configured(states.get(name, ""))}
         missing = set(names) - found
         return tuple(sorted(found | (self._find_indirectly_installed(host, missing) if missing else set())))
 
@@ -234,7 +245,7 @@ class _Apt:
         available: set[str] = set()
         for line in host.run(["dpkg-query", "--show", output_format], timeout=QUERY_DEADLINE).stdout.splitlines():
             name, state, version, architecture, provides = (*line.split("\t"), "", "", "", "")[:5]
-            if state.startswith(_CONFIGURED):
+            if is_configured(state):
                 available |= {
                     f"{name}={version}",
                     f"{name}:{architecture}",
@@ -243,16 +254,50 @@ class _Apt:
         return names & available
 
     def install(self, host: Host, context: RunContext, names: Sequence[str]) -> None:
-        await_locks(APT_LOCKS, host, context)
-        audit = host.run(["dpkg", "--audit"], timeout=QUERY_DEADLINE)
-        if audit.stdout.strip():
-            configured = run_apt(["dpkg", "--force-confdef", "--force-confold", "--configure", "-a"], host, context)
-            if not configured.ok:
-                # A power loss may have left a package without one of its dependencies. `apt-get install --fix-broken`
-                # installs the missing dependency only if no packages are named, so run it separately first.
-                _apt_install(["--fix-broken"], host, context)
-        result, after = _apt_install(names, host, context)
-        _raise_if_failed(result, host, APT_LOCKS, after=after)
+        repair_failure = _finish_dpkg_run(host, context)
+        result, update_failure = _apt_install(names, host, context)
+        # apt's exit code is not enough. It fails for an unrelated broken package, and accepts a half-unpacked one.
+        if missing := sorted(set(names) - set(self.installed(host, names))):
+            after = f"{repair_failure}; and then " if repair_failure else ""
+            _raise_if_failed(result, host, APT_LOCKS, after=after + update_failure)
+            if repair_failure:
+                raise TransientError(f"cannot install {', '.join(missing)}: {repair_failure}", code="packages")
+
+    def try_repair(self, host: Host, context: RunContext) -> None:
+        try:
+            has_journal = any(name.isdigit() for name in list_names_if_exists(host, _DPKG_JOURNAL))
+            # If a process holds a lock, the run is still in progress.
+            if (has_journal or _read_unfinished(host)) and find_lock_holder(host, APT_LOCKS) is None:
+                _finish_dpkg_run(host, context)
+        except AgentError as error:
+            log.warning("cannot finish an interrupted dpkg run: %s", error)
+
+
+def _finish_dpkg_run(host: Host, context: RunContext) -> str:
+    """Finish whatever dpkg has left unfinished. Log and return a description of what remains, or return ""."""
+    # This also merges dpkg's journal, which can remain although every package is complete.
+    run_apt(_DPKG_CONFIGURE, host, context)
+    if half_removed := select_half_removed(_read_unfinished(host)):
+        run_apt(["dpkg", "--remove", *half_removed], host, context)
+    if not (states := _read_unfinished(host)):
+        return ""
+    run_apt(["apt-get", "update"], host, context)
+    # apt adds the missing dependencies of other packages only if no package is named. Either repair can need the other.
+    for reinstalls in (True, False, True):
+        names = select_half_unpacked(states) if reinstalls else []
+        if reinstalls and not names:
+            continue
+        result = run_apt([*_APT_REPAIR, "--reinstall", *names], host, context)
+        if not (states := _read_unfinished(host)):
+            return ""
+    failure = f"cannot repair the partially installed packages {', '.join(states)}: {result.output_tail}"
+    log.warning("%s", failure)
+    return failure
+
+
+def _read_unfinished(host: Host) -> dict[str, str]:
+    argv = ["dpkg-query", "--show", "--showformat=${binary:Package}\t${db:Status-Abbrev}\n"]
+    return parse_unfinished(host.run(argv, timeout=QUERY_DEADLINE).stdout)
 
 
 def _apt_install(arguments: Sequence[str], host: Host, context: RunContext) -> tuple[CommandResult, str]:
@@ -296,6 +341,9 @@ class _Dnf:
         only_yum = host.stat("/usr/bin/dnf") is None and host.stat("/usr/bin/yum") is not None
         program = ["yum", "install", "-y"] if only_yum else ["dnf", "install", "-y", "--setopt=install_weak_deps=False"]
         _raise_if_failed(host.run([*program, *names], timeout=INSTALL_DEADLINE), host, RPM_LOCKS)
+
+    def try_repair(self, host: Host, context: RunContext) -> None:
+        """Do nothing. rpm records a package only after unpacking it, so a half-unpacked package counts as missing."""
 
 
 def _select_package_manager(context: RunContext) -> _PackageManager:

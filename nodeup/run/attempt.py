@@ -28,6 +28,7 @@ from nodeup.engine.undo_records import (
     read_runs,
 )
 from nodeup.resources.kinds import AnyResource
+from nodeup.resources.package import PackageSet
 from nodeup.resources.protocol import RunContext
 from nodeup.run.edited_files import find_node_overwrites
 from nodeup.run.kernel_modules import load_kernel_modules
@@ -115,6 +116,7 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
             overwrites=overwrites,
         )
         remember_writes(graph, result, recorder, session.context)
+        _repair_other_packages(session, result, stopping)
         result = check_stability(result, graph, session.host, session.context)
     finally:
         session.context.digests.save()
@@ -171,6 +173,17 @@ def remember_writes(graph: StepGraph, result: ConvergeResult, recorder: ChangeRe
     done = {outcome.id for outcome in result.outcomes if outcome.status in {StepStatus.CHANGED, StepStatus.UNCHANGED}}
     steps = write_files_before_hooks(keep_files(graph, result.kept_paths, context), context).steps
     recorder.written |= list_planned_states((step for step in steps if step.id in done), context)
+
+
+def _repair_other_packages(session: NodeSession, result: ConvergeResult, stopping: threading.Event) -> None:
+    """Finish an interrupted package manager run that left the planned packages intact, such as a library's upgrade.
+
+    This follows the other steps, so that a slow mirror does not delay kubelet.
+    """
+    unchanged = {outcome.id for outcome in result.with_status(StepStatus.UNCHANGED)}
+    for step in session.graph.steps:
+        if isinstance(step, PackageSet) and step.id in unchanged and not stopping.is_set():
+            step.apply(session.host, session.context, step)
 
 
 def _save_config(session: NodeSession, *, is_whole_plan: bool) -> None:

@@ -47,7 +47,7 @@ def check_broken_packages(view: NodeView) -> Iterator[DiagnosedProblem]:
                 f"{' '.join(names[:_MAX_LISTED_PACKAGES]) or audit_output.splitlines()[0]}"
                 f"{' …' if names[_MAX_LISTED_PACKAGES:] else ''}"
             ),
-            fix="dpkg --configure -a (`nodeup apply` also runs this command)",
+            fix="run `nodeup apply`, which runs `dpkg --configure -a` and reinstalls half-unpacked packages",
         )
 
 

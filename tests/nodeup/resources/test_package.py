@@ -44,7 +44,6 @@ class FakeApt:
 
     def __post_init__(self) -> None:
         self.host.answer(("dpkg-query",), effect=self.query)
-        self.host.answer(("dpkg", "--audit"), effect=lambda argv: command_result(argv, stdout=self.half_configured))
         self.host.answer(("dpkg", "--force-confdef"), effect=self.configure)
         self.host.answer(("apt-get", "update"), effect=self.update)
         self.host.answer(("apt-get", "-o"), effect=self.install)

@@ -1,4 +1,4 @@
-"""Tests with the real dpkg and apt-get, in a private root and with a local mirror of three small packages."""
+"""Tests with the real dpkg and apt-get, in a private root and with a local mirror of four small packages."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from agents.errors import TransientError
 from agents.host.local import LocalHost
 from agents.host.protocol import CommandResult
 from nodeup.engine.diff import diff_resource
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 DESIRED = PackageSet(names=("chrony", "iptables"))
-DEPENDENCIES = {"library": "", "chrony": "Depends: library\n", "iptables": ""}
+DEPENDENCIES = {"library": "", "chrony": "Depends: library\n", "iptables": "", "unrelated": ""}
 
 
 class AptSandboxHost(LocalHost):
@@ -69,11 +70,28 @@ class AptSandboxHost(LocalHost):
         source, target = self.directory / name, self.mirror / f"{name}.deb"
         (source / "DEBIAN").mkdir(parents=True)
         (source / "DEBIAN/control").write_text(control)
+        for script in ("preinst", "postinst", "prerm", "postrm"):
+            hook = self.directory / f"{name}.{script}"
+            (source / "DEBIAN" / script).write_text(f"#!/bin/sh\n[ ! -e '{hook}' ] || . '{hook}'\n")
+            (source / "DEBIAN" / script).chmod(0o755)
         subprocess.run(["dpkg-deb", "--build", source, target], check=True, capture_output=True)
         content = target.read_bytes()
         return (
             f"{control}Filename: ./{target.name}\nSize: {len(content)}\nSHA256: {hashlib.sha256(content).hexdigest()}\n"
         )
+
+    def run_dpkg(self, action: str, *names: str, killed_in: str = "") -> None:
+        """Run dpkg, and kill it from the maintainer script `killed_in`, such as "chrony.preinst"."""
+        if killed_in:
+            hook = self.directory / killed_in
+            hook.write_text(f"rm '{hook}'; kill -KILL $PPID")
+        targets = names if action == "--remove" else [str(self.mirror / f"{name}.deb") for name in names]
+        result = self.run(["dpkg", action, *targets], timeout=timedelta(minutes=1))
+        assert result.exit_code == (-9 if killed_in else 0), result
+
+    def read_states(self) -> dict[str, str]:
+        listing = self.run(["dpkg-query", "-W", "-f=${Package} ${db:Status-Abbrev}\n"], timeout=timedelta(minutes=1))
+        return dict(line.split() for line in listing.stdout.splitlines())
 
     def run(
         self,
@@ -129,3 +147,60 @@ def test_needrestart_hook_is_suspended_so_that_it_cannot_restart_nodeup(machine:
     assert converge_packages(machine)
 
     assert set(seen.read_text().split()) == {"suspend=1"}
+
+
+@pytest.mark.parametrize("script", ["chrony.preinst", "unrelated.preinst", "library.preinst", "library.postinst"])
+@pytest.mark.extended
+def test_interrupted_installation_is_finished(machine: AptSandboxHost, script: str) -> None:
+    machine.run_dpkg("--install", "chrony", "unrelated", "library", killed_in=script)
+    begun = machine.read_states()
+
+    assert converge_packages(machine)
+
+    assert machine.read_states() == dict.fromkeys([*begun, *DESIRED.names, "library"], "ii")
+
+
+@pytest.mark.parametrize("script", ["prerm", "preinst", "postrm", "postinst"])
+@pytest.mark.extended
+def test_interrupted_upgrade_of_dependency_is_finished(machine: AptSandboxHost, script: str) -> None:
+    machine.run_dpkg("--install", *DEPENDENCIES)
+    machine.run_dpkg("--install", "library", killed_in=f"library.{script}")
+
+    assert converge_packages(machine)
+
+    assert machine.read_states() == dict.fromkeys(DEPENDENCIES, "ii")
+
+
+@pytest.mark.parametrize("script", ["prerm", "postrm"])
+@pytest.mark.parametrize(("name", "state"), [("chrony", "ii"), ("unrelated", "rc")])
+@pytest.mark.extended
+def test_half_removed_package_returns_if_needed(machine: AptSandboxHost, name: str, state: str, script: str) -> None:
+    machine.run_dpkg("--install", *DEPENDENCIES)
+    machine.run_dpkg("--remove", name, killed_in=f"{name}.{script}")
+
+    assert converge_packages(machine)
+
+    assert machine.read_states()[name] == state
+
+
+@pytest.mark.extended
+def test_unrelated_package_that_cannot_be_configured_blocks_nothing(machine: AptSandboxHost) -> None:
+    machine.run_dpkg("--unpack", "unrelated")
+    (machine.directory / "unrelated.postinst").write_text("exit 1")
+
+    assert converge_packages(machine)
+    assert converge_packages(machine)
+
+    assert machine.read_states()["unrelated"] == "iF"
+
+
+@pytest.mark.parametrize("script", ["", "local.preinst"], ids=["no dependency", "no archive"])
+@pytest.mark.extended
+def test_package_that_cannot_be_repaired_is_reported_and_not_removed(machine: AptSandboxHost, script: str) -> None:
+    machine.build_package("local", "Depends: unavailable\n")
+    machine.run_dpkg("--unpack", "local", killed_in=script)
+
+    with pytest.raises(TransientError, match="cannot repair the partially installed packages local"):
+        converge_packages(machine)
+
+    assert machine.read_states()["local"] in {"iU", "iHR"}
