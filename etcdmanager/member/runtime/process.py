@@ -15,6 +15,7 @@ import logging
 import os
 import shutil
 import signal
+import stat
 import subprocess
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -63,6 +64,10 @@ _KILL_TIMEOUT = timedelta(seconds=5)
 #: Size at which etcd's log is rotated to `<log>.1`, for machines without logrotate. If kops set up logrotate, logrotate
 #: rotates the log first, at 100 MB.
 LOG_LIMIT_BYTES = 256 << 20
+#: The mode of upstream's log, which kubelet creates as a FileOrCreate volume. Log collectors often do not run as root.
+_LOG_MODE = 0o644
+#: The mode that the unit's UMask=0077 gives to a new file.
+_PRIVATE_MODE = 0o600
 _TAIL_BYTES = 16 << 10
 _TAIL_LINES = 20
 
@@ -309,6 +314,7 @@ class EtcdProcess:
                 return
             try:
                 shutil.copyfile(path, rotated)
+                shutil.copymode(path, rotated)
             except OSError as error:
                 log.warning("failed to copy %s during log rotation, discarding its contents: %s", path, error)
                 rotated.unlink(missing_ok=True)
@@ -324,6 +330,15 @@ class EtcdProcess:
         running = _MonitoredProcess(record=record, child=child, log_offset=log_offset, exited=asyncio.Event())
         running.handle = ProcessHandle(record.pid, record.start_ticks, on_exit=lambda: self._handle_exit(running))
         self._running = running
+        self._make_logs_readable()
+
+    def _make_logs_readable(self) -> None:
+        """Undo the umask's effect on the log and its rotated copies. Any other mode is the operator's, and is kept."""
+        path = Path(self._host.local_path(self._log_file))
+        with suppress(OSError):
+            for file in (path, *path.parent.glob(f"{path.name}[.-][0-9]*")):
+                if file.lstat().st_mode == stat.S_IFREG | _PRIVATE_MODE:
+                    file.chmod(_LOG_MODE)
 
     def _handle_exit(self, running: _MonitoredProcess) -> None:
         status = running.child.wait() if running.child is not None else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from pathlib import Path
 
 import pytest
@@ -135,3 +136,29 @@ def test_etcd_starts_even_if_log_file_cannot_be_opened(tmp_path: Path) -> None:
         await process.stop()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("before", "after"), [(None, 0o644), (0o600, 0o644), (0o640, 0o640)])
+def test_logs_have_upstreams_mode_despite_umask_of_unit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int | None, after: int
+) -> None:
+    monkeypatch.setattr(etcd_process, "LOG_LIMIT_BYTES", -1)
+    for name in () if before is None else ("etcd.log", "etcd.log.2"):
+        (tmp_path / name).touch()
+        (tmp_path / name).chmod(before)
+
+    async def scenario() -> None:
+        files = {"run_file": f"{tmp_path}/run.json", "log_file": f"{tmp_path}/etcd.log"}
+        process = EtcdProcess(host=LocalHost(), clock=SystemClock(), on_exit=lambda: None, **files)
+        process.start("/bin/true", {}, token="T", version="3.5.16", settings="x", quarantined=False)
+        process.rotate_log()
+        await process.stop()
+
+    umask = os.umask(0o077)
+    try:
+        asyncio.run(scenario())
+    finally:
+        os.umask(umask)
+
+    assert (tmp_path / "etcd.log.1").exists()
+    assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("etcd.log*")} == {after}
