@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
+from agents.errors import AgentError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.values.sizes import format_size
 from nodeup.commands.options import add_plan_options, build_session_options
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from nodeup.assets.check import MirrorCheckResult
     from nodeup.assets.inventory import AssetInventory, InventoryAsset
     from nodeup.session.model import NodeSession
+    from nodeup.session.options import SessionOptions
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -36,7 +39,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from nodeup.session.load_and_plan import open_session
 
     # List all assets even if nodeup targets a directory (--root) instead of the machine.
-    session = open_session(replace(build_session_options(arguments), ask_network=False, with_assets=True))
+    options = replace(build_session_options(arguments), ask_network=False, with_assets=True)
+    # A probe cannot detect every problem, such as a wrong hash or a full disk.
+    failure = _read_last_failure(options) if arguments.check else ""
+    note = f"nodeup's last failure on this machine: {failure}"
+    try:
+        session = open_session(options)
+    except AgentError:
+        # The configuration is often missing only because nodeup failed before it could save a copy.
+        if failure:
+            sys.stderr.write(f"{note}\n")
+        raise
     asset_inventory = _build_inventory(session)
     cached = {row.name: _size_if_cached(session, row) for row in asset_inventory.assets}
     results: Mapping[str, tuple[MirrorCheckResult, ...]] = (
@@ -58,14 +71,19 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     missing = [
         name for name, item_results in results.items() if all(result.error is not None for result in item_results)
     ]
-    document = {"items": rows, "images": images, "unreachable": missing}
-    print_result(
-        get_common_options(arguments),
-        "NodeAssets",
-        document,
-        "\n".join(_format_report(asset_inventory, cached, results, missing)),
-    )
+    document = {"items": rows, "images": images, "unreachable": missing, "lastFailure": failure}
+    lines = _format_report(asset_inventory, cached, results, missing) + (["", note] if failure else [])
+    print_result(get_common_options(arguments), "NodeAssets", document, "\n".join(lines))
     return ExitCode.FINDING if missing else ExitCode.OK
+
+
+def _read_last_failure(options: SessionOptions) -> str:
+    from agents.clock import SystemClock
+    from nodeup.session.options import open_host
+    from nodeup.status.latest import read_status_view
+
+    view = none_on_error(AgentError, lambda: read_status_view(open_host(options), SystemClock()))
+    return "" if view is None else view.last_failure
 
 
 def _build_inventory(session: NodeSession) -> AssetInventory:

@@ -252,7 +252,7 @@ class NodeCondition:
 class ServicesView:
     """The state of nodeup, the node's services and the Node object."""
 
-    #: nodeup's state in one word ("done", "waiting", "failed", "died"), or "" if it has never run.
+    #: nodeup's state in one word ("done", "waiting", "retrying", "failed", "died"), or "" if it has never run.
     nodeup_state: Observed[str] = NOT_CHECKED
     nodeup_message: Observed[str] = NOT_CHECKED
     nodeup_hint: Observed[str] = NOT_CHECKED

@@ -17,9 +17,9 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from agents.clock import Clock
-from agents.errors import AgentError, NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.protocol import Host
-from agents.service.status import AgentStatus, WaitingEntry, write_status
+from agents.service.status import AgentStatus, WaitingEntry, read_status, write_status
 from agents.values.timestamps import format_timestamp
 from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
@@ -63,7 +63,10 @@ class ProgressReporter:
         self._waits: dict[str, WaitingEntry] = {}
         self._counts = dict.fromkeys(StepStatus, 0)
         self._finished_outcomes: list[StepOutcome] = []
-        self._last_error = ""
+        #: The latest failure of a step or an attempt. It is kept until an attempt succeeds, even across restarts.
+        self._last_error, self._hint = _read_previous_failure(host)
+        #: The reason for which this phase last waited for kops-controller.
+        self._refusal = ""
         self._warnings: tuple[str, ...] = ()
         self._waiting_since = clock.now()
         self._last_write_time = 0.0
@@ -101,6 +104,8 @@ class ProgressReporter:
             self._counts[outcome.status] += 1
             self._finished_outcomes.append(outcome)
             self._log_outcome(outcome)
+            if outcome.status is StepStatus.FAILED and outcome.error is not None:
+                self._last_error, self._hint = f"{outcome.id}: {outcome.error}", outcome.error.hint
         due = self._clock.monotonic() - self._last_write_time >= STATUS_WRITE_INTERVAL.total_seconds()
         if due or (outcome is not None and outcome.status is StepStatus.FAILED):
             self._write_status(
@@ -113,6 +118,7 @@ class ProgressReporter:
         """Report that the run completed successfully."""
         self._end_phase()
         self._phase = "done"
+        self._last_error = self._hint = ""
         message = f"done: {format_result_summary(result)}"
         self._finished_outcomes = list(result.outcomes)
         self._write_to_consoles(f"{message}; {_format_timing_summary(self._phases, build_timeline(result))}")
@@ -121,7 +127,7 @@ class ProgressReporter:
     def report_retry(self, error: AgentError, until: datetime) -> None:
         """Report that an attempt failed and that the next attempt starts at `until`."""
         self._end_phase()
-        self._last_error = str(error)
+        self._last_error, self._hint = str(error), error.hint
         message = f"attempt {self._attempt} failed: {error}"
         log.warning("%s; retrying at %s", message, until.isoformat(timespec="seconds"))
         self._write_to_consoles(message)
@@ -132,10 +138,10 @@ class ProgressReporter:
 
     def report_controller_wait(self, refusal: BootstrapFailure, until: datetime) -> None:
         """Report that a request to kops-controller failed and will be retried at `until`."""
-        if refusal.message != self._last_error:
+        if refusal.message != self._refusal:
             self._write_to_consoles(f"waiting: {refusal.message}")
             self._waiting_since = self._clock.now()
-        self._last_error = refusal.message
+        self._refusal = refusal.message
         waiting = WaitingEntry(
             reason=f"kops-controller ({refusal.reason.value})",
             since=self._waiting_since,
@@ -168,11 +174,9 @@ class ProgressReporter:
     def report_failure(self, error: AgentError) -> None:
         """Report that the run failed and will not be retried."""
         self._end_phase()
-        self._last_error = str(error)
+        self._last_error, self._hint = str(error), error.hint
         self._write_to_consoles(f"failed: {error}")
-        self._write_status(
-            "failed", f"{type(error).__name__}: {error}", extra={"code": error.code, "hint": error.hint}, is_end=True
-        )
+        self._write_status("failed", f"{type(error).__name__}: {error}", extra={"code": error.code}, is_end=True)
 
     def _log_outcome(self, outcome: StepOutcome) -> None:
         match outcome.status:
@@ -190,6 +194,7 @@ class ProgressReporter:
         if self._phase not in {"starting", "done"}:
             self._phases.append({"phase": self._phase, "seconds": round(now - self._phase_started_at, 3)})
         self._phase_started_at = now
+        self._refusal = ""
 
     def _write_to_consoles(self, text: str) -> None:
         for console in self._consoles:
@@ -225,7 +230,8 @@ class ProgressReporter:
             "timeline": build_timeline(
                 ConvergeResult(outcomes=tuple(self._finished_outcomes), duration=now - self._started_at)
             ),
-            "lastError": self._last_error,
+            "lastError": self._last_error or self._refusal,
+            "hint": self._hint,
             "warnings": list(self._warnings),
             **(extra or {}),
         }
@@ -241,6 +247,14 @@ class ProgressReporter:
                 # Only warn. If the disk is full, this error must not hide the original failure.
                 log.warning("failed to write the status file: %s", error)
             self._last_write_time = self._clock.monotonic()
+
+
+def _read_previous_failure(host: Host) -> tuple[str, str]:
+    """Return the error and hint of the last finished attempt. Both are "" unless that attempt failed."""
+    previous = none_on_error(AgentError, lambda: read_status(host, LAST_RUN))
+    if previous is None or previous.state == "done":
+        return "", ""
+    return str(previous.details.get("lastError", "")), str(previous.details.get("hint", ""))
 
 
 def _find_other_serial_consoles(host: Host) -> tuple[Path, ...]:

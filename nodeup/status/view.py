@@ -44,6 +44,11 @@ class StatusView:
         """True if the run is over, so that the status will not change until nodeup is started again."""
         return self.state in {"done", "failed", "died"} or self.is_before_boot
 
+    @property
+    def last_failure(self) -> str:
+        """The cause of the latest failure, or "" if nothing has failed since the last successful attempt."""
+        return "" if self.state == "done" else str(self.status.details.get("lastError", ""))
+
 
 def format_status_lines(view: StatusView) -> Iterator[str]:
     """Yield the status as human-readable lines."""
@@ -59,6 +64,8 @@ def format_status_lines(view: StatusView) -> Iterator[str]:
     yield f"  {view.status.message}"
     for waiting in view.status.waiting:
         yield from _format_waiting_lines(waiting, view.now)
+    if view.last_failure not in view.status.message:
+        yield f"  last failure: {view.last_failure}"
     hint = details.get("hint")
     if isinstance(hint, str) and hint and not view.status.waiting:
         yield f"  hint: {hint}"

@@ -10,9 +10,11 @@ from http import HTTPStatus
 from agents.clock import Clock
 from agents.codec.documents import as_list, as_mapping, parse_json
 from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, try_observe
-from agents.errors import NotFoundError, VerificationError
+from agents.errors import NotFoundError
 from agents.host.protocol import FileKind, Host
 from agents.host.reading import list_names_if_exists, read_text_if_exists
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi
 from agents.net.http import HTTPException
 from agents.net.local_get import probe_local_server
 from nodeup.doctor.collectors.command import read_command_output
@@ -34,6 +36,8 @@ _PROPERTIES = f"Id,LoadState,ActiveState,SubState,Result,NRestarts,{STARTED},{IN
 JOURNAL_LINES = 300
 #: A unit that has been running for this long is not considered to be in a restart loop.
 MIN_STABLE_UPTIME = timedelta(minutes=1)
+_KUBELET_KUBECONFIG = "/var/lib/kubelet/kubeconfig"
+_API_TIMEOUT = timedelta(seconds=4)
 _LISTENER = re.compile(r"\s\S*:(\d+)\s+\S+(?:\s+users:\(\(\"([^\"]+)\",pid=(\d+))?")
 _UNIT = re.compile(r"/([^/]+\.service)$", re.MULTILINE)
 
@@ -78,7 +82,15 @@ def _read_nodeup_status(host: Host, clock: Clock) -> tuple[str, str, str]:
         return "has not run since the machine booted", f"last status before the boot: {view.status.message}", ""
     hints = [waiting.hint for waiting in view.status.waiting if waiting.hint]
     hint = hints[0] if hints else view.status.details.get("hint")
-    return view.state, view.status.message, hint if isinstance(hint, str) else ""
+    state, message = view.state, view.status.message
+    if state == "running" and view.status.waiting:
+        state = "waiting"
+        message += "".join(f"; waiting for {wait.reason}: {wait.last_error}" for wait in view.status.waiting)
+    elif state == "running" and view.last_failure:
+        state = "retrying"
+    if view.last_failure not in message:
+        message = f"last failure: {view.last_failure}; {message}"
+    return state, message, hint if isinstance(hint, str) else ""
 
 
 def _read_unit_states(host: Host) -> Iterator[ObservedUnit]:
@@ -152,27 +164,11 @@ def _parse_listeners(host: Host, table: str) -> Iterator[PortListener]:
 
 
 def _read_node_conditions(host: Host, name: str) -> Iterator[NodeCondition]:
-    """Yield the conditions of this machine's Node, using kubectl with kubelet's credentials.
-
-    Only control-plane nodes have kubectl.
-    """
-    argv = [
-        "kubectl",
-        "--kubeconfig",
-        "/var/lib/kubelet/kubeconfig",
-        "--request-timeout=4s",
-        "get",
-        "node",
-        name,
-        "-o",
-        "json",
-    ]
+    """Yield the conditions of this machine's Node, which kubelet's credentials can read."""
+    read_command_output(host, ["true"])  # Fails under --root, where the directory's cluster must not be contacted.
+    with KubeApi(read_kubeconfig_access(host, _KUBELET_KUBECONFIG), timeout=_API_TIMEOUT) as api:
+        node = api.get(f"/api/v1/nodes/{name}")
     where = f"node {name}"
-    output = read_command_output(host, argv)
-    try:
-        node = as_mapping(parse_json(output), where=where)
-    except ValueError as error:
-        raise VerificationError(f"kubectl returned invalid JSON for {where}: {output.strip()[:80]!r}") from error
     status = as_mapping(node.get("status"), where=where)
     for row in as_list(status.get("conditions"), where=where):
         fields = as_mapping(row, where=where)
@@ -185,7 +181,7 @@ def _read_node_name(host: Host) -> str:
     from agents.pki.keypair import load_certificate
     from nodeup.certificates.pem import extract_certificate
 
-    pem = try_observe(lambda: extract_certificate(host.read("/var/lib/kubelet/kubeconfig")))
+    pem = try_observe(lambda: extract_certificate(host.read(_KUBELET_KUBECONFIG)))
     if isinstance(pem, Unknown) or pem is None:
         return ""
     # The lambda lets `try_observe` also catch errors from parsing the PEM data.

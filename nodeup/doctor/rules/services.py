@@ -23,7 +23,7 @@ _OWN_CONDITION = "NodeAgentsProblem"
 
 
 def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
-    """Report a nodeup that has failed, has died, is waiting, or has never run."""
+    """Report a nodeup that has failed, has died, is waiting or retrying, or has never run."""
     state, message, hint = view.services.nodeup_state, view.services.nodeup_message, view.services.nodeup_hint
     if isinstance(state, Unknown) or state in {"done", "running", "starting"}:
         return
@@ -36,8 +36,8 @@ def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
         return
     evidence = message if isinstance(message, str) else state
     fix = hint if isinstance(hint, str) and hint else "nodeup status; journalctl -u kops-configuration -n 100"
-    if state == "waiting":
-        yield warning_problem("nodeup is waiting", evidence=evidence, fix=fix)
+    if state in {"waiting", "retrying"}:
+        yield warning_problem(f"nodeup is {state}", evidence=evidence, fix=fix)
     else:
         yield critical_problem(f"nodeup {state}", evidence=evidence, fix=fix)
 
@@ -112,7 +112,9 @@ def check_node_conditions(view: NodeView) -> Iterator[DiagnosedProblem]:
     conditions, name = view.services.conditions, view.services.node_name
     if isinstance(conditions, Unknown):
         return
-    fix = f"kubectl describe node {'$(hostname)' if isinstance(name, Unknown) else name}"
+    fix = "journalctl -u kubelet -n 100"
+    if not isinstance(name, Unknown):
+        fix += f"; or, on a machine with kubectl: kubectl describe node {name}"
     for condition in conditions:
         if condition.kind != _OWN_CONDITION and (condition.kind == "Ready") == (condition.status != "True"):
             severity = critical_problem if condition.kind == "Ready" else warning_problem

@@ -10,6 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from agents.errors import VerificationError
+from agents.host.rooted import RootedHost
+from nodeup.status.progress import ProgressReporter
+from tests.fakes.clock import FakeClock
 from tests.support.http import FakeResponse, Request, http_server
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -71,6 +75,7 @@ def test_assets_command_shows_what_uses_each_asset_and_whether_it_is_cached(tmp_
 
 def test_assets_command_with_check_option_reports_unreachable_assets(tmp_path: Path, machine: Path) -> None:
     base = tmp_path / "example/assets"
+    ProgressReporter(RootedHost(machine), FakeClock()).report_failure(VerificationError("kubelet has the wrong hash"))
 
     def serve(request: Request) -> FakeResponse:
         found = next((path for path in base.rglob("*") if path.is_file() and request.path.endswith(path.name)), None)
@@ -86,6 +91,7 @@ def test_assets_command_with_check_option_reports_unreachable_assets(tmp_path: P
 
     document = json.loads(text)
     assert code == 2
+    assert document["lastFailure"] == "kubelet has the wrong hash"
     assert "runc.amd64" in document["unreachable"]
     assert "kubelet" not in document["unreachable"]
     (mirror,) = next(item for item in document["items"] if item["name"] == "runc.amd64")["mirrors"]

@@ -36,6 +36,7 @@ from nodeup.status.latest import LAST_RUN
 from nodeup.status.lock import hold_apply_lock
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
+from tests.fakes.kube_api import KubeCluster
 from tests.fakes.run_context import keypair
 from tests.support.http import FakeResponse, http_server
 
@@ -222,10 +223,21 @@ def test_services_collector_parses_units_ports_and_node_conditions() -> None:
     conditions = [
         {"type": "Ready", "status": "False", "reason": "KubeletNotReady", "message": "cni plugin not initialized"}
     ]
-    host.answer(("kubectl",), stdout=json.dumps({"status": {"conditions": conditions}}))
+    host.answer(("true",))
     host.write("/etc/hostname", b"cp-a\n")
+    host.write("/var/lib/kubelet/kubelet.conf", b"healthzPort: 0\n")
+    cluster = KubeCluster()
+    cluster.put("/api/v1/nodes/cp-a", {"status": {"conditions": conditions}})
 
-    view = collect_services(host, FakeClock())
+    with cluster.serve() as server:
+        kubeconfig = {
+            "clusters": [{"name": "local", "cluster": {"server": server.url}}],
+            "contexts": [{"name": "local", "context": {"cluster": "local", "user": "kubelet"}}],
+            "current-context": "local",
+            "users": [{"name": "kubelet", "user": {}}],
+        }
+        host.write("/var/lib/kubelet/kubeconfig", json.dumps(kubeconfig).encode())
+        view = collect_services(host, FakeClock())
 
     shown = next(argv for argv in host.commands if argv[:2] == ("systemctl", "show"))
     assert shown[-2:] == ("etcd-manager@*", "etcd-manager-drill@*"), "timers included"
