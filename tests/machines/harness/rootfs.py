@@ -18,6 +18,8 @@ from tests.machines.harness.shell import HarnessError, host
 
 ROOT = Path(__file__).resolve().parents[3]
 CACHE = Path(os.environ.get("NODE_AGENTS_CACHE", ROOT / ".cache")) / "machines"
+#: The Debian release that machines boot: bookworm (12) or trixie (13).
+SUITE = os.environ.get("DEBIAN_SUITE") or "bookworm"
 
 PACKAGES = (
     "systemd", "systemd-sysv", "dbus", "libpam-systemd", "udev", "cloud-init", "python3", "python3-yaml",
@@ -51,7 +53,7 @@ BUILT_IN = {
 }
 
 
-def debian_tree(suite: str = "bookworm") -> Path:
+def debian_tree(suite: str = SUITE) -> Path:
     """Return the root file system, which must not be modified. The first call takes about a minute and 400 MB."""
     key = hashlib.sha256(
         "\n".join([suite, *PACKAGES, CLOUD_CONFIG, os.uname().release, Path(__file__).read_text()]).encode()
