@@ -9,6 +9,7 @@ import subprocess
 import tarfile
 import tempfile
 import zipfile
+from collections.abc import Iterable
 from pathlib import Path
 
 from parts import ARCHITECTURES, CACHE, PYTHON_MINOR, ROOT, fetch_locked_files
@@ -148,11 +149,18 @@ def unpack_source(path: Path, site: Path) -> None:
     name = path.name.split("-")[0]
     root = path.name.removesuffix(".tar.gz")
     with tempfile.TemporaryDirectory(dir=CACHE) as directory, tarfile.open(path) as source:
-        source.extractall(directory, filter="data")
+        extract_trusted(source, Path(directory))
         shutil.copytree(Path(directory) / root / name, site / name)
         (site / f"{root}.dist-info").mkdir()
         for file, renamed in (("LICENSE", "LICENSE"), ("PKG-INFO", "METADATA")):
             shutil.copy2(Path(directory) / root / file, site / f"{root}.dist-info" / renamed)
+
+
+def extract_trusted(archive: tarfile.TarFile, into: Path, members: Iterable[tarfile.TarInfo] | None = None) -> None:
+    """Extract an archive whose content becomes part of the executable, and is therefore already trusted."""
+    # Debian 12's Python 3.11.2 has no extraction filters, and Python 3.12 warns if none is set.
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    archive.extractall(into, members)  # noqa: S202
 
 
 def get_host_architecture() -> str:
