@@ -26,7 +26,7 @@ jobs:
           - { name: lint, command: make lint type docs }
           - { name: test, command: .ci/as-user make test }
           - { name: test-etcd, command: .ci/as-user make test-etcd }
-          - { name: build, command: sh -c 'make build && dist/nodeup --version' }
+          - { name: build, command: .ci/as-user sh -c 'make build release RELEASE=build/out && dist/nodeup --version' }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

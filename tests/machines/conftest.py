@@ -23,6 +23,20 @@ def executable() -> Path:
 
 def build_executable() -> Path:
     """Return the directory that holds nodeup, nodeup.xz and nodeup.sha256, built from the working tree."""
+    out = get_executable_directory()
+    if not (out / "nodeup.xz").is_file():
+        built = subprocess.run(
+            [ROOT / ".venv/bin/python", ROOT / "packaging/bundle.py", "--out", out],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert built.returncode == 0, built.stderr[-3000:]
+    return out
+
+
+def get_executable_directory() -> Path:
+    """Return the cache directory for the executable of the working tree."""
     files = sorted(
         host(
             "git",
@@ -42,16 +56,7 @@ def build_executable() -> Path:
     for name in files:
         if (ROOT / name).is_file():
             digest.update(name.encode() + (ROOT / name).read_bytes())
-    out = CACHE / "executables" / digest.hexdigest()[:16]
-    if not (out / "nodeup.xz").is_file():
-        built = subprocess.run(
-            [ROOT / ".venv/bin/python", ROOT / "packaging/bundle.py", "--out", out],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert built.returncode == 0, built.stderr[-3000:]
-    return out
+    return CACHE / "executables" / digest.hexdigest()[:16]
 
 
 @pytest.fixture(scope="session")
