@@ -10,7 +10,7 @@ The file is a short shell stub followed by a compressed archive. The first start
 a cache directory is used instead (see SECURITY.md). Every start then executes the bundled Python through the bundled
 dynamic loader, so that child processes (systemctl, mount, etcd) do not inherit an LD_LIBRARY_PATH. The name under which
 the file is invoked selects the program: protokube, etcd-manager, etcd-manager-ctl, etcd-backup, etcd-backup-ctl and
-etcd-dump are links to it.
+etcd-dump are links to it. A start that finds damaged files in the unpacked copy replaces them.
 
 The archive has two parts. The first holds Python and all libraries, and is cached for each parts.lock. The second holds
 this project's packages. Both are built by the bundled Python. Either architecture can be built on the other.
@@ -59,6 +59,34 @@ is_trusted() {
   done
 }
 
+# The copy itself must not be a sticky directory.
+is_home_trusted() { is_trusted "$home" && [ "${entry#*[tT]:}" = "$entry" ]; }
+
+# A copy's .complete holds this list. The modification time of .complete is when the files last matched it.
+list_files() (
+  cksum /dev/null >/dev/null 2>&1 && sum=cksum || sum=sha256sum   # cksum is far faster, but BusyBox may lack it
+  echo "$sum" && cd "$1" && find . ! -type d ! -name .complete -exec "$sum" {} + 2>/dev/null
+)
+# Print the lines of the list $1 whose files are missing or different in $home. Fail if there are none.
+list_damaged() { list_files "$home" | LC_ALL=C grep -avxFf - "$1"; }
+
+# Reading all files takes longer than a short command, so read them only if one was touched. A file system repair
+# changes no timestamps, so also read them whenever init starts a service. BusyBox lacks -cnewer, and always reads them.
+is_intact() {
+  list=$home/.complete && [ -s "$list" ] || return 1
+  [ "$PPID" != 1 ] && [ ! "$home" -nt "$list" ] &&
+    touched=$(find "$home"/* -cnewer "$list" 2>/dev/null) && [ -z "$touched" ] && return
+  ! list_damaged "$list" >/dev/null && { touch -c "$list" 2>/dev/null || true; }
+}
+
+# Replace each damaged file atomically and leave the others alone, because other processes may be running from $home.
+repair() {
+  list_damaged "$part/.complete" | while read -r line; do
+    file=./${line#* ./}
+    mkdir -p "$home/${file%%/*}" && mv -fT "$part/$file" "$home/$file" || exit 1
+  done && mv -fT "$part/.complete" "$home/.complete" && touch "$home/.complete"
+}
+
 archive() { tail -n +%(lines)d "$self"; }
 extract() { tar -xJf - -C "$part"; }
 
@@ -71,20 +99,28 @@ unpack() (
   is_trusted "$part" || { rmdir "$part"; exit 1; }
   true > "$part/.probe" && chmod 700 "$part/.probe" || { rm -rf "$part"; exit 2; }
   "$part/.probe" 2>/dev/null && rm "$part/.probe" || { rm -rf "$part"; exit 3; }   # BusyBox's test -x ignores noexec
+  [ -z "$existed" ] || echo "${0##*/}: found damaged files in $home; unpacking again" >&2
   archive | head -c %(half)d | extract &   # unpack both halves in parallel
   archive | tail -c +%(rest)d | extract && wait $! || { wait; rm -rf "$part"; exit 2; }
-  sync -f "$part" 2>/dev/null || sync   # flush the files before marking them complete
-  : > "$part/.complete"
-  [ ! -d "$home" ] || [ -e "$home/.complete" ] || rm -rf "$home"   # left by an interrupted removal
-  mv -T "$part" "$home" 2>/dev/null || rm -rf "$part"   # another process unpacked the same digest first
+  list_files "$part" > "$part/.complete"
+  sync -f "$part" 2>/dev/null || sync   # flush the files before they get their final names
+  mv -T "$part" "$home" 2>/dev/null && exit
+  is_home_trusted && repair   # $home is damaged, or another process unpacked the same digest first
+  failed=$? && rm -rf "$part" && [ "$failed" = 0 ]
 )
 
-# Set $home to a complete and trusted copy below $1, or fail. The copy itself must not be a sticky directory.
+# Set $home to a complete and trusted copy below $1, or fail.
 use() {
-  home=$1/agents/%(digest)s
-  [ -e "$home/.complete" ] || unpack ||
-    case $? in 1) return 1 ;; 3) noexec="$noexec $1" && return 1 ;; *) exit 1 ;; esac
-  is_trusted "$home" && [ "${entry#*[tT]:}" = "$entry" ] && [ -e "$home/.complete" ] || return 1
+  home=$1/agents/%(digest)s && existed=
+  [ ! -e "$home/.complete" ] || { is_home_trusted && existed=yes; } || return 1
+  if [ -z "$existed" ] || ! is_intact; then
+    unpack || case $? in
+      1) return 1 ;;
+      3) noexec="$noexec $1" && return 1 ;;
+      *) [ -n "$existed" ] || exit 1 ;;   # the disk may be full, and the program may not need the damaged files
+    esac
+    is_home_trusted || return 1
+  fi
   [ -x "$home/lib/ld-linux.so" ] || { noexec="$noexec $1"; return 1; }   # remounted noexec
 }
 use_below() { [ -d "$1" ] && use "$(readlink -f "$1")/$2"; }
@@ -96,11 +132,16 @@ use "${here%%/bin}" || use_below "${HOME-}" .cache/node-agents || use_below /var
     "set TMPDIR to a directory that only you can write to${noexec:+, on a file system without noexec}" >&2
   exit 1
 }
+# ps, pgrep and pidof identify a process by the name that was executed, so each program has its own link to the loader.
+loader=$home/libexec/${0##*/} && [ -e "$loader" ] || loader=$home/libexec/nodeup
+case $0 in /*) self=$0 ;; esac   # otherwise, `pgrep -f nodeup` would match every agent
 set -- "$home/bin/python3" -I -S -B "$home/start.py" "${0##*/}" "$self" "$@"
-exec "$home/lib/ld-linux.so" --argv0 "$home/bin/python3" --library-path "$home/lib" "$@"
+exec "$loader" --argv0 "$home/bin/python3" --library-path "$home/lib" "$@"
 #=== archive ===
 """
 
+#: The names that select a program in START_SCRIPT.
+_PROGRAMS = ("nodeup", "protokube", "etcd-manager", "etcd-manager-ctl", "etcd-backup", "etcd-backup-ctl", "etcd-dump")
 #: The bytes at the boundary between two xz streams (xz file format specification, sections 2.1.1 and 2.1.2).
 XZ_STREAM_BOUNDARY = b"YZ\xfd7zXZ\0"
 #: The earliest time that a zip file can store, 1980-01-01, in seconds since the epoch.
@@ -118,7 +159,7 @@ sys.argv[:] = [executable, *sys.argv[3:]]
 sys.path[:] = [home + "/site", home + "/lib/python%(minor)s", home + "/lib/python%(minor)s/lib-dynload"]
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 if "/" in executable:  # The container image has no single file, and passes only the name.
-    os.environ["NODE_AGENTS_EXECUTABLE"] = executable
+    os.environ["NODE_AGENTS_EXECUTABLE"] = sys.argv[0] = os.path.realpath(executable)
 if "SSL_CERT_FILE" not in os.environ:
     system_bundles = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
     for bundle in (*system_bundles, home + "/site/certifi/cacert.pem"):
@@ -179,6 +220,9 @@ def build_executable(out: Path, architecture: str = "", *, source: Path = ROOT, 
             (metadata / record).unlink()
         shutil.copy(ROOT / "packaging/late_methods.py", home / "site")
         (home / "start.py").write_text(START_SCRIPT % {"minor": PYTHON_MINOR})
+        (home / "libexec").mkdir()
+        for program in _PROGRAMS:
+            (home / "libexec" / program).symlink_to("../lib/ld-linux.so")
         project_archive = compile_and_pack(home, scratch / "own.tar.xz", "--last")
         payload = libraries.read_bytes() + project_archive.read_bytes()
     executable = _prepend_stub(payload)

@@ -3,7 +3,7 @@
 
     packaging/packages.py --out dist [--architecture arm64]
 
-The packages are for machines that kops' bootstrap script does not set up, and depend only on tar, xz and systemd.
+The packages are for machines that kops' bootstrap script does not set up, and depend only on basic tools and systemd.
 Building them requires dpkg-deb and rpmbuild.
 """
 
@@ -67,7 +67,7 @@ Version: {{version}}
 Release: 1
 Summary: {SUMMARY}
 License: Apache-2.0
-Requires: tar, xz
+Requires: findutils, grep, tar, xz
 AutoReqProv: no
 %define _binary_payload w1.gzdio
 %define __os_install_post %{{{{nil}}}}

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
 import shutil
 import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.fakes.login_servers import ApiHandler, serve
@@ -64,6 +67,20 @@ def run_script(home: Path, script: str, *arguments: str, **environment: str) -> 
     done = subprocess.run(argv, capture_output=True, text=True, check=False, env=environment)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout.split()
+
+
+@pytest.mark.parametrize("name", ["nodeup", "protokube", "etcd-manager"])
+def test_process_has_the_name_of_its_program(name: str, home: Path, tmp_path: Path) -> None:
+    (tmp_path / name).symlink_to(home.parents[1] / "nodeup")
+    # A full pipe keeps the process alive, because it cannot print its version.
+    reader, writer = os.pipe()
+    os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
+    with psutil.Popen([tmp_path / name, "--version"], stdout=writer) as process, os.fdopen(reader, "rb"):
+        os.close(writer)
+        while f"{home}/start.py" not in process.cmdline():
+            assert process.poll() is None
+        assert process.name() == name
+        assert str(process.pid) in subprocess.check_output(["pidof", name], text=True).split()
 
 
 def test_every_module_imports_with_the_trimmed_standard_library(home: Path) -> None:

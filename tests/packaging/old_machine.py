@@ -14,10 +14,10 @@ from tests.support.conda_forge import conda_forge
 
 CACHE = Path(os.environ.get("NODE_AGENTS_CACHE", Path(__file__).resolve().parents[2] / ".cache")) / "old-machine"
 #: The first package is AlmaLinux 8's glibc, the oldest that is supported. The other packages work with it.
-PACKAGES = ("sysroot_linux-64=2.28", "bash", "coreutils", "tar", "xz")
+PACKAGES = ("sysroot_linux-64=2.28", "bash", "coreutils", "findutils", "grep", "tar", "xz")
 PROGRAMS = (
     "sh", "cat", "chmod", "head", "id", "ls", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail", "tar",
-    "xz",
+    "xz", "cksum", "find", "grep", "touch",
 )  # fmt: skip
 #: nsswitch.conf as on RHEL 8. It names NSS modules that belong to the host system and are not bundled.
 NSSWITCH_CONF = "passwd: sss files systemd\ngroup: sss files systemd\nhosts: files dns myhostname\n"
@@ -33,7 +33,7 @@ ETC = {
 }
 
 #: The packages' dependencies, as rpm and dpkg name them.
-REQUIRED_RPMS = ("/bin/sh", "tar", "xz")
+REQUIRED_RPMS = ("/bin/sh", "findutils", "grep", "tar", "xz")
 REQUIRED_DEBS = ("tar", "xz-utils")
 
 #: Runs a command in new mount, PID and network namespaces, which are destroyed when it exits.
@@ -47,7 +47,7 @@ class Rhel8Root:
     def __init__(self, root: Path) -> None:
         """Create the root file system in `root`."""
         self.root = root
-        fetched = conda_forge(CACHE / "-".join(PACKAGES[0].split("=")), PACKAGES)
+        fetched = conda_forge(CACHE / "-".join(PACKAGES).replace("=", "-"), PACKAGES)
         for directory in (
             "dev",
             "etc",

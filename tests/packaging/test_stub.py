@@ -14,15 +14,17 @@ import subprocess
 import tarfile
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from bundle import _prepend_stub
 
-COREUTILS = ("chmod", "head", "id", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail")
+COREUTILS = ("chmod", "cksum", "head", "id", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail", "touch")
 NOBODY = 65534
-LOADER = b'#!/bin/sh\necho "${0%/lib/*}"; umask\n'
+LOADER = b'#!/bin/sh\necho "${0%/libexec/*}"; umask\n'
+MODULE = "site/package/a module.pyc"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount or to act as a second user")
 
 
@@ -63,11 +65,15 @@ class Installation:
 def build_payload() -> bytes:
     """Return an archive in two xz streams, each of which is a complete tar archive."""
     streams = []
-    for name, content in (("lib/ld-linux.so", LOADER), ("start.py", b"")):
-        buffer, member = io.BytesIO(), tarfile.TarInfo(name)
-        member.size, member.mode = len(content), 0o755
+    for names in (("lib/ld-linux.so", "libexec/nodeup"), ("start.py", MODULE)):
+        buffer = io.BytesIO()
         with tarfile.open(fileobj=buffer, mode="w") as archive:
-            archive.addfile(member, io.BytesIO(content))
+            for member in map(tarfile.TarInfo, names):
+                if member.name == "libexec/nodeup":
+                    member.type, member.linkname = tarfile.SYMTYPE, "../lib/ld-linux.so"
+                else:
+                    member.size, member.mode = len(LOADER), 0o755
+                archive.addfile(member, io.BytesIO(LOADER))
         streams.append(lzma.compress(buffer.getvalue()))
     return b"".join(streams)
 
@@ -88,7 +94,7 @@ def installation(request: pytest.FixtureRequest) -> Iterator[Installation]:
         is_busybox = request.param == "BUSYBOX"
         if program and request.param != "system":
             assert os.access(program, os.X_OK), "the shell would fall back to the tools of the system"
-            for name in (*COREUTILS, *(("sh", "tar") if is_busybox else ())):
+            for name in (*COREUTILS, *(("sh", "tar", "find", "grep") if is_busybox else ())):
                 (root / "tools" / name).symlink_to(program)
         yield Installation(root=root, sh=str(root / "tools/sh") if is_busybox else "/bin/sh")
 
@@ -157,6 +163,66 @@ def test_executable_is_unpacked_again_if_unpacked_files_were_partly_removed(inst
     shutil.rmtree(copy / "lib")
 
     assert installation.start() == copy
+
+
+def damage(copy: Path, name: str, how: str) -> None:
+    """Damage a file once the file system's coarse clock has moved past the last check."""
+    (clock := copy.parents[2] / "clock").touch()
+    while clock.stat().st_mtime_ns <= (copy / ".complete").stat().st_mtime_ns:
+        clock.touch()
+    if how == "deleted":
+        (copy / name).unlink()
+    else:
+        (copy / name).write_bytes(bytes(len(LOADER)) if how == "zeroed" else LOADER[:5])
+        os.utime(copy / name, (0, 0))
+
+
+@pytest.mark.parametrize("how", ["truncated", "zeroed", "deleted"])
+@pytest.mark.parametrize("name", ["lib/ld-linux.so", "libexec/nodeup", "start.py", MODULE])
+def test_damaged_file_is_replaced_once(installation: Installation, name: str, how: str) -> None:
+    copy = installation.start()
+    damage(copy, name, how)
+
+    done = installation.run()
+
+    assert (done.returncode, done.stderr) == (0, f"nodeup: found damaged files in {copy}; unpacking again\n")
+    assert (copy / name).read_bytes() == LOADER
+    assert list(copy.parent.iterdir()) == [installation.start()]
+
+
+@pytest.mark.parametrize("how", ["zeroed", "deleted"])
+@pytest.mark.parametrize("name", [".complete", "lib/ld-linux.so"])
+def test_concurrent_repairs_keep_the_files_of_running_processes(
+    installation: Installation, name: str, how: str
+) -> None:
+    copy = installation.start()
+    damage(copy, name, how)
+
+    with (copy / MODULE).open() as in_use, ThreadPoolExecutor(3) as pool:
+        starts = [pool.submit(installation.run) for _ in range(3)]
+        assert {start.result().stdout.splitlines()[0] for start in starts} == {str(copy)}
+        assert os.path.samestat(os.fstat(in_use.fileno()), (copy / MODULE).stat())
+
+
+@pytest.mark.root
+@needs_root
+def test_damage_that_timestamps_hide_is_repaired_when_init_starts_the_program(installation: Installation) -> None:
+    copy = installation.start()
+    damage(copy, MODULE, "zeroed")
+    (copy / ".complete").touch()
+
+    init = ["unshare", "--pid", "--fork", "sh", "-c", '"$@"; exit', "init"]
+    subprocess.run([*init, installation.sh, installation.root / "opt/bin/nodeup"], check=True)
+
+    assert (copy / MODULE).read_bytes() == LOADER
+
+
+def test_damaged_copy_is_still_used_if_unpacking_fails(installation: Installation) -> None:
+    damage(installation.start(), MODULE, "deleted")
+    executable = installation.root / "opt/bin/nodeup"
+    executable.write_bytes(executable.read_bytes()[:-100])
+
+    assert installation.run().returncode == 0
 
 
 def test_truncated_executable_fails_and_leaves_no_unpacked_files(installation: Installation) -> None:
