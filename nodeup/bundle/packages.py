@@ -9,6 +9,7 @@ from pathlib import Path
 from agents.errors import NotFoundError, SpecError, TransientError
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
+from nodeup.resources.package import APT_ENVIRONMENT, DPKG_CONFIGURE
 
 _QUERY_TIMEOUT = timedelta(seconds=60)
 _DOWNLOAD_TIMEOUT = timedelta(minutes=20)
@@ -23,6 +24,8 @@ _APT = (
 )
 #: `--no-remove` makes apt fail instead of removing an installed package.
 _INSTALL = ("install", "--yes", "--no-install-recommends", "--no-remove")
+#: `--no-download` cannot be used instead, because it also keeps apt from reading local files.
+_NO_REPOSITORIES = ("-oDir::Etc::SourceList=/dev/null", "-oDir::Etc::SourceParts=/dev/null")
 
 
 def download_packages(host: Host, names: Sequence[str], directory: Path) -> tuple[Path, ...]:
@@ -57,7 +60,7 @@ def download_packages(host: Host, names: Sequence[str], directory: Path) -> tupl
 def install_packages(host: Host, missing: Sequence[str], files: Sequence[str]) -> None:
     """Install missing packages from a bundle's files, in one transaction and without contacting a repository.
 
-    A file is used only if its package is not installed at all, so a bundle never replaces the machine's own version.
+    A file is used only if its package is missing or half-installed, so a bundle never replaces a working version.
 
     Raises:
         SpecError: If packages are missing and the bundle has none. The message lists the missing packages.
@@ -74,18 +77,20 @@ def install_packages(host: Host, missing: Sequence[str], files: Sequence[str]) -
         file: _run_package_command(host, ["dpkg-deb", "--field", file, "Package"], _QUERY_TIMEOUT).strip()
         for file in files
     }
+    # Finish an interrupted run. The packages that dpkg cannot configure are then installed again from the bundle.
+    host.run(DPKG_CONFIGURE, timeout=_DOWNLOAD_TIMEOUT, environment=APT_ENVIRONMENT)
     query = host.run(["dpkg-query", "--show", "--showformat=${Package}\t${db:Status-Abbrev}\n"], timeout=_QUERY_TIMEOUT)
-    installed = {
-        line.split("\t")[0] for line in query.stdout.splitlines() if line.split("\t")[-1].startswith(("ii", "hi"))
-    }
-    to_install = [file for file in files if names[file] not in installed]
-    _run_package_command(host, [*_APT, *_INSTALL, "--no-download", *to_install], _DOWNLOAD_TIMEOUT)
+    # The second letter is the status: installed (i), absent (n), only configuration files (c), or a state in between.
+    statuses = {name: state[1:2] for name, state in (line.split("\t") for line in query.stdout.splitlines())}
+    to_install = [file for file in files if statuses.get(names[file]) != "i"]
+    if unfinished := [file for file in to_install if statuses.get(names[file], "n") not in "nc"]:
+        _run_package_command(host, ["dpkg", "--unpack", *unfinished], _DOWNLOAD_TIMEOUT)
+    _run_package_command(host, [*_APT, *_NO_REPOSITORIES, *_INSTALL, "--fix-broken", *to_install], _DOWNLOAD_TIMEOUT)
 
 
 def _run_package_command(host: Host, argv: Sequence[str], timeout: timedelta) -> str:
-    environment = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     try:
-        result = host.run(argv, timeout=timeout, environment=environment)
+        result = host.run(argv, timeout=timeout, environment=APT_ENVIRONMENT)
     except NotFoundError as error:
         raise NotFoundError(
             f"{argv[0]} not found on this machine; packages can be bundled only on Debian and Ubuntu"

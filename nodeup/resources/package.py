@@ -41,10 +41,10 @@ _MAX_ATTEMPTS = 3
 #: The lock of the rpm database, at its location since Fedora 36 and at the older location. dnf also has a PID file
 #: lock, which it waits for by itself.
 RPM_LOCKS = ("/usr/lib/sysimage/rpm/.rpm.lock", "/var/lib/rpm/.rpm.lock")
-_APT_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1", "APT_LISTCHANGES_FRONTEND": "none"}
+APT_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1", "APT_LISTCHANGES_FRONTEND": "none"}
 #: dpkg records each change in a numbered file here until it exits. apt refuses to work while such a file exists.
 _DPKG_JOURNAL = "/var/lib/dpkg/updates"
-_DPKG_CONFIGURE = ("dpkg", "--force-confdef", "--force-confold", "--configure", "-a")
+DPKG_CONFIGURE = ("dpkg", "--force-confdef", "--force-confold", "--configure", "-a")
 _KEEP_CONFIGURATION = ("-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold")
 _APT = ("apt-get", "-o", f"DPkg::Lock::Timeout={LOCK_TIMEOUT_SECONDS}", *_KEEP_CONFIGURATION)
 #: Without --no-remove, apt would resolve a dependency that it cannot install by removing the package that needs it.
@@ -198,7 +198,7 @@ def run_apt(argv: Sequence[str], host: Host, context: RunContext) -> CommandResu
     """
     for _ in range(_MAX_ATTEMPTS):
         await_locks(APT_LOCKS, host, context)
-        result = host.run(argv, timeout=INSTALL_DEADLINE, environment=_APT_ENVIRONMENT)
+        result = host.run(argv, timeout=INSTALL_DEADLINE, environment=APT_ENVIRONMENT)
         if result.ok or find_lock_holder(host, APT_LOCKS) is None:
             break
     return result
@@ -276,7 +276,7 @@ class _Apt:
 def _finish_dpkg_run(host: Host, context: RunContext) -> str:
     """Finish whatever dpkg has left unfinished. Log and return a description of what remains, or return ""."""
     # This also merges dpkg's journal, which can remain although every package is complete.
-    run_apt(_DPKG_CONFIGURE, host, context)
+    run_apt(DPKG_CONFIGURE, host, context)
     if half_removed := select_half_removed(_read_unfinished(host)):
         run_apt(["dpkg", "--remove", *half_removed], host, context)
     if not (states := _read_unfinished(host)):

@@ -53,6 +53,7 @@ def test_no_command_runs_if_no_package_is_missing() -> None:
 def stub_dpkg(host: FakeHost) -> None:
     for name in ("logrotate", "libc6"):
         host.answer(("dpkg-deb", "--field", f"/debs/{name}.deb", "Package"), stdout=f"{name}\n")
+    host.answer(("dpkg",))
     host.answer(("dpkg-query",), stdout="libc6\tii \ncron\trc \n")
 
 
@@ -65,7 +66,7 @@ def test_installed_package_is_not_replaced_by_bundled_version() -> None:
 
     (install,) = [command for command in host.commands if command[0] == "apt-get"]
     assert install[-1] == "/debs/logrotate.deb"
-    assert "--no-download" in install
+    assert "-oDir::Etc::SourceList=/dev/null" in install
     assert "/debs/libc6.deb" not in install
 
 

@@ -14,6 +14,7 @@ import pytest
 from agents.errors import TransientError
 from agents.host.local import LocalHost
 from agents.host.protocol import CommandResult
+from nodeup.bundle.packages import install_packages
 from nodeup.engine.diff import diff_resource
 from nodeup.resources.package import PackageSet
 from tests.fakes.host import FakeHost
@@ -204,3 +205,13 @@ def test_package_that_cannot_be_repaired_is_reported_and_not_removed(machine: Ap
         converge_packages(machine)
 
     assert machine.read_states()["local"] in {"iU", "iHR"}
+
+
+@pytest.mark.parametrize("script", ["", "chrony.preinst", "library.preinst", "library.postinst"])
+@pytest.mark.extended
+def test_bundle_finishes_interrupted_installation_without_a_repository(machine: AptSandboxHost, script: str) -> None:
+    machine.run_dpkg("--install", "chrony", "library", killed_in=script)
+
+    install_packages(machine, DESIRED.names, [str(path) for path in machine.mirror.glob("*.deb")])
+
+    assert machine.read_states() == dict.fromkeys(DEPENDENCIES, "ii")
