@@ -17,9 +17,13 @@ from pathlib import Path
 #: Base URL of the official kops releases.
 RELEASE_URL_TEMPLATE = "https://artifacts.k8s.io/binaries/kops/{version}"
 #: Images that every kops version requests.
-REQUIRED_IMAGES = ("kops-controller", "dns-controller", "kube-apiserver-healthcheck")
+REQUIRED_IMAGES = ("kops-controller", "dns-controller")
 #: Images and binaries that only some kops versions request.
-OPTIONAL_IMAGES = ("images/kops-channels-{architecture}.tar.gz", "images/kops-utils-cp-{architecture}.tar.gz")
+OPTIONAL_IMAGES = (
+    "images/kops-channels-{architecture}.tar.gz",
+    "images/kops-utils-cp-{architecture}.tar.gz",
+    "images/kube-apiserver-healthcheck-{architecture}.tar.gz",
+)
 OPTIONAL_BINARIES = ("linux/{architecture}/channels", "linux/{architecture}/protokube")
 
 

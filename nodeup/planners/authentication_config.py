@@ -22,7 +22,7 @@ def find_superseded_defaults(context: PlanContext) -> dict[str, None]:
     """
     if context.profile is Profile.KOPS or _get_api_server_section(context).boolean("anonymousAuth"):
         return {}
-    return {"anonymousAuth": None} if _load_authentication_config(context).has("anonymous") else {}
+    return {"anonymousAuth": None} if load_authentication_config(context).has("anonymous") else {}
 
 
 def find_authentication_conflicts(context: PlanContext) -> Iterator[str]:
@@ -40,7 +40,7 @@ def find_authentication_conflicts(context: PlanContext) -> Iterator[str]:
             f"{where} cannot be combined with the --oidc-* flags ({', '.join(oidc)}); "
             "move these settings to the file's jwt section"
         )
-    document = _load_authentication_config(context)
+    document = load_authentication_config(context)
     if document.has("anonymous") and server.has("anonymousAuth") and not find_superseded_defaults(context):
         yield (
             f"{where} has an anonymous section, which cannot be combined with anonymousAuth (--anonymous-auth); "
@@ -52,11 +52,7 @@ def find_authentication_conflicts(context: PlanContext) -> Iterator[str]:
             yield f"{where} has the JWT issuer {url}, which is also a --service-account-issuer; remove it from the file"
 
 
-def _get_api_server_section(context: PlanContext) -> Section:
-    return context.spec.api_server.section("KubeAPIServer")
-
-
-def _load_authentication_config(context: PlanContext) -> Section:
+def load_authentication_config(context: PlanContext) -> Section:
     """Return the parsed authentication configuration, or an empty section if it is invalid or not a file asset.
 
     The `named_documents` module reports invalid configuration files.
@@ -67,6 +63,10 @@ def _load_authentication_config(context: PlanContext) -> Section:
         return Section("", {"file": load_yaml(content or b"", where=path)}).section("file")
     except SpecError:
         return Section("", {})
+
+
+def _get_api_server_section(context: PlanContext) -> Section:
+    return context.spec.api_server.section("KubeAPIServer")
 
 
 def _list_jwt_issuers(document: Section) -> list[str]:

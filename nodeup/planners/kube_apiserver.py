@@ -1,4 +1,4 @@
-"""Plan the kube-apiserver static pod, its keys, certificates and tokens, and its health check sidecar."""
+"""Plan the kube-apiserver static pod, its keys, certificates and tokens, and its health checks."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from agents.codec.documents import as_list, as_mapping, load_yaml
 from agents.errors import NotFoundError
 from agents.secret import Secret
 from nodeup.paths import MANIFESTS
+from nodeup.planners._anonymous_health import HealthAccess, open_health_endpoints
 from nodeup.planners.api_server_authn import AUTHN_CONFIG, plan_authn, uses_authn_webhook
 from nodeup.planners.authentication_config import find_superseded_defaults
 from nodeup.planners.certificates import build_client_certificate, build_server_certificate, plan_certificate_files
@@ -59,8 +60,20 @@ def plan_kube_apiserver(context: PlanContext) -> Iterator[AnyResource]:
     yield from _plan_secret_files(context, directory)
     yield from plan_authn(context)
     yield from _plan_health_check_sidecar(context)
-    yield File(path=f"{MANIFESTS}/{_NAME}.manifest", content=LiteralContent(_render_manifest(context, section)))
+    health = _decide_health_access(context)
+    yield from health.files
+    yield File(
+        path=f"{MANIFESTS}/{_NAME}.manifest",
+        content=LiteralContent(_render_manifest(context, section, health)),
+        after_files=tuple(file.path for file in health.files),
+    )
     yield build_log_file(_NAME)
+
+
+def find_health_check_problems(context: PlanContext) -> Iterator[str]:
+    """Yield a message if the API server would reject the health checks of the kubelet and of a load balancer."""
+    if context.has_api_server and (obstacle := _decide_health_access(context).obstacle):
+        yield f"kube-apiserver runs without probes, and fails a load balancer's HTTPS health checks: {obstacle}"
 
 
 def _get_pki_directory(context: PlanContext) -> str:
@@ -138,7 +151,15 @@ def _render_known_tokens(context: PlanContext) -> Secret:
     return Secret("\n".join(lines))
 
 
-# --- health check sidecar
+# --- health checks
+
+
+def _decide_health_access(context: PlanContext) -> HealthAccess:
+    # Without a config base, as in kops' own tests, no release lists the sidecar's manifest.
+    if _get_sidecar_manifest_url(context) or not context.spec.boot.config_base or context.spec.newest_kops_minor <= 36:
+        return HealthAccess()
+    server = _add_computed_fields(context, context.spec.api_server.section("KubeAPIServer"))
+    return open_health_endpoints(context, server, _get_pki_directory(context))
 
 
 def _plan_health_check_sidecar(context: PlanContext) -> Iterator[AnyResource]:
@@ -171,8 +192,8 @@ def _add_sidecar(context: PlanContext, document: dict[str, object]) -> dict[str,
 # --- static pod
 
 
-def _render_manifest(context: PlanContext, section: Section) -> bytes:
-    complete = _add_computed_fields(context, section)
+def _render_manifest(context: PlanContext, section: Section, health: HealthAccess) -> bytes:
+    complete = _add_computed_fields(context, section).with_fields(health.settings)
     pod = StaticPod(
         name=_NAME,
         image=resolve_image(context, section),
@@ -187,7 +208,8 @@ def _render_manifest(context: PlanContext, section: Section) -> bytes:
         labels={},
         annotations=_build_annotations(context),
         env=(*(variable.fields for variable in section.sections("env")), *build_proxy_env(context)),
-        probes=_build_probes(context, section),
+        # The kubelet would keep killing a server that rejects its probes.
+        probes={} if health.obstacle else _build_probes(context, section),
         ports=_build_ports(section),
         selinux=uses_selinux(context),
     )

@@ -17,6 +17,7 @@ from nodeup.planners.containerd import find_containerd_problems
 from nodeup.planners.context import PlanContext
 from nodeup.planners.file_assets import find_file_asset_problems, plan_file_assets
 from nodeup.planners.hooks import find_skipped_hooks, plan_hooks
+from nodeup.planners.kube_apiserver import find_health_check_problems
 from nodeup.planners.sandbox_image import find_sandbox_image_problems
 from nodeup.resources.file import File, Symlink
 from nodeup.resources.kinds import AnyResource
@@ -41,6 +42,7 @@ def collect_plan_warnings(context: PlanContext, planned: Sequence[AnyResource]) 
             for field in find_unknown_gates(spec)
         ),
         *find_suspicious_settings(spec),
+        *find_health_check_problems(context),
         *find_containerd_problems(context),
         *find_sandbox_image_problems(context),
         *find_skipped_hooks(context),

@@ -59,6 +59,12 @@ def test_optional_binaries_are_copied_if_release_has_them(url: str, kops: Path, 
     assert "linux/arm64/protokube" in copy_release_files(url, tmp_path / "out", "arm64")
 
 
+def test_release_without_the_health_check_sidecar_is_copied(kops: Path, tmp_path: Path) -> None:
+    for file in kops.glob("images/kube-apiserver-healthcheck-*"):
+        file.unlink()
+    assert len(copy_release_files(str(kops), tmp_path / "out", "arm64")) == 3
+
+
 def test_kops_release_can_be_local_directory(kops: Path, tmp_path: Path) -> None:
     assert len(copy_release_files(str(kops), tmp_path / "out", "arm64")) == 4
 
