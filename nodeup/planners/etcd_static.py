@@ -21,7 +21,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from agents.codec.documents import as_list, as_mapping, dump_json, load_yaml
+from agents.codec.documents import as_list, as_mapping, load_yaml
 from agents.errors import SpecError
 from nodeup.planners.context import PlanContext
 from nodeup.spec.etcd_manifest import EtcdManifest, StaticNode
@@ -58,12 +58,13 @@ def expand_static_nodes(context: PlanContext, manifest: EtcdManifest) -> EtcdMan
         )
         for number in range(count)
     )
+    static = replace(static, nodes=nodes)
     return replace(
         manifest,
-        static=replace(static, nodes=nodes),
+        static=static,
         flags={
             **manifest.flags,
-            "static-config": _render_static_config(static.etcd_version, nodes),
+            "static-config": static.render(),
             "backup-store": str(store),
         },
     )
@@ -88,7 +89,3 @@ def _renumber_hostname(text: str, number: int) -> str:
     if text.startswith(_FIRST_NODE_HOST_PREFIX):
         return f"node{number}.{text.removeprefix(_FIRST_NODE_HOST_PREFIX)}"
     return "" if number else text
-
-
-def _render_static_config(version: str, nodes: tuple[StaticNode, ...]) -> str:
-    return dump_json({"etcdVersion": version, "nodes": [{"id": node.id, "ip": list(node.addresses)} for node in nodes]})

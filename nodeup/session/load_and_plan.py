@@ -78,10 +78,10 @@ def open_session(
     get_worker_config = choose_worker_config_source(host, source.boot, options, clock)
     loaded = load_chosen_config(host, source, worker, candidate=options.candidate, get_worker_config=get_worker_config)
     spec = loaded.spec
-    if spec.unknown_fields:
+    if ignored := spec.list_ignored_settings():
         log.warning(
             "ignoring fields that this version does not recognize: %s (misspelled, or from a newer kops version?)",
-            ", ".join(spec.unknown_fields),
+            ", ".join(ignored),
         )
     warn_if_addons_not_applied(spec, options.profile)
     given = load_facts(options, host, spec)

@@ -13,8 +13,9 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from agents.codec.documents import as_list, as_mapping, as_str, load_json, load_yaml
+from agents.codec.documents import as_list, as_mapping, as_str, dump_json, load_json, load_yaml
 from agents.errors import SpecError
+from nodeup.spec.schema import FieldsSchema, ListSchema, Scalar, check_schema
 from nodeup.spec.section import Section
 
 _PREFIX = "etcd-manager-"
@@ -26,6 +27,22 @@ _BINARY_PATH = re.compile(r"/opt/etcd-v(\d+\.\d+\.\d+)(?:/etcd)?")
 #: If the manifest runs etcd-manager through `sh -c`, its command line is between these two strings. kops does not quote
 #: any of the arguments.
 _EXEC, _REDIRECTION = " exec ", " > "
+#: The flags in `etcdmanager.config.flags`, which nodeup may not import. A test compares the two lists.
+_MANAGER_FLAGS = frozenset(
+    """
+    add_dir_header address also-stdout alsologtostderr backup-copy-keys backup-copy-store backup-encryption-key-file
+    backup-interval backup-spool backup-store binaries client-urls cluster-name compact-on-nospace compatible-timers
+    config config-base containerized data-dir discovery-dir discovery-poll-interval dns-suffix env-file etcd-address
+    etcd-insecure etcd-log-file etcd-manager-metrics-address etcd-manager-metrics-port grpc-port id insecure key-kind
+    legacy_stderr_threshold_behavior listen-metrics-urls log-file log_backtrace_at log_dir log_file log_file_max_size
+    logtostderr network-cidr no-deltas one_output peer-urls peers peers-file pki-dir quarantine-client-urls
+    require-encryption skip_headers skip_log_headers static-config status-file stderrthreshold v veto-go-leaders
+    vmodule volume-file volume-name-tag volume-provider volume-tag
+    """.split()  # noqa: SIM905
+)
+_STATIC_CONFIG = FieldsSchema(
+    {"etcdVersion": Scalar.TEXT, "nodes": ListSchema(FieldsSchema({"id": Scalar.TEXT, "ip": Scalar.ANYTHING}))}
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +78,11 @@ class StaticConfig:
     etcd_version: str
     nodes: tuple[StaticNode, ...]
 
+    def render(self) -> str:
+        """Return the value of the flag."""
+        nodes = [{"id": node.id, "ip": list(node.addresses)} for node in self.nodes]
+        return dump_json({"etcdVersion": self.etcd_version, "nodes": nodes})
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdManifest:
@@ -80,6 +102,8 @@ class EtcdManifest:
     annotations: Mapping[str, str] = field(default_factory=dict)
     #: The container's resource requests as Kubernetes quantities, by resource name ("cpu", "memory").
     requests: Mapping[str, str] = field(default_factory=dict)
+    #: The flags, fields of `--static-config` and additional containers that have no effect on the service.
+    unknown: tuple[str, ...] = ()
 
     def flag(self, name: str) -> str:
         """Return a flag's value (the last one if it is repeated), or "" if the flag is not set."""
@@ -109,6 +133,12 @@ def read_etcd_manifest(content: bytes, *, where: str) -> EtcdManifest:
             hint=_TRUNCATED_HINT,
         )
     flags = _parse_flags(container.texts("args") or _parse_shell_arguments(container.texts("command")))
+    static = _parse_static_config(flags.get("static-config", ""), where=f"{where}: --static-config")
+    unknown = [f"--{name}" for name in flags if name not in _MANAGER_FLAGS]
+    if static and (paths := check_schema(load_json(str(flags["static-config"]), where=where), _STATIC_CONFIG).unknown):
+        unknown += (f"--static-config.{path}" for path in paths)
+        # The manager would not start with unknown keys in this flag.
+        flags["static-config"] = static.render()
     return EtcdManifest(
         cluster=label.removeprefix(_PREFIX),
         flags=flags,
@@ -116,10 +146,11 @@ def read_etcd_manifest(content: bytes, *, where: str) -> EtcdManifest:
         images=tuple(_find_mounted_images(pod.section("spec"), container))
         or tuple(_find_copied_images(pod.section("spec"))),
         log_file=_find_log_file(pod.section("spec")),
-        static=_parse_static_config(flags.get("static-config", ""), where=f"{where}: --static-config"),
+        static=static,
         labels=pod.section("metadata").text_map("labels"),
         annotations=pod.section("metadata").text_map("annotations"),
         requests=container.section("resources").text_map("requests"),
+        unknown=(*unknown, *(f"container {other.text('name')}" for other in containers[1:])),
     )
 
 

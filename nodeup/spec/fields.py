@@ -40,7 +40,8 @@ _RESOURCES: dict[str, Shape] = {
     "memoryLimit": Scalar.TEXT_OR_NUMBER,
 }
 
-_ENABLED = FieldsSchema({"enabled": Scalar.BOOLEAN})
+#: kops writes these sections empty, so a field in one of them is new and meant for nodeup.
+_MARKER = FieldsSchema({})
 
 _KUBELET_CONFIG: dict[str, Shape] = {
     "allowedUnsafeSysctls": TEXTS,
@@ -141,18 +142,18 @@ _NETWORKING: dict[str, Shape] = {
     "egressProxy": FieldsSchema(
         {"excludes": Scalar.TEXT, "httpProxy": FieldsSchema({"host": Scalar.TEXT, "port": Scalar.NUMBER})},
     ),
-    "amazonVPC": Scalar.ANYTHING,
+    "amazonVPC": _MARKER,
     "calico": FieldsSchema({"wireguardEnabled": Scalar.BOOLEAN}),
     "cilium": FieldsSchema({"ipam": Scalar.TEXT}),
     "cni": FieldsSchema({"usesSecondaryIP": Scalar.BOOLEAN}),
-    "flannel": Scalar.ANYTHING,
-    "kubeRouter": Scalar.ANYTHING,
-    "kindnet": Scalar.ANYTHING,
+    "flannel": _MARKER,
+    "kubeRouter": _MARKER,
+    "kindnet": _MARKER,
 }
 
 _AUTHENTICATION: dict[str, Shape] = {
-    "kopeio": Scalar.ANYTHING,
-    "aws": Scalar.ANYTHING,
+    "kopeio": _MARKER,
+    "aws": _MARKER,
     "oidc": FieldsSchema(
         {
             "usernameClaim": Scalar.TEXT,
@@ -256,7 +257,7 @@ def _api_server_schema() -> dict[str, Shape]:
             {
                 "publicName": Scalar.TEXT,
                 "additionalSANs": TEXTS,
-                "dns": Scalar.ANYTHING,
+                "dns": _MARKER,
                 "loadBalancer": FieldsSchema({"useForInternalAPI": Scalar.BOOLEAN}),
             }
         ),

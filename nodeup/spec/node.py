@@ -7,6 +7,7 @@ they refer to. Fetching them is the job of `nodeup.load`. Defaults that the kops
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from agents.errors import NotFoundError, SpecError
@@ -15,6 +16,7 @@ from agents.secret import Secret
 from agents.values.versions import Version
 from nodeup.spec._kops_release import CURRENT_KOPS_MINOR, infer_newest_kops_minor
 from nodeup.spec.boot import BootConfig, CloudProvider, Role
+from nodeup.spec.etcd_manifest import read_etcd_manifest
 from nodeup.spec.fields import build_nodeup_config_schema
 from nodeup.spec.migrations import build_missing_version_error, migrate_config
 from nodeup.spec.schema import check_schema
@@ -141,6 +143,16 @@ class NodeSpec:
     def keyset_names(self) -> tuple[str, ...]:
         """The keysets whose private key this node may need, which are those with a key pair ID in the configuration."""
         return tuple(sorted(self.keypair_ids))
+
+    def list_ignored_settings(self) -> tuple[str, ...]:
+        """Return the names of everything that this version does not recognize, including in the loaded manifests."""
+        names = [*self.unknown_fields]
+        names += (f"staticManifests[{key}]" for key in self.static_manifest_urls if key != "kube-apiserver-healthcheck")
+        for url in self.config.texts("etcdManifests"):
+            # Planning reports a manifest that is missing or invalid.
+            with suppress(NotFoundError, SpecError):
+                names += (f"etcd-manager {name}" for name in read_etcd_manifest(self.manifest(url), where=url).unknown)
+        return tuple(dict.fromkeys(names))
 
     def ca_bundle(self, name: str) -> bytes:
         """Return the trusted certificates of a keyset. Raise SpecError if the configuration has none."""
