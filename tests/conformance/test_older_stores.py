@@ -10,6 +10,7 @@ import pytest
 
 from agents.codec.documents import load_yaml
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.cluster.kops_base_url import check_base_url
 from nodeup.load import load_node_spec
 from nodeup.planners import plan
 from nodeup.planners.containerd import plan_containerd
@@ -101,7 +102,8 @@ def _check_plan(sample: SampleCluster, content: bytes, minor: int) -> None:
 
     resources = plan(spec, plan_context(cloud=boot.cloud.value).facts, Profile.NATIVE)
 
-    assert spec.unknown_fields == ()
+    assert spec.list_ignored_settings() == ()
+    assert not check_base_url([node_config.content], "", {"KOPS_BASE_URL": f"https://example.com/1.{minor}.0"})
     # A worker's configuration can be the same in kops 1.35 and 1.36.
     is_ambiguous = minor == 35 and boot.role is not Role.CONTROL_PLANE
     assert spec.newest_kops_minor in ({35, 36} if is_ambiguous else {max(minor, 33)})

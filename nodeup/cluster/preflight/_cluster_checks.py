@@ -145,6 +145,8 @@ def _check_kops_version(text: str, configurations: Sequence[bytes]) -> Iterator[
         fix = f"check `kops version`: {supported}"
     elif minor < KOPS_RANGE[0]:
         severity, message, fix = Severity.BLOCKER, f"kops {text} is too old: {supported}", UPGRADE_HINT
+    elif minor == (KOPS_RANGE[1][0], KOPS_RANGE[1][1] + 1):
+        severity, message, fix = Severity.WARNING, f"kops {text} is not tested: {supported}", _NEWER_RELEASE
     elif minor > KOPS_RANGE[1]:
         severity, message, fix = Severity.BLOCKER, f"kops {text} is too new: {supported}", _NEWER_RELEASE
     else:

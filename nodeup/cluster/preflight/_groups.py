@@ -123,7 +123,8 @@ class GroupChecker:
             Finding(severity=Severity.WARNING, check="plan-warning", message=text, fix=FIX_SPEC_HINT)
             for text in problems
         ]
-        blockers = list(_check_configuration(loaded))
+        warnings += _check_ignored_settings(loaded.spec)
+        blockers = list(_check_cluster_name(loaded.spec))
         return _conclude(
             replace(result, report=replace(result.report, differences=differences)),
             "failed" if blockers else "warnings" if warnings else "ok",
@@ -159,15 +160,17 @@ def _explain_error(cluster: StoredCluster, error: AgentError) -> Iterator[Findin
         yield Finding(severity=Severity.BLOCKER, check="plan-failed", message=message, fix=error.hint or FIX_SPEC_HINT)
 
 
-def _check_configuration(loaded: LoadedGroup) -> Iterator[Finding]:
-    spec = loaded.spec
-    if spec.unknown_fields:
+def _check_ignored_settings(spec: NodeSpec) -> Iterator[Finding]:
+    if ignored := spec.list_ignored_settings():
         yield Finding(
-            severity=Severity.BLOCKER,
+            severity=Severity.WARNING,
             check="unknown-fields",
-            message=f"nodeup would ignore settings that it does not know: {', '.join(spec.unknown_fields)}",
+            message=f"nodeup would ignore settings that it does not know: {', '.join(ignored)}",
             fix="remove these settings from the spec, or use a newer release of these agents",
         )
+
+
+def _check_cluster_name(spec: NodeSpec) -> Iterator[Finding]:
     if spec.cluster_name != spec.boot.cluster_name:
         yield Finding(
             severity=Severity.BLOCKER,

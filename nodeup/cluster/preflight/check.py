@@ -11,6 +11,7 @@ from agents.errors import AgentError, NotFoundError, SpecError, VerificationErro
 from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
+from nodeup.cluster.kops_base_url import STALE_URL_FIX, check_base_url
 from nodeup.cluster.preflight import _backups, _cluster_checks
 from nodeup.cluster.preflight._backups import BackupStore
 from nodeup.cluster.preflight._groups import GroupChecker, GroupResult, list_groups
@@ -89,7 +90,12 @@ class Preflight:
         specs = [result.spec for result in groups if result.spec is not None]
         expiries = _cluster_checks.read_ca_expiries(specs)
         pinned = _cluster_checks.find_pinned_images(cluster, specs)
+        loaded = [result.configuration for result in groups if result.spec is not None]
         findings += (
+            *(
+                Finding(severity=Severity.WARNING, check="kops-base-url", message=message, fix=STALE_URL_FIX)
+                for message in check_base_url(loaded, cluster.kops_version, self.environment)
+            ),
             *_cluster_checks.check_cluster(
                 cluster, [result.configuration for result in groups if result.configuration]
             ),

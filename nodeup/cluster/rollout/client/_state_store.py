@@ -176,6 +176,7 @@ def _describe_group(
         kubernetes_version=node.kubernetes_version,
         spec=spec,
         cluster_spec=cluster.spec,
+        ignored_settings=node.list_ignored_settings(),
         etcd_versions={item.cluster: found for item in manifests if (found := _read_etcd_version(item, environment))},
         # A manifest that names a version installs only that release. See `nodeup.planners.etcd_binaries`.
         etcd_releases=tuple(

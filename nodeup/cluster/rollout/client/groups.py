@@ -33,6 +33,8 @@ class StoredGroup:
     etcd_releases: tuple[Version, ...] = ()
     #: The `spec` of the completed cluster specification.
     cluster_spec: Section = field(default_factory=lambda: Section("spec", {}))
+    #: The settings in `config` that this version does not recognize.
+    ignored_settings: tuple[str, ...] = ()
 
 
 def resolve_max_unavailable(cluster: Section, group: Section) -> str:

@@ -129,6 +129,8 @@ class RolloutPlan:
     invalidates_tokens: bool = False
     #: The pods that require other labels than their node has during or after the rollout. Any of them prevents it.
     misplaced_pods: tuple[str, ...] = ()
+    #: Mismatches between kops and the release of the agents. They do not prevent the rollout.
+    warnings: tuple[str, ...] = ()
 
 
 def build_plan(  # noqa: PLR0913

@@ -48,6 +48,7 @@ def format_plan(plan: RolloutPlan, *, source: str, stopped: Rollout | None = Non
         tuple(_format_new_machines(plan.groups)),
         tuple(_format_forbidden_drains(plan.groups)),
         tuple(_format_skipped(plan)),
+        _format_list("Warnings:", plan.warnings),
         _format_list("Version checks failed:", plan.violations),
         _format_list("Checks of CAs and encryption keys failed:", plan.key_violations),
         _TOKEN_NOTE if plan.invalidates_tokens else (),

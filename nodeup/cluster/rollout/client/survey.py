@@ -11,6 +11,7 @@ from agents.clock import Clock
 from agents.kube.api import Document, KubeApi
 from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.cluster.rollout.client._documents import read_object
+from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
 from nodeup.cluster.rollout.client._leftovers import find_leftovers
 from nodeup.cluster.rollout.client._membership import find_missing_groups, write_group_labels
 from nodeup.cluster.rollout.client._misplaced_pods import is_misplaced, list_decisive_labels
@@ -50,6 +51,8 @@ class Survey:
     unlabeled: tuple[ClusterNode, ...]
     #: The specs that were edited after the last `kops update cluster`.
     edited_specs: tuple[str, ...]
+    #: See `RolloutPlan.warnings`.
+    warnings: tuple[str, ...] = ()
 
 
 def survey_cluster(
@@ -75,6 +78,7 @@ def survey_cluster(
             *(("the cluster spec",) if is_cluster_edited(edited, completed) else ()),
             *_find_edited_groups(source, groups, environment),
         ),
+        warnings=tuple(find_kops_warnings(source, groups, environment)),
     )
 
 
@@ -99,7 +103,7 @@ def make_plan(
     plan = build_plan(
         draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs, pods=pods
     )
-    return _check_pods(api, plan, survey, marks)
+    return _check_pods(api, replace(plan, warnings=survey.warnings), survey, marks)
 
 
 def preview_each_node(

@@ -69,7 +69,8 @@ def test_healthy_cluster_is_ready_and_its_report_fits_on_a_screen(cluster: Path)
     ("text", "problems"),
     [
         ("\ufeff1.29.0\r\n", []),
-        ("1.38.0", ["blocker kops-version"]),
+        ("1.38.0", ["warning kops-version"]),
+        ("1.39.0", ["blocker kops-version"]),
         ("1.21.0-alpha.1", ["warning kops-version"]),
         ("", ["unknown kops-version"]),
     ],
@@ -148,7 +149,6 @@ def test_ami_is_unknown_until_the_user_names_its_system(cluster: Path) -> None:
 @pytest.mark.parametrize(
     ("fields", "problem", "text"),
     [
-        ({"newFeature": True}, "blocker unknown-fields", "newFeature"),
         ({"ContainerRuntime": "docker"}, "blocker plan-failed", "only containerd"),
         ({"ClusterName": "other.example.com"}, "blocker plan-failed", "other.example.com"),
         ({"KubeletConfig": ["x"]}, "blocker plan-failed", "KubeletConfig"),

@@ -106,6 +106,17 @@ def read_until(process: subprocess.Popen[str], text: str) -> None:
     assert any(text in line for line in process.stdout), process.stderr.read()
 
 
+def test_plan_warns_about_unknown_fields_and_a_stale_base_url(cluster: Cluster) -> None:
+    edit_section(cluster.store / f"igconfig/node/{WORKERS}/nodeupconfig.yaml", "KubeletConfig", future=1)
+    cluster.monkeypatch.setenv("KOPS_BASE_URL", "https://assets.example.com/1.30.0")
+
+    code, plan, _ = cluster.run()
+
+    assert code == ExitCode.OK
+    assert f"{WORKERS}: nodeup would ignore settings that it does not know: KubeletConfig.future" in plan
+    assert "KOPS_BASE_URL for kops 1.30.0" in plan
+
+
 def test_plan_previews_one_node_per_group_and_its_suggested_command_updates_all_nodes(cluster: Cluster) -> None:
     assert "All nodes are up to date." in cluster.run()[1]
     cluster.set_log_level(CONTROL_PLANE, 4)
