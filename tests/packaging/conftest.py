@@ -23,7 +23,7 @@ def kops_files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for architecture in ARCHITECTURES:
         for name in (
             *(f"images/{name}-{architecture}.tar.gz" for name in REQUIRED_IMAGES),
-            OPTIONAL_IMAGES[0].format(architecture=architecture),
+            *(name.format(architecture=architecture) for name in OPTIONAL_IMAGES),
         ):
             write_with_checksum(kops / name, name.encode())
     return kops

@@ -14,7 +14,7 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from kops_files import REQUIRED_IMAGES
+from kops_files import OPTIONAL_IMAGES, REQUIRED_IMAGES
 from parts import ARCHITECTURES, LOCK, parse_lock
 
 from agents.host.elf import HEAD_BYTES, parse_elf_architecture
@@ -98,7 +98,7 @@ def test_all_release_checksums_are_correct(release: Path) -> None:
         assert file.with_name(file.name + ".sha256").read_text().split() == [
             hashlib.sha256(file.read_bytes()).hexdigest()
         ]
-    assert len(list(release.glob("images/*.tar.gz"))) == len(ARCHITECTURES) * len((*REQUIRED_IMAGES, "kops-channels"))
+    assert len(list(release.glob("images/*.tar.gz"))) == len(ARCHITECTURES) * len((*REQUIRED_IMAGES, *OPTIONAL_IMAGES))
 
 
 def test_sbom_lists_every_pinned_dependency_and_the_executable(release: Path) -> None:

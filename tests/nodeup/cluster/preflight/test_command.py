@@ -66,7 +66,7 @@ def test_exit_code_of_all_clusters_is_that_of_the_worst(
     assert run()[0] == ExitCode.OK
     assert run("--all")[0] == ExitCode.FINDING
 
-    edit(next(write_cluster(tmp_path / "state", "new.example.com").glob("igconfig/node/*/*")), newFeature=True)
+    edit(next(write_cluster(tmp_path / "state", "new.example.com").glob("igconfig/node/*/*")), ClusterName="other")
     code, output = run("--all")
 
     assert code == ExitCode.REFUSED
