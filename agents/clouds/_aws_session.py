@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from typing import Any
 
 from botocore.config import Config
@@ -14,6 +15,7 @@ from agents.clouds.aws_config import ATTEMPTS, CONNECT_SECONDS, READ_SECONDS, Aw
 from agents.clouds.aws_identity import SsoRole
 from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.proxies import ProxySettings
+from agents.net.tls import create_empty_context
 
 #: The services whose name in the endpoint settings differs from botocore's.
 _ENDPOINT_NAMES = {"autoscaling": "auto_scaling", "sso-oidc": "sso_oidc"}
@@ -59,13 +61,30 @@ class ConfiguredSession(Session):  # type: ignore[misc] # botocore has no type a
         defaults = {
             "region_name": config.region_name or self._aws_config.region or "us-east-1",
             "endpoint_url": self._aws_config.find_endpoint(_ENDPOINT_NAMES.get(service_name, service_name)) or None,
-            "verify": self._aws_config.find_ca_bundle() or find_system_ca_bundle(),
+            "verify": True,
         }
         given = {name: value for name, value in options.items() if value is not None}
         client = super().create_client(service_name, config=config, **defaults | given)
-        # The proxy depends on the endpoint, which only a client resolves. The second one reuses the service model.
-        proxy = ProxySettings.from_environment(self._aws_config.environment).select_http_proxy(client.meta.endpoint_url)
-        if not proxy:
-            return client
-        config = config.merge(Config(proxies={"http": proxy, "https": proxy}))
-        return super().create_client(service_name, config=config, **defaults | given)
+        # The proxy depends on the endpoint, which only a client resolves. botocore has no option for a TLS context.
+        client._endpoint.http_session = HttpSession(  # noqa: SLF001
+            self._aws_config, client.meta.endpoint_url, timeout=(config.connect_timeout, config.read_timeout)
+        )
+        return client
+
+
+class HttpSession(URLLib3Session):  # type: ignore[misc] # botocore has no type annotations
+    """botocore's HTTP client for one endpoint, with the configured proxy and the trust rules of `agents.net.tls`."""
+
+    def __init__(self, config: AwsConfig, url: str, *, timeout: float | tuple[float, float]) -> None:
+        proxy = ProxySettings.from_environment(config.environment).select_http_proxy(url)
+        super().__init__(proxies={"http": proxy, "https": proxy} if proxy else None, timeout=timeout)
+        self._aws_bundle = config.find_ca_bundle()
+
+    def send(self, request: Any) -> Any:
+        """Send a request. A new connection trusts the CAs that the machine has now."""
+        if request.url.lower().startswith("https:"):
+            self._verify = self._aws_bundle or find_system_ca_bundle()
+        return super().send(request)
+
+    def _get_ssl_context(self) -> ssl.SSLContext:
+        return create_empty_context()

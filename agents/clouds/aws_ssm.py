@@ -18,8 +18,7 @@ from agents.clouds.aws_identity import InstanceRole, select_identity
 from agents.clouds.aws_partitions import get_partition_domain
 from agents.codec.documents import as_mapping, dump_json, load_json
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError, none_on_error
-from agents.net.ca_bundle import find_system_ca_bundle, get_certificate_hint
-from agents.net.proxies import ProxySettings
+from agents.net.ca_bundle import get_certificate_hint
 from agents.secret import Secret
 
 if TYPE_CHECKING:
@@ -81,19 +80,15 @@ def _find_credentials(config: AwsConfig) -> ReadOnlyCredentials | None:
 def _send_get_parameter(region: str, name: str, credentials: ReadOnlyCredentials, config: AwsConfig) -> AWSResponse:
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
-    from botocore.httpsession import URLLib3Session
+
+    from agents.clouds._aws_session import HttpSession
 
     url = config.find_endpoint("ssm") or f"https://ssm.{region}.{get_partition_domain(region)}"
     request = AWSRequest(
         method="POST", url=url, headers=_HEADERS, data=dump_json({"Name": name, "WithDecryption": True}).encode()
     )
     SigV4Auth(credentials, "ssm", region).add_auth(request)
-    proxy = ProxySettings.from_environment(config.environment).select_http_proxy(url)
-    http = URLLib3Session(
-        verify=config.find_ca_bundle() or find_system_ca_bundle(),
-        proxies={"http": proxy, "https": proxy} if proxy else None,
-        timeout=_TIMEOUT_SECONDS,
-    )
+    http = HttpSession(config, url, timeout=_TIMEOUT_SECONDS)
     try:
         return http.send(request.prepare())
     finally:

@@ -80,7 +80,7 @@ class RestApi:
         self._service, self._base = service, base.rstrip("/")
         self._proxies = ProxySettings.from_environment(environment).build_requests_proxies(self._base)
         self._header, self._scheme = header, scheme
-        self._trust = find_system_ca_bundle() if trust is None else trust
+        self._trust = trust
 
     def call(self, call: RestRequest, *, token: Secret, ends: float) -> dict[str, Any]:
         """Send a request and return the JSON object in the response. `ends` is a deadline on the monotonic clock.
@@ -117,7 +117,7 @@ class RestApi:
                     proxies=self._proxies,
                     timeout=(min(CONNECT_SECONDS, remaining), min(READ_SECONDS, remaining)),
                     allow_redirects=False,
-                    verify=self._trust,
+                    verify=find_system_ca_bundle() if self._trust is None else self._trust,
                 )
         # UnicodeError is raised if the Location header of the response is not valid text.
         except (requests.RequestException, UnicodeError) as error:

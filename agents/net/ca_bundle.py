@@ -1,19 +1,12 @@
-"""Locate the system CA bundle, so that TLS verification trusts the same CAs as Go programs and curl.
+"""Pass the machine's trusted certificates to libraries, so that they trust the same servers as Go programs.
 
 `requests` and botocore ship their own CA lists, which lack the CAs of private clouds, on-premises stores and
-TLS-intercepting proxies. obstore and Python's `ssl` module already use the system's CAs.
+TLS-intercepting proxies. obstore may read only the system's bundle file.
 """
 
 from __future__ import annotations
 
-import os
 import re
-from pathlib import Path
-
-#: Environment variables that can name a CA bundle. The single-file nodeup binary sets SSL_CERT_FILE itself.
-_CA_BUNDLE_VARIABLES = ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE")
-#: Paths of the system CA bundle on Debian-based and Red Hat-based distributions.
-_SYSTEM_BUNDLE_PATHS = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
 
 _UNKNOWN_CA_HINT = (
     "add the CA that signed the server's certificate to this machine's trust store: copy it to "
@@ -32,12 +25,22 @@ _HINTS = (
 
 
 def find_system_ca_bundle() -> str | bool:
-    """Return the path of the system CA bundle, for the `verify` argument of `requests` and boto3.
+    """Return the path of a file with the machine's CAs, for the `verify` argument of `requests` and botocore.
 
-    If there is no such file, return True, which selects the library's built-in CA list.
+    The file is a snapshot that only this process can open, so call this for each request. If the machine has no CAs,
+    return True, which selects the library's built-in list.
     """
-    files = (*(os.environ.get(name, "") for name in _CA_BUNDLE_VARIABLES), *_SYSTEM_BUNDLE_PATHS)
-    return next((file for file in files if file and Path(file).is_file()), True)
+    from agents.net._system_roots import read_system_roots
+    from agents.net.tls import copy_valid_certificates
+
+    return copy_valid_certificates(read_system_roots().pem) or True
+
+
+def list_unbundled_certificates() -> tuple[bytes, ...]:
+    """Return the machine's trusted PEM certificates that its bundle file lacks. Some may be corrupt."""
+    from agents.net._system_roots import read_system_roots
+
+    return read_system_roots().unbundled
 
 
 def get_certificate_hint(said: str) -> str:

@@ -16,6 +16,7 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
+from agents.net._system_roots import read_system_roots
 from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.http import HTTPConnection, HTTPException, HTTPSConnection
 from agents.net.proxies import ProxySettings, build_proxy_headers
@@ -97,15 +98,14 @@ def _create_connection(
 
 def _get_tls_context(ca_bundle: str) -> ssl.SSLContext:
     """Return a context that trusts the given bundle, or else the system's current CAs."""
-    bundle = ca_bundle or find_system_ca_bundle()
-    if isinstance(bundle, bool):
-        return _load_tls_context(None, None)
-    status = Path(bundle).stat()
-    return _load_tls_context(bundle, (status.st_mtime_ns, status.st_size))
+    if not ca_bundle:
+        return _load_tls_context("", read_system_roots())
+    status = Path(ca_bundle).stat()
+    return _load_tls_context(ca_bundle, (status.st_mtime_ns, status.st_size))
 
 
 @lru_cache(maxsize=1)
-def _load_tls_context(bundle: str | None, _version: object) -> ssl.SSLContext:
+def _load_tls_context(bundle: str, _version: object) -> ssl.SSLContext:
     """Parse a CA bundle, which costs more CPU time than a request. `_version` invalidates the cache."""
     return create_client_context(Path(bundle) if bundle else None)
 

@@ -8,6 +8,8 @@ from typing import Any
 import requests
 from requests.adapters import HTTPAdapter
 
+from agents.net.tls import create_empty_context
+
 
 def create_session() -> requests.Session:
     """Return a session that accepts private CAs without key identifiers, which urllib3 rejects on Python 3.13."""
@@ -29,6 +31,5 @@ class _Adapter(HTTPAdapter):
         if not verify:
             return host, pool
         if verify not in self._contexts:
-            self._contexts[verify] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            self._contexts[verify].verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            self._contexts[verify] = create_empty_context()
         return host, {**pool, "ssl_context": self._contexts[verify]}

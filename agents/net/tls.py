@@ -7,17 +7,14 @@ CAs of kops 1.18 and older lack.
 from __future__ import annotations
 
 import atexit
-import re
 import ssl
 from contextlib import ExitStack, suppress
 from functools import cache
 from pathlib import Path
 
 from agents.host.memory_file import create_memory_file
+from agents.net._system_roots import read_system_roots, split_certificates
 from agents.secret import Secret
-
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
-_MACOS_CA_BUNDLE = Path("/etc/ssl/cert.pem")
 
 
 def create_client_context(authorities: bytes | Path | None = None) -> ssl.SSLContext:
@@ -26,15 +23,22 @@ def create_client_context(authorities: bytes | Path | None = None) -> ssl.SSLCon
     Raises:
         ssl.SSLError: If the bundle has no valid certificate.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # Trust every certificate in the bundle, even one that is not self-signed.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = create_empty_context()
     if authorities is None:
-        _load_system_authorities(context)
+        if not _load_valid_blocks(context, read_system_roots().pem):
+            context.load_default_certs()
     elif isinstance(authorities, Path):
         context.load_verify_locations(authorities)
     elif not _load_valid_blocks(context, authorities):
         raise ssl.SSLError(ssl.SSL_ERROR_SSL, "no valid PEM certificate found")
+    return context
+
+
+def create_empty_context() -> ssl.SSLContext:
+    """Return a verifying context without CAs, for a library that loads them itself."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # Trust every certificate in the bundle, even one that is not self-signed.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
@@ -67,22 +71,14 @@ def copy_valid_certificates(bundle: bytes) -> str:
         return ""
     files = ExitStack()
     atexit.register(files.close)
-    return files.enter_context(create_memory_file("".join(f"{block}\n" for block in blocks).encode()))
+    return files.enter_context(create_memory_file(b"".join(blocks)))
 
 
-def _load_system_authorities(context: ssl.SSLContext) -> None:
-    context.load_default_certs()
-    # The Python that python.org offers for macOS has no CAs until the user runs a separate installer.
-    paths = ssl.get_default_verify_paths()
-    if not (paths.cafile or paths.capath) and _MACOS_CA_BUNDLE.is_file():
-        context.load_verify_locations(_MACOS_CA_BUNDLE)
-
-
-def _load_valid_blocks(context: ssl.SSLContext, bundle: bytes) -> list[str]:
+def _load_valid_blocks(context: ssl.SSLContext, bundle: bytes) -> list[bytes]:
     """Load and return the valid certificates of a bundle. As in Go, comments and corrupt certificates are skipped."""
     loaded = []
-    for block in _CERTIFICATE.findall(bundle.decode("ascii", "ignore")):
-        with suppress(ssl.SSLError):
-            context.load_verify_locations(cadata=block)
+    for block in split_certificates(bundle):
+        with suppress(ssl.SSLError, UnicodeDecodeError):
+            context.load_verify_locations(cadata=block.decode("ascii"))
             loaded.append(block)
     return loaded

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import lru_cache
 
+from agents.net.ca_bundle import list_unbundled_certificates
 from agents.net.proxies import ProxySettings
 from agents.stores.protocol import (
     REQUEST_TIMEOUT,
@@ -24,7 +26,11 @@ CONNECT_TIMEOUT = timedelta(seconds=5)
 
 def build_service_options(url: str, timeout: timedelta, proxies: ProxySettings) -> dict[str, object]:
     """Return obstore's client options for the service at `url`, including its proxy settings."""
-    return {**proxies.build_obstore_options(url), **build_client_options(timeout, plain=url.startswith("http://"))}
+    is_plain = url.startswith("http://")
+    options = {**proxies.build_obstore_options(url), **build_client_options(timeout, plain=is_plain)}
+    if not is_plain and (certificates := _join_usable_certificates(list_unbundled_certificates())):
+        options["root_certificate"] = certificates
+    return options
 
 
 def build_client_options(timeout: timedelta, *, plain: bool) -> dict[str, object]:
@@ -45,3 +51,22 @@ def build_retry_options(retries: int, *, within: timedelta) -> dict[str, object]
         "retry_timeout": min(REQUEST_TIMEOUT, within),
         "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=2), "base": 2},
     }
+
+
+@lru_cache(maxsize=1)
+def _join_usable_certificates(certificates: tuple[bytes, ...]) -> bytes:
+    """Return a bundle of the certificates that obstore can parse. It creates no client if it is given any other."""
+    if not certificates or _is_usable(b"".join(certificates)):
+        return b"".join(certificates)
+    return b"".join(filter(_is_usable, certificates))
+
+
+def _is_usable(pem: bytes) -> bool:
+    from obstore.exceptions import BaseError
+    from obstore.store import HTTPStore
+
+    try:
+        HTTPStore("https://unused.invalid", client_options={"root_certificate": pem})  # This sends no request.
+    except (BaseError, ValueError):
+        return False
+    return True

@@ -182,8 +182,8 @@ class SwiftSession:
             # Ignore the environment, because variables such as REQUESTS_CA_BUNDLE would silently override these
             # settings.
             session.trust_env = False
-            session.verify = False if self._settings.insecure else self._settings.ca_file or find_system_ca_bundle()
             self._http = session
+        self._http.verify = False if self._settings.insecure else self._settings.ca_file or find_system_ca_bundle()
         return self._http
 
 

@@ -15,10 +15,8 @@ from urllib.parse import urlsplit
 from agents.cli.progress import StepReporter
 from agents.errors import AccessError, AgentError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.host.archives import open_tar, translate_archive_errors
-from agents.net.ca_bundle import find_system_ca_bundle
 from agents.net.connection_errors import make_connection_error
 from agents.net.http import HttpClient, HTTPError, HTTPException
-from agents.net.tls import create_client_context
 from agents.values.sizes import format_size
 from etcdmanager.programs.releases import ETCD, Release, find_checksum, to_mirror_url
 
@@ -44,9 +42,7 @@ def download_release(release: Release, directory: Path, environment: Mapping[str
     """
     mirror = _read_mirror(environment)
     url, checksum_url = to_mirror_url(release.url, mirror), to_mirror_url(release.checksum_url, mirror)
-    bundle = find_system_ca_bundle()
-    tls = create_client_context(Path(bundle)) if isinstance(bundle, str) else None
-    client = HttpClient(timeout_seconds=_TIMEOUT_SECONDS, tls=tls, environment=environment)
+    client = HttpClient(timeout_seconds=_TIMEOUT_SECONDS, environment=environment)
     log.info("downloading %s from %s", release, url)
     expected = find_checksum(b"".join(_iter_body(client, checksum_url)), release, where=checksum_url)
     path, digest, steps = directory / url.rpartition("/")[2], hashlib.sha256(), StepReporter()

@@ -17,6 +17,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from agents.errors import SpecError, VerificationError
 from agents.net.http import HTTPException, attach_connection
+from agents.net.tls import create_client_context
 from agents.secret import Secret
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason, classify_http_status
 from nodeup.bootstrap.messages import BootstrapRequest, BootstrapResponse, parse_response
@@ -126,15 +127,12 @@ class ControllerClient:
 
 
 def _build_tls_context(ca: bytes) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        context.load_verify_locations(cadata=ca.decode("ascii", errors="replace"))
+        return create_client_context(ca)
     except (ssl.SSLError, ValueError) as error:
         raise SpecError(
             f"cannot parse the cluster's CA certificates (ConfigServer.CACertificates): {error}", code="bootstrap-ca"
         ) from error
-    return context
 
 
 def _parse_server_url(server: str) -> tuple[SplitResult, str, int]:

@@ -468,7 +468,8 @@ def test_botocore_client_gets_the_selected_proxy(excepted: str, is_proxied: bool
 
     client = ConfiguredSession(config).create_client("sts", aws_access_key_id="A", aws_secret_access_key="s")
 
-    assert client.meta.config.proxies == ({"http": proxy, "https": proxy} if is_proxied else {})
+    chosen = client._endpoint.http_session._proxy_config.proxy_url_for(client.meta.endpoint_url)
+    assert chosen == (proxy if is_proxied else None)
 
 
 @pytest.mark.parametrize("files", [TWO_PROFILES, TWO_PROFILES | {CONFIG: f"[default]\n{ADMIN}"}])

@@ -10,9 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from agents.clouds._aws_session import ConfiguredSession
+from agents.clouds.aws_config import load_aws_config
 from agents.clouds.rest import RestApi, RestRequest
 from agents.errors import AgentError, TransientError
 from agents.net.ca_bundle import find_system_ca_bundle
+from agents.net.http import HttpClient
 from agents.pki.issue import CertificateRequest, CertificateUsage, create_self_signed_ca, issue_certificate
 from agents.pki.keypair import Keypair, generate_ec_key
 from agents.secret import Secret
@@ -92,6 +95,43 @@ def test_clients_trust_ca_from_system_bundle(
     assert ask(server.url) in (b'{"a": 1}', {"a": 1})
 
 
+def call_with_botocore(at: str) -> object:
+    session = ConfiguredSession(load_aws_config({"AWS_ENDPOINT_URL": at}))
+    return session.create_client("sso", aws_access_key_id="a", aws_secret_access_key="b").logout(accessToken="t")
+
+
+def download(at: str) -> object:
+    with HttpClient(timeout_seconds=60).open(at) as response:
+        return response.read()
+
+
+CLIENTS = {
+    "https": make_reader("{at}/x"),
+    "s3": make_reader("s3://bucket/x"),
+    "swift": make_reader("swift://container/x"),
+    "cloud": call_cloud_api,
+    "botocore": call_with_botocore,
+    "download": download,
+}
+
+
+@pytest.mark.parametrize(
+    ("client", "trusted"),
+    # obstore's TLS library needs the issuer of the server's certificate.
+    [(name, file) for name in CLIENTS for file in ("ca.pem", "server.pem") if (name, file) != ("s3", "server.pem")],
+)
+def test_clients_trust_certificate_under_any_name_beside_corrupt_one(
+    client: str, trusted: str, server: HttpServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (directory := tmp_path / "certs").mkdir()
+    (directory / "corrupt").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    (directory / "site").symlink_to(tmp_path / trusted)
+    monkeypatch.setenv("SSL_CERT_FILE", "/nowhere")
+    monkeypatch.setenv("SSL_CERT_DIR", f"/nowhere:{directory}")
+
+    assert CLIENTS[client](server.url)
+
+
 @SERVICES
 def test_unknown_ca_error_hint_suggests_update_ca_certificates(
     ask: Callable[[str], object], server: HttpServer
@@ -137,7 +177,7 @@ def test_https_request_to_plain_http_server_reports_missing_tls() -> None:
 
 
 def test_ca_bundle_falls_back_to_library_default(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agents.net.ca_bundle._SYSTEM_BUNDLE_PATHS", ("/nowhere",))
+    monkeypatch.setenv("SSL_CERT_DIR", "/nowhere")
     monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
     monkeypatch.setenv("SSL_CERT_FILE", "/nowhere/either")
 
