@@ -143,6 +143,10 @@ class EngineContext:
         """Extract files from a container image and return their local paths."""
         return self.assets.fetch_image_files(image, paths, architecture, mirrors)
 
+    def pull_image(self, image: str) -> None:
+        """Let containerd pull an image as it would for the kubelet."""
+        self.assets.pull_image(image)
+
     def image_archive(self, image: str, mirrors: Sequence[tuple[str, str]]) -> AbstractContextManager[str]:
         """Return a context manager that downloads a container image and yields the path of its archive."""
         return self.assets.download_image_archive(image, mirrors)

@@ -12,10 +12,11 @@ import platform
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agents.errors import NotFoundError, SpecError
+from agents.errors import AgentError, NotFoundError, SpecError, TransientError
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
 from nodeup.assets.archive import UnpackedFile, read_unpacked_members, unpack
@@ -58,6 +59,7 @@ class AssetCache:
         self._digest = digest
         self._image_archives = dict(image_archives or {})
         self._transport = DownloadTransport() if transport is None else transport
+        self._access = replace(self._transport.access, node=host)
         self._lock = threading.Lock()
         self._members: dict[str, tuple[UnpackedFile, ...]] = {}
         self._downloaded: list[DownloadResult] = []
@@ -193,7 +195,8 @@ class AssetCache:
     ) -> Mapping[str, str]:
         """Extract files from a container image and return their host paths.
 
-        The files come from the image's local archive if there is one, and from its registry otherwise.
+        The files come from the image's local archive if there is one. Otherwise containerd pulls the image, because
+        only containerd knows all registry settings. If it is not running or fails, the registry is contacted directly.
 
         Raises:
             RefusedError: If there is no local archive and the transport is offline.
@@ -201,6 +204,12 @@ class AssetCache:
         directory = self._local_directory / "images"
         extracted = self._extract_image_files(image, paths, architecture, mirrors, directory)
         return {path: f"{self._directory}/images/{file.relative_to(directory)}" for path, file in extracted.items()}
+
+    def pull_image(self, image: str) -> None:
+        """Let containerd pull an image as it would for the kubelet."""
+        from nodeup.assets._containerd import pull_image
+
+        pull_image(self._host, image, self._access)
 
     @contextmanager
     def download_image_archive(self, image: str, mirrors: Sequence[tuple[str, str]]) -> Iterator[str]:
@@ -225,24 +234,41 @@ class AssetCache:
                     mirrors=mirrors,
                     directory=work_directory,
                     out=archive,
-                    access=self._transport.access,
+                    access=self._access,
                 )
             yield f"{self._directory}/images/{work_directory.name}/{archive.name}"
 
     def _extract_image_files(
         self, image: str, paths: Sequence[str], architecture: str, mirrors: Sequence[tuple[str, str]], directory: Path
     ) -> Mapping[str, Path]:
+        from nodeup.assets._containerd import copy_image_files, has_containerd
         from nodeup.assets.image import extract_image_files, image_directory
         from nodeup.assets.oci_archive import extract_archive_files
         from nodeup.assets.registry import parse_reference
 
+        target = image_directory(directory, parse_reference(image))
         if image in self._image_archives:
             archive = Path(self._host.local_path(self._image_archives[image]))
-            return extract_archive_files(archive, paths, image_directory(directory, parse_reference(image)))
+            return extract_archive_files(archive, paths, target)
         self._transport.refuse_if_offline(image)
-        return extract_image_files(
-            image, paths, architecture=architecture, mirrors=mirrors, directory=directory, access=self._transport.access
-        )
+        failure = ""
+        if has_containerd(self._host):
+            try:
+                self.pull_image(image)
+                return copy_image_files(self._host, image, paths, target)
+            except AgentError as error:
+                failure = f"failed to get {image} from containerd: {error}"
+                log.info("%s; downloading the image directly", failure)
+        try:
+            return extract_image_files(
+                image, paths, architecture=architecture, mirrors=mirrors, directory=directory, access=self._access
+            )
+        except AgentError as error:
+            if not failure:
+                raise
+            raise TransientError(
+                f"{failure}; the direct download also failed: {error}", code="image-unreachable", hint=error.hint
+            ) from error
 
     def _fetch(self, urls: Sequence[str], sha256: str | None) -> None:
         name = build_cache_file_name(urls, sha256)

@@ -21,6 +21,7 @@ from typing import IO
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, DeadlineError, NotFoundError, SpecError, TransientError, VerificationError
 from agents.net.http import HttpClient, HTTPError, HTTPException, HTTPResponse
+from nodeup.assets._registry_trust import load_registry_trust
 from nodeup.assets.mirrors import ANY_REGISTRY, get_api_root
 from nodeup.assets.registry_access import RegistryAccess, RegistryLogin
 from nodeup.resources.image_names import normalize_image_name
@@ -138,7 +139,8 @@ class RegistryClient:
         )
         #: Value of the Authorization header, or "" until the registry requests authentication.
         self._authorization = ""
-        self._http = HttpClient(timeout_seconds=TIMEOUT_SECONDS, environment=self._access.environment)
+        tls = None if self._access.node is None else load_registry_trust(self._access.node, reference.registry, base)
+        self._http = HttpClient(timeout_seconds=TIMEOUT_SECONDS, tls=tls, environment=self._access.environment)
 
     @property
     def manifest_url(self) -> str:

@@ -3,7 +3,7 @@
 Credentials are read from the two places where kops users put them. One is the `dockerconfig` secret (`kops create
 secret dockerconfig`), which is parsed the way kubelet parses it. The other is `registry.configs."<host>".auth` in
 `containerd.configAdditions`. For AWS and Google registries, the machine's cloud identity is used, as kubelet does.
-Credentials are sent only to the host that they belong to, and only after that host requests authentication.
+nodeup sends credentials only to the host that they belong to, and only after that host requests authentication.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ import base64
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from urllib.parse import urlsplit
 
 from agents.clouds.select import fetch_registry_password, is_cloud_registry
 from agents.codec.documents import as_mapping, parse_json
 from agents.errors import SpecError
+from agents.host.protocol import Host
 from agents.secret import Secret
 from nodeup.render.containerd_layout import parse_setting_path
 from nodeup.spec.node import NodeSpec
@@ -41,6 +42,8 @@ class RegistryLogin:
     path: str = ""
     #: The credentials as "username:password".
     pair: Secret
+    #: True if the credentials come from containerd's configuration, so the kubelet does not know them.
+    is_containerd_setting: bool = field(default=False, compare=False)
 
     def format_basic_auth(self) -> str:
         """Return the value of the HTTP Authorization header for basic authentication."""
@@ -57,6 +60,8 @@ class RegistryAccess:
     #: The cloud provider. On "aws" and "gce", the machine can log in to the cloud's registries with its instance
     #: identity.
     cloud: str = ""
+    #: The node whose certs.d directory names further CAs, or None to trust only the system's.
+    node: Host | None = None
 
     def find_login(self, base: str, repository: str) -> RegistryLogin | None:
         """Return the credentials for a repository in the registry or mirror at the URL `base`, or None.
@@ -69,6 +74,11 @@ class RegistryAccess:
         host = urlsplit(base).netloc
         password = fetch_registry_password(self.cloud, host, self.environment)
         return None if password is None else RegistryLogin(host=host, pair=password)
+
+    def find_kubelet_login(self, registry: str, repository: str) -> RegistryLogin | None:
+        """Return the credentials that the kubelet would pass to containerd, which also offers them to mirrors."""
+        logins = tuple(login for login in self.logins if not login.is_containerd_setting)
+        return replace(self, logins=logins).find_login(f"https://{registry}", repository)
 
     def has_credentials(self, base: str, repository: str) -> bool:
         """Return whether credentials are available for the repository, without making any network request."""
@@ -152,7 +162,7 @@ def _parse_containerd_logins(spec: NodeSpec, warn: Warn) -> Iterator[RegistryLog
             )
             continue
         if pair:
-            yield _build_login(host, pair)
+            yield replace(_build_login(host, pair), is_containerd_setting=True)
 
 
 def _split_config_key(key: str) -> tuple[str, ...]:

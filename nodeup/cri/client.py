@@ -1,4 +1,4 @@
-"""A CRI client that lists and stops the containers and static pods in kube-system, and starts a test pod.
+"""A CRI client that lists and stops containers and static pods in kube-system, starts a test pod and pulls images.
 
 The client does not retry. This module imports grpc, so import it only if there is a runtime to contact.
 """
@@ -18,11 +18,11 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 import grpc
 
 from agents.errors import SpecError, TransientError, none_on_error
+from agents.secret import Secret
 from agents.values.timestamps import parse_timestamp
 from nodeup.cri.container import PodContainer, RunningContainer, StaticPod
 from nodeup.cri.proto import runtime_pb2 as messages
 
-_SERVICE = "/runtime.v1.RuntimeService/"
 _REQUEST_TIMEOUT = timedelta(seconds=20)
 _LABEL_PREFIX = "io.kubernetes."
 
@@ -151,11 +151,24 @@ class ContainerRuntimeClient:
         run = messages.RunPodSandboxRequest(config=pod)
         self._call("RunPodSandbox", run, messages.RunPodSandboxResponse.FromString)
 
+    def pull_image(self, image: str, login: Secret | None, *, timeout: timedelta) -> None:
+        """Pull an image. `login` is "username:password", or None to leave the credentials to the runtime."""
+        pull = messages.PullImageRequest(image=messages.ImageSpec(image=image))
+        if login is not None:
+            pull.auth.username, _, pull.auth.password = login.reveal().decode(errors="replace").partition(":")
+        self._call("PullImage", pull, messages.PullImageResponse.FromString, timeout=timeout, service="ImageService")
+
     def _call(
-        self, name: str, request: object, parse: Callable[[bytes], _Response], *, timeout: timedelta = _REQUEST_TIMEOUT
+        self,
+        name: str,
+        request: object,
+        parse: Callable[[bytes], _Response],
+        *,
+        timeout: timedelta = _REQUEST_TIMEOUT,
+        service: str = "RuntimeService",
     ) -> _Response:
         call = self._channel.unary_unary(
-            f"{_SERVICE}{name}",
+            f"/runtime.v1.{service}/{name}",
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=parse,
         )

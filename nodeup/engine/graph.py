@@ -118,7 +118,8 @@ def build_graph(
         )
     dependencies = {step.id: _collect_dependencies(step, step_index) for step in steps}
     dependencies |= _order_pod_replacements(step_index, dependencies)
-    for earlier, later, rule in _order_hooks([step for step in steps if isinstance(step, Unit)]):
+    units = [step for step in steps if isinstance(step, Unit)]
+    for earlier, later, rule in (*_order_hooks(units), *_order_image_files(step_index)):
         # Hooks may declare dependency cycles, which must not abort the run. systemd allows cycles in Requires= and
         # breaks them in After=.
         if not _depends_on(earlier, later, dependencies) and all(known.on != earlier for known in dependencies[later]):
@@ -356,6 +357,19 @@ def _order_pod_replacements(
         )
         for pod in pods
     }
+
+
+def _order_image_files(step_index: _StepIndex) -> Iterator[tuple[str, str, str]]:
+    """Yield the order that lets containerd pull etcd's images if the plan configures registries, like `_order_hooks`.
+
+    Other plans download the images directly while containerd is being installed. If that fails, containerd still starts
+    and the next attempt uses it. In a takeover the caller drops the wait for containerd, which is already running.
+    """
+    settings = [name for name in step_index.ids_by_kind(File) if "/certs.d/" in name or name.endswith("/hosts.toml")]
+    if settings and "unit:containerd.service" in step_index.by_id:
+        settings.append("unit:containerd.service")
+    for earlier, later in product(settings, step_index.ids_by_kind(ImageFiles)):
+        yield earlier, later, "the image is pulled with containerd's registry settings"
 
 
 def _order_hooks(units: Sequence[Unit]) -> Iterator[tuple[str, str, str]]:

@@ -14,7 +14,6 @@ from nodeup.assets.registry import list_registry_urls, parse_reference
 from nodeup.assets.registry_access import build_registry_access
 from nodeup.assets.required_images import registry_mirrors
 from nodeup.planners.context import PlanContext, Profile
-from nodeup.render.containerd_config import read_registry_additions
 from nodeup.resources.image import PulledImage
 from nodeup.resources.image_names import normalize_image_name
 from nodeup.resources.kinds import AnyResource
@@ -27,8 +26,6 @@ def plan_sandbox_image(context: PlanContext) -> Iterator[AnyResource]:
     image = context.spec.containerd.text("sandboxImage")
     if not image or context.profile is Profile.KOPS:
         return
-    if any(path[0] == "configs" and "tls" in path[2:] for path in read_registry_additions(context.spec.containerd)):
-        return  # Only containerd's own pull uses these TLS settings, so this pull could fail.
     try:
         reference = parse_reference(image)
     except SpecError:

@@ -88,18 +88,26 @@ class PulledImage:
 
     def read(self, host: Host, context: RunContext) -> PulledImage | None:
         """Return this resource if containerd has an image with this name, and None otherwise."""
-        return self if self.name in _list_image_names(host) else None
+        from nodeup.resources.image_names import normalize_image_name
+
+        return self if {self.name, normalize_image_name(self.name)} & _list_image_names(host) else None
 
     def apply(self, host: Host, context: RunContext, actual: PulledImage | None) -> None:
-        """Pull the image with ctr, or else download it with the node's credentials and import it.
+        """Pull the image as the kubelet would, or else with ctr as upstream does, or else download and import it.
 
-        ctr uses the registry's mirrors but gets no credentials. It accepts a password only on its command line, where
-        every local user could read it.
+        Each way can succeed alone. Only CRI reads config.toml, ctr reads certs.d even if config.toml does not name it,
+        and only the download sends a mirror its own credentials from `dockerconfig`.
         """
+        try:
+            context.pull_image(self.name)
+        except AgentError as error:
+            self._pull_without_cri(host, context, error)
+
+    def _pull_without_cri(self, host: Host, context: RunContext, cri_error: AgentError) -> None:
         pulled = transfer_image(host, "pull", "--hosts-dir", CERTS_DIRECTORY, self.name)
         if pulled.ok:
             return
-        pull_error = f"failed to pull {self.name} with containerd: {pulled.stderr.strip()[-2000:]}"
+        pull_error = f"failed to pull {self.name} with containerd: {cri_error}; {pulled.stderr.strip()[-2000:]}"
         try:
             with context.image_archive(self.name, self.mirrors) as archive:
                 imported = _import_archive(host, archive)

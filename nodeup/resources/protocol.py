@@ -111,6 +111,10 @@ class RunContext(Protocol):
         """
         ...
 
+    def pull_image(self, image: str) -> None:
+        """Let containerd pull an image as it would for the kubelet. Call this only from `apply`, never from `read`."""
+        ...
+
     def image_archive(self, image: str, mirrors: Sequence[tuple[str, str]]) -> AbstractContextManager[str]:
         """Download an image with the node's credentials and yield the path of a temporary archive.
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.kubernetes import addons
 from tests.kubernetes.cluster_check import ClusterCheck
-from tests.kubernetes.control_plane import ControlPlane, KubernetesSite
+from tests.kubernetes.control_plane import ControlPlane, PrivateRegistrySite
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
@@ -22,7 +22,7 @@ class Cluster:
 
     def __init__(self, bed: Bed, executable: Path) -> None:
         self.bed = bed
-        self.control_plane = ControlPlane(bed, KubernetesSite(bed, executable))
+        self.control_plane = ControlPlane(bed, PrivateRegistrySite(bed, executable))
         self.worker = bed.machine("worker-a", 12)
         self.check = ClusterCheck.for_administrator(bed, self.control_plane.site.administrator, lambda: self.machines)
 

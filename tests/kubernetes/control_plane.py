@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.kubernetes import private_registry
 from tests.kubernetes.assets import kubernetes_version, make_assets
 from tests.kubernetes.write_state_store import ADMINISTRATOR
 from tests.machines.harness.bed import Bed
@@ -53,6 +55,20 @@ class KubernetesSite(Site):
 
     def more_images(self, assets: Path, etcd: Path) -> Sequence[str]:
         """Write archives of additional images that the machines need, and return their names."""
+        return ()
+
+
+class PrivateRegistrySite(KubernetesSite):
+    """A site whose etcd comes from an image, as with kops, in a registry that only containerd can use."""
+
+    def more_images(self, assets: Path, etcd: Path) -> Sequence[str]:
+        """Serve etcd's image instead of its release archive."""
+        next(assets.glob("etcd-v*.tar.gz")).unlink()
+        directory = self._bed.directory / private_registry.DIRECTORY
+        private_registry.write_settings(directory)
+        command = (sys.executable, "-m", private_registry.__name__, directory, etcd)
+        self._bed.network.serve(*command, log="registry.log", environment=self._environment)
+        eventually((directory / "ready").exists, within=60, what="the registry")
         return ()
 
 

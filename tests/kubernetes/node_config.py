@@ -43,12 +43,18 @@ CONTROL_PLANE_FILES = ({"path": "/etc/node-agents/protokube.d/disks.yaml", "cont
 
 
 def for_test_machine(
-    config: Mapping[str, object], images: Sequence[Mapping[str, object]], channel: str, *, disks: bool = True
+    config: Mapping[str, object],
+    images: Sequence[Mapping[str, object]],
+    channel: str,
+    *,
+    disks: bool = True,
+    files: Sequence[Mapping[str, object]] = (),
 ) -> dict[str, object]:
     """Return a nodeupconfig.yaml adapted to the test machines. `images` are the entries of its images list.
 
     A control plane gets its addons from `channel`, as with kops 1.31 to 1.35. If `channel` is empty, the channels pod
     of newer kops versions applies them. If `disks` is false, etcd uses directories, as with kops on bare metal.
+    `files` are further file assets for a control plane.
     """
     changed = copy.deepcopy(dict(config))
     get_section(changed, "KubeletConfig").update(
@@ -63,7 +69,7 @@ def for_test_machine(
     get_section(changed, "containerdConfig")["configAdditions"] = dict(CONTAINERD_ADDITIONS)
     changed |= {"UsesKubenet": True, "images": {"amd64": [dict(image) for image in images]}, "FileAssets": list(FILES)}
     if "APIServerConfig" in changed:
-        changed["FileAssets"] = [*FILES, *(CONTROL_PLANE_FILES if disks else ())]
+        changed["FileAssets"] = [*FILES, *files, *(CONTROL_PLANE_FILES if disks else ())]
         if channel:
             del changed["channelsManifest"]
             changed["channels"] = [channel]

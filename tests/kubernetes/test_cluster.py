@@ -8,6 +8,7 @@ Kubernetes is downloaded into .cache/kubernetes. containerd 2, runc, the CNI plu
 tests check that:
 
 - Both nodes are Ready, both can reach a DaemonSet through its Service, and pod logs are readable.
+- etcd comes through containerd from a registry with a private CA.
 - Every addon is healthy, the diagnostic commands find no problems or drift, and `apply` changes nothing.
 - These checks still pass after a reboot and after a power failure, and no certificate is reissued.
 - A killed scheduler is restarted, and a deleted manifest is restored.
@@ -91,6 +92,16 @@ def test_two_machines_form_cluster_from_user_data_alone(cluster: Cluster) -> Non
     for each in cluster.machines:
         nodeup(each, "verify")
         assert "0 changes" in nodeup(each, "apply")
+
+
+def test_etcd_comes_through_containerd_from_private_registry_at_first_attempt(cluster: Cluster) -> None:
+    machine = cluster.control_plane.machine
+
+    assert "registry.k8s.io/etcd" in machine.run("ctr --namespace k8s.io images list --quiet").stdout
+    journal = machine.run("journalctl --unit kops-configuration --no-pager").stdout
+    assert "image-files:" in journal
+    assert "registry.k8s.io/v2" not in journal, "nodeup must not contact the registry itself"
+    assert "nodeup-image" not in machine.run("ls /run && ctr --namespace k8s.io snapshots list").stdout
 
 
 def test_protokube_reports_all_addons_healthy(cluster: Cluster) -> None:

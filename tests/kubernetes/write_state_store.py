@@ -21,7 +21,7 @@ from examples.state_store.assets import find_assets
 from examples.state_store.keysets import make_keysets
 from examples.state_store.nodeup_config import build_boot_config, serialize_document
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
-from tests.kubernetes import addons
+from tests.kubernetes import addons, private_registry
 from tests.kubernetes.node_config import for_test_machine
 from tests.kubernetes.programs import kops_programs
 
@@ -58,10 +58,11 @@ def main(
         store.write(key, content)
     images = [{"sources": [f"{assets_url}/{name}"], "hash": f"sha256:{sha256(assets / name)}"} for name in archives]
     channel = "" if kops_programs() else f"{store.url}/addons/bootstrap-channel.yaml"
+    files = private_registry.list_file_assets(boot_configs.parent / private_registry.DIRECTORY)
     boot = {}
     for group in cluster.instance_groups:
         written = as_mapping(load_yaml(store.read(group.config_key), where=group.config_key), where=group.config_key)
-        content = serialize_document(for_test_machine(written, images, channel, disks=volumes == "disks"))
+        content = serialize_document(for_test_machine(written, images, channel, disks=volumes == "disks", files=files))
         store.write(group.config_key, content)
         boot[group.name] = serialize_document(build_boot_config(cluster, group, keysets, content))
     write_boot_configs(boot_configs, boot)

@@ -1,4 +1,4 @@
-"""Get the binary of a control plane component out of its image, without changing the images in containerd."""
+"""Get the binary of a control plane component out of its image."""
 
 from __future__ import annotations
 

@@ -1,0 +1,86 @@
+"""Let containerd pull an image, and copy files out of that image.
+
+The pull goes through CRI, like the kubelet's, so every registry setting applies. `ctr images pull` would ignore
+config.toml and containerd's environment.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+from uuid import uuid4
+
+from agents.errors import AgentError, NotFoundError, TransientError, none_on_error
+from agents.host.containerd import read_containerd_socket
+from agents.host.os_errors import translate_os_errors
+from agents.host.protocol import Host
+from agents.host.rooted import RootedHost
+from nodeup.assets.registry import parse_reference
+from nodeup.assets.registry_access import RegistryAccess
+from nodeup.resources.ctr import build_ctr_command
+from nodeup.resources.image_names import normalize_image_name
+
+#: containerd itself cancels a pull that stalls (image_pull_progress_timeout), so this is only a last resort.
+_PULL_TIMEOUT = timedelta(minutes=30)
+#: A mount may have to unpack the image first.
+_CTR_TIMEOUT = timedelta(minutes=2)
+
+
+def has_containerd(host: Host) -> bool:
+    """Return whether containerd's socket exists."""
+    return host.stat(read_containerd_socket(host)) is not None
+
+
+def pull_image(host: Host, image: str, access: RegistryAccess) -> None:
+    """Pull an image with the kubelet's credentials, unless containerd already has the image."""
+    if not has_containerd(host):
+        raise TransientError("containerd is not running")
+    if normalize_image_name(image) in _run_ctr_images(host, "list", "--quiet").split():
+        return
+    from nodeup.cri.client import ContainerRuntimeClient
+
+    reference = parse_reference(image)
+    # The kubelet also goes ahead if a credential provider fails, because a mirror may need no credentials.
+    login = none_on_error(AgentError, lambda: access.find_kubelet_login(reference.registry, reference.repository))
+    with ContainerRuntimeClient(host.local_path(read_containerd_socket(host))) as runtime:
+        runtime.pull_image(image, login.pair if login else None, timeout=_PULL_TIMEOUT)
+
+
+def copy_image_files(host: Host, image: str, paths: Sequence[str], target: Path) -> dict[str, Path]:
+    """Copy files from an image in containerd into `target`, and return them keyed by their path in the image.
+
+    The image is mounted instead of exported, because containerd may have discarded the layers after unpacking them.
+    """
+    mount_point = f"/run/nodeup-image-{uuid4().hex}"
+    root = Path(host.local_path(mount_point))
+    with translate_os_errors(f"copy files from {image} to", str(target)):
+        target.mkdir(parents=True, exist_ok=True)
+        root.mkdir(mode=0o700)
+        try:
+            _run_ctr_images(host, "mount", normalize_image_name(image), mount_point)
+            return {path: _copy_file(root, path, target) for path in paths}
+        finally:
+            with suppress(AgentError):
+                _run_ctr_images(host, "unmount", "--rm", mount_point)
+            with suppress(OSError):
+                root.rmdir()
+
+
+def _copy_file(root: Path, path: str, target: Path) -> Path:
+    # An absolute symlink must be resolved inside the image.
+    source = Path(RootedHost(root).local_path(path))
+    if not source.is_file():
+        raise NotFoundError(f"file not found in the image: {path}")
+    copy = shutil.copyfile(source, target / Path(path).name)
+    copy.chmod(0o755)
+    return copy
+
+
+def _run_ctr_images(host: Host, *arguments: str) -> str:
+    result = host.run([*build_ctr_command(host), "images", *arguments], timeout=_CTR_TIMEOUT)
+    if not result.ok:
+        raise TransientError(f"`ctr images {arguments[0]}` failed: {result.stderr.strip()[-2000:]}")
+    return result.stdout
