@@ -58,7 +58,7 @@ def _join_usable_certificates(certificates: tuple[bytes, ...]) -> bytes:
     """Return a bundle of the certificates that obstore can parse. It creates no client if it is given any other."""
     if not certificates or _is_usable(b"".join(certificates)):
         return b"".join(certificates)
-    return b"".join(filter(_is_usable, certificates))
+    return b"".join(pem for pem in certificates if _is_usable(pem))
 
 
 def _is_usable(pem: bytes) -> bool:

@@ -22,6 +22,7 @@ from agents.host.protocol import Host
 from nodeup.assets.archive import UnpackedFile, read_unpacked_members, unpack
 from nodeup.assets.catalog import AssetSource
 from nodeup.assets.download import Downloader, DownloadResult, build_cache_file_name, create_hasher, format_digest
+from nodeup.assets.registry_access import RegistryAccess
 from nodeup.assets.transport import DownloadTransport
 
 log = logging.getLogger(__name__)
@@ -59,7 +60,6 @@ class AssetCache:
         self._digest = digest
         self._image_archives = dict(image_archives or {})
         self._transport = DownloadTransport() if transport is None else transport
-        self._access = replace(self._transport.access, node=host)
         self._lock = threading.Lock()
         self._members: dict[str, tuple[UnpackedFile, ...]] = {}
         self._downloaded: list[DownloadResult] = []
@@ -77,6 +77,11 @@ class AssetCache:
     def transport(self) -> DownloadTransport:
         """The transport used for downloads."""
         return self._transport
+
+    @property
+    def registry_access(self) -> RegistryAccess:
+        """The transport's registry settings, with the CAs in this node's certs.d."""
+        return replace(self._transport.access, node=self._host)
 
     @property
     def sources(self) -> tuple[AssetSource, ...]:
@@ -209,7 +214,7 @@ class AssetCache:
         """Let containerd pull an image as it would for the kubelet."""
         from nodeup.assets._containerd import pull_image
 
-        pull_image(self._host, image, self._access)
+        pull_image(self._host, image, self.registry_access)
 
     @contextmanager
     def download_image_archive(self, image: str, mirrors: Sequence[tuple[str, str]]) -> Iterator[str]:
@@ -234,7 +239,7 @@ class AssetCache:
                     mirrors=mirrors,
                     directory=work_directory,
                     out=archive,
-                    access=self._access,
+                    access=self.registry_access,
                 )
             yield f"{self._directory}/images/{work_directory.name}/{archive.name}"
 
@@ -261,7 +266,12 @@ class AssetCache:
                 log.info("%s; downloading the image directly", failure)
         try:
             return extract_image_files(
-                image, paths, architecture=architecture, mirrors=mirrors, directory=directory, access=self._access
+                image,
+                paths,
+                architecture=architecture,
+                mirrors=mirrors,
+                directory=directory,
+                access=self.registry_access,
             )
         except AgentError as error:
             if not failure:
