@@ -113,7 +113,7 @@ def _check_availability(
     transport = session.context.assets.transport
     by_url = dict(zip(urls, check_mirrors(urls, transport), strict=True))
     names = [image.reference for image in asset_inventory.images]
-    images = check_images(names, registry_mirrors(session.spec), access=transport.access)
+    images = check_images(names, registry_mirrors(session.spec), access=session.context.assets.registry_access)
     asset_results = {row.name: tuple(by_url[url] for url in row.urls) for row in asset_inventory.assets}
     return asset_results | {name: (result,) for name, result in zip(names, images, strict=True)}
 
