@@ -91,7 +91,7 @@ def rate_testing(system: OperatingSystem | None, cloud: CloudProvider | None) ->
     levels = (
         ("untested", distribution.is_newer),
         ("mocked", cloud not in _BOOTED_CLOUDS or distribution.id in _MOCKED),
-        ("booted", distribution.id == "debian12"),
+        ("booted", distribution.id == "debian12" or (cloud, distribution.id) == (CloudProvider.METAL, "debian13")),
         ("booted as Debian", cloud is CloudProvider.METAL and distribution.id in {"flatcar", "containeros"}),
         ("planned only", distribution.id in _PLANNED.get(cloud, ())),
     )

@@ -118,6 +118,7 @@ def test_k8s_local_is_gossip_unless_dns_is_none(tmp_path: Path, dns: str, proble
         ("ubuntu-24-04-x64", "digitalocean", "Ubuntu 24.04", "mocked"),
         ("ubuntu-28.04", "aws", "Ubuntu 28.04", "untested"),
         ("debian-cloud/debian-12-bookworm-v20250513", "gce", "Debian 12", "booted"),
+        ("debian-13-generic-amd64", "metal", "Debian 13", "booted"),
         ("137112412989/al2023-ami-2023.6.20250303.0-kernel-6.1-x86_64", "aws", "Amazon Linux 2023", "planned only"),
         ("309956199498/RHEL-8.10.0_HVM-20250529-x86_64", "aws", "RHEL 8", "mocked"),
         ("792107900819/Rocky-10-EC2-Base-10.0-20250609.1.x86_64", "aws", "Rocky 10", "planned only"),
