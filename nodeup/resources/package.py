@@ -288,6 +288,8 @@ def _finish_dpkg_run(host: Host, context: RunContext) -> str:
         if reinstalls and not names:
             continue
         result = run_apt([*_APT_REPAIR, "--reinstall", *names], host, context)
+        if held := [name for name in names if states[name].startswith("h")]:
+            run_apt(["apt-mark", "hold", *held], host, context)  # Reinstalling a package lifts its hold.
         if not (states := _read_unfinished(host)):
             return ""
     failure = f"cannot repair the partially installed packages {', '.join(states)}: {result.output_tail}"

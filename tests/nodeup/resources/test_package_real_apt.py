@@ -215,3 +215,14 @@ def test_bundle_finishes_interrupted_installation_without_a_repository(machine: 
     install_packages(machine, DESIRED.names, [str(path) for path in machine.mirror.glob("*.deb")])
 
     assert machine.read_states() == dict.fromkeys(DEPENDENCIES, "ii")
+
+
+@pytest.mark.extended
+def test_repair_keeps_the_operators_hold(machine: AptSandboxHost) -> None:
+    machine.run_dpkg("--install", *DEPENDENCIES)
+    machine.run_dpkg("--install", "unrelated", killed_in="unrelated.preinst")
+    assert machine.run(["apt-mark", "hold", "unrelated"], timeout=timedelta(minutes=1)).ok
+
+    assert converge_packages(machine)
+
+    assert machine.read_states()["unrelated"] == "hi"
