@@ -6,6 +6,7 @@ config.toml and containerd's environment.
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
@@ -27,6 +28,7 @@ from nodeup.resources.image_names import normalize_image_name
 _PULL_TIMEOUT = timedelta(minutes=30)
 #: A mount may have to unpack the image first.
 _CTR_TIMEOUT = timedelta(minutes=2)
+_DEFAULT_SNAPSHOTTER = "overlayfs"
 
 
 def has_containerd(host: Host) -> bool:
@@ -38,7 +40,7 @@ def pull_image(host: Host, image: str, access: RegistryAccess) -> None:
     """Pull an image with the kubelet's credentials, unless containerd already has the image."""
     if not has_containerd(host):
         raise TransientError("containerd is not running")
-    if normalize_image_name(image) in _run_ctr_images(host, "list", "--quiet").split():
+    if normalize_image_name(image) in _run_ctr(host, "images", "list", "--quiet").split():
         return
     from nodeup.cri.client import ContainerRuntimeClient
 
@@ -54,19 +56,35 @@ def copy_image_files(host: Host, image: str, paths: Sequence[str], target: Path)
 
     The image is mounted instead of exported, because containerd may have discarded the layers after unpacking them.
     """
+    name = normalize_image_name(image)
+    snapshotter = f"--snapshotter={_find_snapshotter(host, name)}"
     mount_point = f"/run/nodeup-image-{uuid4().hex}"
     root = Path(host.local_path(mount_point))
     with translate_os_errors(f"copy files from {image} to", str(target)):
         target.mkdir(parents=True, exist_ok=True)
         root.mkdir(mode=0o700)
         try:
-            _run_ctr_images(host, "mount", normalize_image_name(image), mount_point)
+            _run_ctr(host, "images", "mount", snapshotter, name, mount_point)
             return {path: _copy_file(root, path, target) for path in paths}
         finally:
             with suppress(AgentError):
-                _run_ctr_images(host, "unmount", "--rm", mount_point)
+                _run_ctr(host, "images", "unmount", snapshotter, "--rm", mount_point)
             with suppress(OSError):
                 root.rmdir()
+
+
+def _find_snapshotter(host: Host, name: str) -> str:
+    """Return the snapshotter into which containerd unpacked an image. ctr does not follow CRI's setting by itself.
+
+    containerd 1 and 2 both record the snapshotter in a label on the image's config blob. CRI registers that blob's
+    digest as another name of the image. The ctr of containerd 1.6 mounts with the default snapshotter regardless.
+    """
+    # The first columns are REF, TYPE and DIGEST.
+    targets = dict(re.findall(r"(?m)^(\S+) +\S+ +(\S+)", _run_ctr(host, "images", "list")))
+    configs = [f"digest=={ref}" for ref in targets if ref.startswith("sha256:") and targets[ref] == targets.get(name)]
+    labels = _run_ctr(host, "content", "list", *configs) if configs else ""
+    found: list[str] = re.findall(r"containerd\.io/gc\.ref\.snapshot\.([^=]+)=", labels)
+    return found[0] if found and _DEFAULT_SNAPSHOTTER not in found else _DEFAULT_SNAPSHOTTER
 
 
 def _copy_file(root: Path, path: str, target: Path) -> Path:
@@ -79,8 +97,8 @@ def _copy_file(root: Path, path: str, target: Path) -> Path:
     return copy
 
 
-def _run_ctr_images(host: Host, *arguments: str) -> str:
-    result = host.run([*build_ctr_command(host), "images", *arguments], timeout=_CTR_TIMEOUT)
+def _run_ctr(host: Host, *arguments: str) -> str:
+    result = host.run([*build_ctr_command(host), *arguments], timeout=_CTR_TIMEOUT)
     if not result.ok:
-        raise TransientError(f"`ctr images {arguments[0]}` failed: {result.stderr.strip()[-2000:]}")
+        raise TransientError(f"`ctr {' '.join(arguments[:2])}` failed: {result.stderr.strip()[-2000:]}")
     return result.stdout
