@@ -13,9 +13,14 @@ _UNKNOWN_CA_HINT = (
     "/usr/local/share/ca-certificates/ (then run update-ca-certificates), "
     "or on Red Hat-based systems to /etc/pki/ca-trust/source/anchors/ (then run update-ca-trust)"
 )
+_CA_AS_SERVER_HINT = (
+    "reissue the server's certificate with CA:FALSE (add `-addext basicConstraints=critical,CA:FALSE` to "
+    "`openssl req -x509`), and add the new certificate to the trust store of this machine and of every node"
+)
 #: Patterns of OpenSSL and rustls certificate verification errors, each with its hint.
 _HINTS = (
-    (r"local issuer|self.signed|UnknownIssuer|CaUsedAsEndEntity", _UNKNOWN_CA_HINT),
+    (r"CaUsedAsEndEntity", _CA_AS_SERVER_HINT),
+    (r"local issuer|self.signed|UnknownIssuer", _UNKNOWN_CA_HINT),
     (r"mismatch|NotValidForName", "use a hostname that is listed in the server's certificate"),
     (
         r"has expired|not yet valid|Expired|NotValidYet",

@@ -157,6 +157,11 @@ def _match_connection_error(error_text: str, details: str, where: str) -> Transi
 
 def _extract_connection_cause(details: str) -> str:
     """Return the cause of a connection failure from obstore's debug details, or "" if it is not recognized."""
+    if "CaUsedAsEndEntity" in details:
+        return (
+            "TLS certificate verification failed: the server's own certificate is marked as a CA (CA:TRUE); "
+            "unlike kops, the store client rejects such a certificate even if it is trusted"
+        )
     if certificate := re.search(r"InvalidCertificate\(\s*(\w+)", details):
         return f"TLS certificate verification failed ({certificate[1]})"
     if "InvalidContentType" in details:

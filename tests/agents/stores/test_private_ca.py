@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ssl
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -162,6 +164,38 @@ def test_already_open_store_trusts_ca_that_is_added_to_the_ca_bundle_later(
     trusted.write_bytes(authority.read_bytes())
 
     assert store.read("k") == b'{"a": 1}'
+
+
+def create_self_signed_server(certificate: Path, *options: str) -> ssl.SSLContext:
+    key = certificate.with_suffix(".key")
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=minio -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*command.split(), "-keyout", key, "-out", certificate, *options], check=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+    return tls
+
+
+@pytest.mark.extended
+def test_preflight_fails_with_working_fix_if_s3_serves_ca_certificate(
+    authority: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fix = "basicConstraints=critical,CA:FALSE"
+    blob = FakeResponse(body=b"ok", headers={"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"})
+    for name, value in {"SSL_CERT_FILE": str(authority), "S3_ACCESS_KEY_ID": "a", "S3_SECRET_ACCESS_KEY": "b"}.items():
+        monkeypatch.setenv(name, value)
+
+    with http_server(lambda _: blob, tls=create_self_signed_server(authority)) as before:
+        monkeypatch.setenv("S3_ENDPOINT", before.url)
+        command = [sys.executable, "-m", "nodeup.cli", "preflight", "a.example.com", "--state=s3://bucket"]
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert result.returncode != 0
+    assert "CA:TRUE" in result.stderr
+    assert fix in result.stderr
+    with http_server(lambda _: blob, tls=create_self_signed_server(authority, "-addext", fix)) as after:
+        store = open_store_at("s3://bucket/x", after.url)
+        store.write("k", b"ok")
+        assert store.read("k") == b"ok"
 
 
 def test_unreachable_store_reports_connection_refused() -> None:
