@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import re
 import shutil
+import struct
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from uuid import uuid4
 
-from agents.errors import AgentError, NotFoundError, TransientError, none_on_error
+from agents.errors import AgentError, NotFoundError, TransientError, VerificationError, none_on_error
 from agents.host.containerd import read_containerd_socket
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
@@ -57,7 +58,8 @@ def copy_image_files(host: Host, image: str, paths: Sequence[str], target: Path)
     The image is mounted instead of exported, because containerd may have discarded the layers after unpacking them.
     """
     name = normalize_image_name(image)
-    snapshotter = f"--snapshotter={_find_snapshotter(host, name)}"
+    aliases = _list_aliases(host, name)
+    snapshotter = f"--snapshotter={_find_snapshotter(host, aliases)}"
     mount_point = f"/run/nodeup-image-{uuid4().hex}"
     root = Path(host.local_path(mount_point))
     with translate_os_errors(f"copy files from {image} to", str(target)):
@@ -65,23 +67,47 @@ def copy_image_files(host: Host, image: str, paths: Sequence[str], target: Path)
         root.mkdir(mode=0o700)
         try:
             _run_ctr(host, "images", "mount", snapshotter, name, mount_point)
-            return {path: _copy_file(root, path, target) for path in paths}
+            files = {path: _copy_file(root, path, target) for path in paths}
         finally:
             with suppress(AgentError):
                 _run_ctr(host, "images", "unmount", snapshotter, "--rm", mount_point)
             with suppress(OSError):
                 root.rmdir()
+        # containerd does not sync what it unpacks, so a power cut can leave an image with truncated files.
+        if truncated := [path for path, file in files.items() if _is_truncated(file)]:
+            _run_ctr(host, "images", "remove", "--sync", *aliases)
+            raise VerificationError(f"{truncated[0]} is truncated; removed the image, so that it is pulled again")
+    return files
 
 
-def _find_snapshotter(host: Host, name: str) -> str:
+def _is_truncated(program: Path) -> bool:
+    """Return True if a file is empty, or is a 64-bit ELF file that ends before one of its segments (see elf(5))."""
+    with program.open("rb") as file:
+        head = file.read(4096)
+    if not head.startswith(b"\x7fELF\x02\x01"):
+        return not head.strip(b"\0")
+    try:
+        table, entry_size, count = struct.unpack_from("<32xQ14xHH", head)
+        segments = [struct.unpack_from("<8xQ16xQ", head, table + index * entry_size) for index in range(count)]
+    except struct.error:
+        return len(head) < 4096
+    return any(offset + size > program.stat().st_size for offset, size in segments)
+
+
+def _list_aliases(host: Host, name: str) -> list[str]:
+    """Return all names of an image in containerd."""
+    # The first columns are REF, TYPE and DIGEST.
+    targets = dict(re.findall(r"(?m)^(\S+) +\S+ +(\S+)", _run_ctr(host, "images", "list")))
+    return [alias for alias, digest in targets.items() if digest == targets.get(name)]
+
+
+def _find_snapshotter(host: Host, aliases: Sequence[str]) -> str:
     """Return the snapshotter into which containerd unpacked an image. ctr does not follow CRI's setting by itself.
 
     containerd 1 and 2 both record the snapshotter in a label on the image's config blob. CRI registers that blob's
     digest as another name of the image. The ctr of containerd 1.6 mounts with the default snapshotter regardless.
     """
-    # The first columns are REF, TYPE and DIGEST.
-    targets = dict(re.findall(r"(?m)^(\S+) +\S+ +(\S+)", _run_ctr(host, "images", "list")))
-    configs = [f"digest=={ref}" for ref in targets if ref.startswith("sha256:") and targets[ref] == targets.get(name)]
+    configs = [f"digest=={alias}" for alias in aliases if alias.startswith("sha256:")]
     labels = _run_ctr(host, "content", "list", *configs) if configs else ""
     found: list[str] = re.findall(r"containerd\.io/gc\.ref\.snapshot\.([^=]+)=", labels)
     return found[0] if found and _DEFAULT_SNAPSHOTTER not in found else _DEFAULT_SNAPSHOTTER

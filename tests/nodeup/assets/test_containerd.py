@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from nodeup.assets._containerd import copy_image_files
+from nodeup.assets._containerd import _is_truncated, copy_image_files
 from nodeup.resources.ctr import build_ctr_command
 from tests.fakes.host import FakeHost
+from tests.support.etcd_binaries import etcd_binaries
 
 #: Output of ctr 2.1.9 after a pull through CRI, with shortened digests and without the last columns of the images.
 IMAGES = """\
@@ -37,3 +38,11 @@ def test_image_is_mounted_with_snapshotter_that_unpacked_it(tag: str, snapshotte
     mount, unmount = host.commands[-2:]
     assert {"mount", f"--snapshotter={snapshotter}"} <= set(mount)
     assert {"unmount", f"--snapshotter={snapshotter}"} <= set(unmount)
+
+
+@pytest.mark.parametrize("size", [0, 40, 4096, 1 << 20])
+def test_truncated_etcd_is_recognized(size: int, tmp_path: Path) -> None:
+    etcd = etcd_binaries() / "etcd"
+    (tmp_path / "etcd").write_bytes(etcd.read_bytes()[:size])
+
+    assert (_is_truncated(etcd), _is_truncated(tmp_path / "etcd")) == (False, True)
