@@ -1,4 +1,4 @@
-"""Notice a KOPS_BASE_URL that names an older release than the kops that manages the cluster.
+"""Notice a KOPS_BASE_URL that names another release than the kops that manages the cluster.
 
 kops loads its own components from that URL. Since 1.36, it also adopts the URL's last segment as its version, and
 writes that to kops-version.txt (pkg/nodemodel/wellknownassets/kopsassets.go). The file alone therefore proves nothing.
@@ -20,6 +20,7 @@ STALE_URL_FIX = (
     "set KOPS_BASE_URL to a release for your kops, and run kops update cluster --yes (docs/how-to/upgrade-kops.md)"
 )
 _CONTROLLER_ARCHIVE = re.compile(r"/([^/]+)/images/kops-controller-\w+\.tar\.gz")
+_PRERELEASE = re.compile(r"-(?:alpha|beta|rc)\.\d+")
 _TIMEOUT_SECONDS = 20
 
 
@@ -35,14 +36,12 @@ def check_base_url(contents: Iterable[bytes], recorded: str, environment: Mappin
         *(("the cluster was last updated with a KOPS_BASE_URL", text) for text in _iter_applied_releases(configs)),
         ("this shell has a KOPS_BASE_URL", current),
     )
-    urls = {f"{origin} for kops {text}": version for origin, text in segments if (version := _parse_version(text))}
-    if not urls:
-        return ()
-    evidence = tuple(_iter_minimum_releases(configs, recorded.strip(), _read_installed_version(environment)))
+    urls = {f"{origin} for kops {text}": text for origin, text in segments if _parse_version(text)}
+    installed = _read_installed_version(environment) if urls else ""
     return tuple(
         f"{url}, but {reason}"
-        for url, version in urls.items()
-        if (reason := next((text for minimum, text in evidence if version < minimum), ""))
+        for url, release in urls.items()
+        if (reason := _find_mismatch(release, configs, recorded.strip(), installed))
     )
 
 
@@ -52,13 +51,16 @@ def _iter_applied_releases(configs: Sequence[Section]) -> Iterator[str]:
             yield from _CONTROLLER_ARCHIVE.findall(" ".join(image.texts("sources")))
 
 
-def _iter_minimum_releases(configs: Sequence[Section], recorded: str, installed: str) -> Iterator[tuple[Version, str]]:
-    """Yield each lower bound for the release of kops, with its reason."""
-    for text, origin in ((recorded, "kops-version.txt has"), (installed, "the kops on your PATH is")):
-        if version := _parse_version(text):
-            yield version, f"{origin} {text}"
-    if minor := max(map(_infer_oldest_minor, configs), default=0):
-        yield Version(major=1, minor=minor), f"the node configurations need kops 1.{minor} or later"
+def _find_mismatch(release: str, configs: Sequence[Section], recorded: str, installed: str) -> str:
+    """Return the evidence that `release` is not the release of kops that manages the cluster, or ""."""
+    version = Version.parse(release)
+    if version < (_parse_version(recorded) or version):
+        return f"kops-version.txt has {recorded}"
+    is_same_stage = _PRERELEASE.findall(installed) == _PRERELEASE.findall(release)
+    if (own := _parse_version(installed)) and not (own == version and is_same_stage):
+        return f"the kops on your PATH is {installed}"
+    minor = max(map(_infer_oldest_minor, configs), default=0)
+    return f"the node configurations need kops 1.{minor} or later" if version < Version(major=1, minor=minor) else ""
 
 
 def _infer_oldest_minor(config: Section) -> int:

@@ -123,7 +123,7 @@ def read_etcd_manifest(content: bytes, *, where: str) -> EtcdManifest:
     containers = pod.section("spec").sections("containers")
     if not label.startswith(_PREFIX) or not containers:
         raise SpecError(f"{where}: expected a pod with the label k8s-app: {_PREFIX}<cluster>, found {label!r}")
-    container = containers[0]
+    container, *others = sorted(containers, key=lambda item: item.text("name") != "etcd-manager")
     if pod.has("apiVersion") and "status" not in pod.fields and not _find_log_file(pod.section("spec")):
         # Treat a manifest without the log volume as truncated. That volume is listed after the etcd image volumes, so
         # some images may be missing too. The kubelet could not run this pod either.
@@ -150,7 +150,7 @@ def read_etcd_manifest(content: bytes, *, where: str) -> EtcdManifest:
         labels=pod.section("metadata").text_map("labels"),
         annotations=pod.section("metadata").text_map("annotations"),
         requests=container.section("resources").text_map("requests"),
-        unknown=(*unknown, *(f"container {other.text('name')}" for other in containers[1:])),
+        unknown=(*unknown, *(f"container {other.text('name')}" for other in others)),
     )
 
 
