@@ -86,6 +86,8 @@ class AppliedConfiguration:
     rollout: str = ""
     #: None if the node's agents do not report keys.
     keys: NodeKeys | None = None
+    #: The public key to which rollouts encrypt this node's configuration. Releases up to 0.4.0 have none.
+    sealing_key: str = field(default="", metadata={"omitempty": True})
 
 
 class TaskPhase(Enum):

@@ -178,12 +178,14 @@ def _coordinate(arguments: argparse.Namespace) -> ExitCode:
     from agents.kube.options import NODE_ADMIN_KUBECONFIG
     from agents.service.signals import stop_on_signals
     from nodeup.cluster.rollout.coordinator.loop import run_with_current_credentials
+    from nodeup.cluster.rollout.node.applied import ensure_sealing_key
 
     run_with_current_credentials(
         lambda: read_kubeconfig_access(LocalHost(), NODE_ADMIN_KUBECONFIG),
         SystemClock(),
         node_name=arguments.node_name or socket.gethostname(),
         stopping=stop_on_signals(),
+        key=ensure_sealing_key(LocalHost()),
     )
     return ExitCode.OK
 

@@ -14,7 +14,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from agents.cli.confirm import CommandPlan, get_confirmation_mode, show_plan_or_confirm
+from agents.cli.confirm import (
+    CommandPlan,
+    ConfirmationMode,
+    get_confirmation_mode,
+    prompt_for_confirmation,
+    show_plan_or_confirm,
+)
 from agents.cli.kops_defaults import announce_context_cluster, default_state_store
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
@@ -161,6 +167,8 @@ def _make_proposal(
         selected_groups=tuple(arguments.instance_group),
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
+    if agents is not None:
+        survey = _confirm_unsealed_groups(arguments, cluster, survey)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
     if pending_addons:
@@ -168,6 +176,29 @@ def _make_proposal(
         log.warning("%s", line)
         plan = replace(plan, rollout=replace(plan.rollout, left_out=(*plan.rollout.left_out, line)))
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
+
+
+def _confirm_unsealed_groups(arguments: argparse.Namespace, cluster: str, survey: Survey) -> Survey:
+    """Warn about the groups that old agents need unencrypted, and allow that unless the command only plans."""
+    old = [node for node in survey.nodes if node.applied and not node.sealing_key]
+    names = [name for name in survey.groups if any(node.is_control_plane or node.group == name for node in old)]
+    if not names:
+        return survey
+    warning = (
+        f"the agents on {format_names([node.name for node in old])} report no sealing key, like 0.4.0 and earlier: "
+        f"confirming writes the secrets of {format_names(names)} to etcd unencrypted, and backups keep them; "
+        "add no new secret now, and rotate the current ones after the upgrade"
+    )
+    mode = get_confirmation_mode(arguments, cluster)
+    if mode is ConfirmationMode.PLAN:
+        return replace(survey, warnings=(*survey.warnings, warning))
+    sys.stderr.write(f"warning: {warning}\n")
+    if mode is ConfirmationMode.ASK:
+        # The previews already carry the secrets, so the confirmation of the plan would come too late.
+        prompt_for_confirmation(cluster)
+    return replace(
+        survey, groups={name: replace(group, may_be_unsealed=name in names) for name, group in survey.groups.items()}
+    )
 
 
 def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rollout | None) -> ExitCode | None:

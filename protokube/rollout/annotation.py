@@ -53,8 +53,10 @@ class ConfigurationReporter:
         if self._host.stat(TASK_JOURNAL_FILE) is not None or self._host.stat(APPLIED_CONFIGURATION_FILE) is None:
             return None
         applied = self._read(APPLIED_CONFIGURATION_FILE)
-        if applied.keys is None and self._host.stat(LAST_TRIAL_FILE) is not None:
+        if not (applied.keys and applied.sealing_key) and self._host.stat(LAST_TRIAL_FILE) is not None:
             complete = replace(self._read(LAST_TRIAL_FILE), rollout=applied.rollout)
+            if complete.agents_digest == applied.agents_digest:
+                applied = replace(applied, sealing_key=applied.sealing_key or complete.sealing_key)
             if replace(complete, keys=None) == applied:
                 return complete
         return applied

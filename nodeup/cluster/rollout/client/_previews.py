@@ -14,13 +14,14 @@ from agents.errors import AgentError, NotFoundError, TransientError
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import TaskPhase, TaskStatus, parse_task_status
 from agents.values.durations import format_age
+from agents.values.names import format_names
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan import CohortPreview
 from nodeup.cluster.rollout.client.selection import Cohort
-from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, read_task, withdraw_task
+from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, read_task_id, withdraw_task
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
-from nodeup.cluster.rollout.objects.task import Task, TaskKind
+from nodeup.cluster.rollout.objects.task import Preview, Task, TaskKind
 
 log = logging.getLogger(__name__)
 
@@ -43,23 +44,46 @@ def collect_previews(  # noqa: PLR0913
 
     Every task is withdrawn before this function returns or raises an exception.
     """
-    previews: dict[int, CohortPreview] = {}
+    previews = {
+        index: _describe_keyless(draft, cohort, keyless)
+        for index, cohort in enumerate(cohorts)
+        if (keyless := [node for node in cohort.nodes if not node.sealing_key])
+        and not groups[cohort.group].may_be_unsealed
+    }
+    askable = {index: cohort for index, cohort in enumerate(cohorts) if index not in previews}
     for attempt in range(_MAX_NODES_ASKED):
         asked = {
             index: cohort.nodes[attempt]
-            for index, cohort in enumerate(cohorts)
+            for index, cohort in askable.items()
             if attempt < len(cohort.nodes) and (index not in previews or previews[index].preview is None)
         }
         tasks = {index: _build_task(draft, groups[node.group], node, checked_keysets) for index, node in asked.items()}
         with ExitStack() as cleanup:
             for index, node in asked.items():
                 cleanup.callback(_withdraw_preview, api, node, tasks[index])
-                deliver_task(api, tasks[index], groups[node.group].config, node_uid=node.uid)
+                deliver_task(
+                    api, tasks[index], groups[node.group].config, node_uid=node.uid, recipient=node.sealing_key or None
+                )
             deadline = clock.monotonic() + timeout.total_seconds()
             for index, node in asked.items():
                 status = _wait_for_status(api, clock, tasks[index], deadline)
                 previews[index] = _read_preview(api, cohorts[index], node, status, timeout)
     return tuple(previews[index] for index in range(len(cohorts)))
+
+
+def _describe_keyless(draft: Rollout, cohort: Cohort, keyless: Sequence[ClusterNode]) -> CohortPreview:
+    """Return what the plan shows for a cohort that cannot be asked without revealing its secrets to etcd."""
+    cause = f"no sealing key is reported by {format_names([node.name for node in keyless])}"
+    outcome = _build_outcome(cohort, keyless[0])
+    if draft.agents is None:
+        return replace(outcome, failure=(cause, "upgrade agents of 0.4.0 or earlier with --agents URL"))
+    note = f"changes, restarts and drains are unknown until you confirm, because {cause}"
+    return replace(outcome, preview=Preview(notes=(note,)))
+
+
+def _build_outcome(cohort: Cohort, node: ClusterNode) -> CohortPreview:
+    names = tuple(sorted(member.name for member in cohort.nodes))
+    return CohortPreview(group=cohort.group, revision=cohort.revision, nodes=names, previewed_on=node.name)
 
 
 def _build_task(draft: Rollout, group: StoredGroup, node: ClusterNode, checked_keysets: tuple[str, ...]) -> Task:
@@ -105,8 +129,7 @@ def _find_final_status(task: Task, node: Document, *, deleted: bool) -> TaskStat
 def _read_preview(
     api: KubeApi, cohort: Cohort, node: ClusterNode, status: TaskStatus | None, timeout: timedelta
 ) -> CohortPreview:
-    names = tuple(sorted(member.name for member in cohort.nodes))
-    outcome = CohortPreview(group=cohort.group, revision=cohort.revision, nodes=names, previewed_on=node.name)
+    outcome = _build_outcome(cohort, node)
     if status is None:
         advice = "on the node, see: journalctl -u protokube -u nodeup-rollout-task"
         return replace(outcome, failure=(f"no response within {format_age(timeout)}", advice))
@@ -124,7 +147,7 @@ def _withdraw_preview(api: KubeApi, node: ClusterNode, task: Task) -> None:
     api.close()
     try:
         with suppress(NotFoundError):
-            if read_task(api, node_uid=node.uid)[0].id != task.id:
+            if read_task_id(api, node_uid=node.uid) != task.id:
                 return
         withdraw_task(api, node.name, node_uid=node.uid)
     except AgentError as error:

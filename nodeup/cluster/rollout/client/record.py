@@ -9,10 +9,11 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from agents.clock import Clock
-from agents.errors import BusyError, ConflictError, NotFoundError
+from agents.errors import BusyError, ConflictError, NotFoundError, RefusedError
 from agents.kube.api import KubeApi
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan import format_rollout_id
+from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.coordinator.transitions import succeed
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.store import StoredRollout, read_rollout, write_configuration, write_rollout
@@ -33,14 +34,24 @@ def start_rollout(
 
     Raises:
         BusyError: If the record has changed since then, so that the plan may be outdated.
+        RefusedError: If the control plane could not decrypt the configurations.
     """
+    keys = {node.sealing_key for node in list_nodes(api) if node.is_control_plane and node.applied}
+    if not (keys and all(keys)) and not all(groups[target.name].may_be_unsealed for target in rollout.groups):
+        raise RefusedError(
+            "cannot start the rollout: a control-plane node reports no sealing key",
+            code="rollout-old-agents",
+            hint="first upgrade the control plane's agents with --agents URL",
+        )
+    rollout = replace(rollout, coordinator_keys=tuple(sorted(keys)) if all(keys) else ())
     # IDs must increase even if this machine's clock is behind that of the previous operator.
     started = clock.now() if replaces is None else max(clock.now(), replaces.rollout.started + timedelta(seconds=1))
     rollout = replace(rollout, id=format_rollout_id(started, secrets.token_hex(2)), started=started)
     if replaces is not None:
         rollout = succeed(replaces.rollout, rollout)
-    for target in rollout.groups:
-        write_configuration(api, groups[target.name].config, rollout_id=rollout.id)
+    for group in (groups[target.name] for target in rollout.groups):
+        for recipient in (None,) if group.may_be_unsealed else keys:
+            write_configuration(api, group.config, rollout_id=rollout.id, recipient=recipient)
     try:
         return write_rollout(api, rollout, replaces=replaces)
     except ConflictError:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import assert_never
 
 from agents.clock import Clock
-from agents.errors import AgentError, VerificationError, none_on_error
+from agents.errors import AgentError, NotFoundError, RefusedError, VerificationError, none_on_error
 from agents.kube.api import ApiServerUnreachableError, KubeApi
 from agents.kube.drain import evict_pods
 from agents.kube.node_annotations import TaskPhase
+from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.coordinator._actions import Deliver, Drain, NodeAction, Release, UpdateAddons, list_actions
 from nodeup.cluster.rollout.coordinator._addon_update import mark_outdated_nodes, update_addons
@@ -27,7 +29,7 @@ from nodeup.cluster.rollout.objects.addons import AddonPod, find_outdated_pods
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, withdraw_task
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.store import StoredRollout, delete_configurations, read_configuration, write_rollout
-from nodeup.cluster.rollout.objects.task import TaskResult
+from nodeup.cluster.rollout.objects.task import Task, TaskResult
 
 log = logging.getLogger(__name__)
 
@@ -61,12 +63,14 @@ class Reconciler:
     look outdated and be updated again. The caller keeps `nodes` and `pods` current.
     """
 
-    def __init__(self, api: KubeApi, clock: Clock, stored: StoredRollout, nodes: NodeIndex) -> None:
+    def __init__(
+        self, api: KubeApi, clock: Clock, stored: StoredRollout, nodes: NodeIndex, key: SealingKey | None = None
+    ) -> None:
         self.stored, self.nodes, self.pods = stored, nodes, PodIndex()
-        self._api, self._clock = api, clock
+        self._api, self._clock, self._key = api, clock, key
         self._gate = GateMonitor(api, clock, nodes, self.pods)
         self._steps: dict[str, _Step] = {}
-        self._configurations: dict[str, NodeConfig] = {}
+        self._configurations: dict[str, tuple[NodeConfig, bool]] = {}
         self._is_cleaned_up = False
         self._addons_due = -math.inf
 
@@ -176,7 +180,7 @@ class Reconciler:
         node = action.node
         match action:
             case Deliver():
-                deliver_task(self._api, action.task, self._get_configuration(action.task.revision), node_uid=node.uid)
+                self._deliver(action.task, node)
                 return _REDELIVERY_INTERVAL
             case Drain():
                 if action.needs_cordon or step.seen.drain is None:
@@ -208,10 +212,25 @@ class Reconciler:
             case _:
                 assert_never(action)
 
-    def _get_configuration(self, revision: str) -> NodeConfig:
-        if revision not in self._configurations:
-            self._configurations[revision] = read_configuration(self._api, revision, rollout_id=self.stored.rollout.id)
-        return self._configurations[revision]
+    def _deliver(self, task: Task, node: ActiveNode) -> None:
+        """Deliver a task. A node without a key gets only a configuration that etcd already holds unencrypted."""
+        if task.revision not in self._configurations:
+            self._configurations[task.revision] = self._read_configuration(task)
+        config, is_sealed = self._configurations[task.revision]
+        recipient = self.nodes[node.name].sealing_key or None
+        if is_sealed and recipient is None:
+            raise RefusedError("the node reports no sealing key; start a new rollout with --agents URL to upgrade it")
+        deliver_task(self._api, task, config, node_uid=node.uid, recipient=recipient)
+
+    def _read_configuration(self, task: Task) -> tuple[NodeConfig, bool]:
+        """Return a task's configuration, and whether it is stored encrypted."""
+        for key in dict.fromkeys((self._key, None)):
+            with suppress(NotFoundError):
+                return read_configuration(self._api, task.revision, rollout_id=task.rollout, key=key), key is not None
+        raise NotFoundError(
+            "the configuration is not stored for this coordinator, whose machine or sealing key may be newer than the "
+            "rollout; run nodeup rollout abort, and start the rollout again"
+        )
 
     def _clean_up(self) -> None:
         rollout_id, is_complete = self.stored.rollout.id, self.stored.rollout.phase is not RolloutPhase.ABORTING

@@ -6,6 +6,7 @@ Only the leader lists and watches the Nodes and the pods. The standbys watch the
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from agents.errors import AgentError, ConflictError, none_on_error
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import ROLLOUT_SECRET
+from agents.pki.sealing import SealingKey
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.coordinator._pod_cache import PodCache
 from nodeup.cluster.rollout.coordinator._reconciler import Reconciler
@@ -32,10 +34,17 @@ log = logging.getLogger(__name__)
 #: Interval for checking timeouts and `stopping`. Events wake the loop at once, and an idle pass sends no request.
 _TICK = timedelta(milliseconds=250)
 _CREDENTIALS_INTERVAL = timedelta(seconds=2)
+#: A leader that cannot decrypt offers the Lease at this interval. In between, it reports the problem and can abort.
+_YIELD_INTERVAL = timedelta(seconds=30)
 
 
 def run_with_current_credentials(
-    read_access: Callable[[], KubeAccess], clock: Clock, *, node_name: str, stopping: threading.Event
+    read_access: Callable[[], KubeAccess],
+    clock: Clock,
+    *,
+    node_name: str,
+    stopping: threading.Event,
+    key: SealingKey | None = None,
 ) -> None:
     """Run the coordinator, and connect again whenever its credentials change, such as after a rollout of a new CA."""
     while True:
@@ -49,7 +58,7 @@ def run_with_current_credentials(
             return has_changed
 
         with KubeApi(access) as api:
-            run_coordinator(api, clock, node_name=node_name, stopping=stopping, is_outdated=is_outdated)
+            run_coordinator(api, clock, node_name=node_name, stopping=stopping, is_outdated=is_outdated, key=key)
         if not has_changed:
             return
         log.info("connecting again, because the credentials have changed")
@@ -62,6 +71,7 @@ def run_coordinator(
     node_name: str,
     stopping: threading.Event,
     is_outdated: Callable[[], bool] = lambda: False,
+    key: SealingKey | None = None,
 ) -> None:
     """Coordinate the cluster's rollout until it needs no coordinator, `stopping` is set or `api` is outdated.
 
@@ -69,7 +79,7 @@ def run_coordinator(
     """
     wake = threading.Event()
     watch = _RecordWatch(api.clone(), wake)
-    coordinator = _Coordinator(api, clock, node_name, watch, wake)
+    coordinator = _Coordinator(api, clock, node_name, watch, wake, key=key)
     last_error = ""
     watch.start()
     try:
@@ -138,15 +148,24 @@ class _Term:
 class _Coordinator:
     """Connects the Lease, the record and the caches to a Reconciler."""
 
-    def __init__(self, api: KubeApi, clock: Clock, node_name: str, watch: _RecordWatch, wake: threading.Event) -> None:
+    def __init__(
+        self,
+        api: KubeApi,
+        clock: Clock,
+        node_name: str,
+        watch: _RecordWatch,
+        wake: threading.Event,
+        *,
+        key: SealingKey | None,
+    ) -> None:
         self._api, self._clock, self._node_name, self._watch, self._wake = api, clock, node_name, watch, wake
-        self._leadership = Leadership(api, clock, node_name)
+        self._leadership, self._key = Leadership(api, clock, node_name), key
         #: None if the record must be read again.
         self._stored: StoredRollout | None = None
         self._seen_version = ""
         #: None unless this coordinator leads.
         self._term: _Term | None = None
-        self._handed_over_for = ""
+        self._handed_over_for, self._yielded_at = "", -math.inf
 
     def run_pass(self) -> bool:
         """Do the work that is due. Return False if the rollout needs no coordinator."""
@@ -190,7 +209,7 @@ class _Coordinator:
     def _start_term(self, number: int, stored: StoredRollout) -> None:
         """List the Nodes after the record was read, so that they are at least as recent as the record."""
         self._end_term()
-        reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout))
+        reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout), self._key)
         self._term = _Term(number, reconciler, NodeCache(self._api, on_change=self._wake.set), PodCache(self._api))
         self._term.nodes.start()
         self._term.pods.start()
@@ -206,6 +225,11 @@ class _Coordinator:
             term.reconciler.nodes.update(name, node)
         for key, pod in term.pods.take_changes().items():
             term.reconciler.pods.update(key, pod)
+        if self._should_yield_to_recipient(term.reconciler):
+            log.info("releasing the Lease, because only other nodes can decrypt the rollout's configurations")
+            self._yielded_at = self._clock.monotonic()
+            self.step_down()
+            return
         # After an error, it is unknown whether the record was written.
         self._stored = None
         try:
@@ -216,6 +240,14 @@ class _Coordinator:
         else:
             self._stored = term.reconciler.stored
             self._hand_over_before_restart(term.reconciler)
+
+    def _should_yield_to_recipient(self, reconciler: Reconciler) -> bool:
+        keys = reconciler.stored.rollout.coordinator_keys
+        return (
+            (self._key is None or self._key.public not in keys)
+            and any(node.is_ready and node.sealing_key in keys for node in reconciler.nodes.control_planes.values())
+            and self._clock.monotonic() - self._yielded_at >= _YIELD_INTERVAL.total_seconds()
+        )
 
     def _hand_over_before_restart(self, reconciler: Reconciler) -> None:
         """Let another control-plane node lead once this node has its task, because its API server may restart."""

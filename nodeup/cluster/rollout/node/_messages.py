@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 
-from agents.redaction import redact
+from agents.codec.documents import load_yaml
+from agents.errors import SpecError
+from agents.redaction import is_credential_name, redact
+from nodeup.bootstrap.messages import NodeConfig
 
 #: The status is an annotation, which every client that watches Nodes receives.
 MAX_MESSAGE_LENGTH = 500
@@ -19,6 +23,9 @@ _ERROR_LINE = re.compile(
 _LOG_SUFFIX = "; last log lines: "
 #: The step counts that `nodeup.run.loop.select_primary_error` appends to an error.
 _RUN_SUMMARY = re.compile(r"; \d+ changes?(, \d+ \w+)* in [\d.]+ s$")
+_SECRET_FIELDS = ("content", "manifest", "password")
+#: A long base64 or hexadecimal word, which an error may quote without the rest of its line.
+_KEY_LIKE_WORD = re.compile(rb"[A-Za-z0-9+/]{32,}|[A-Za-z0-9+/]{16,}==")
 
 
 def append_log_cause(problem: str, lines: Sequence[str]) -> str:
@@ -37,6 +44,15 @@ def summarize_apply_error(stderr: str) -> str:
     return "" if not found else f"{problem}: {lines[-1]}" if log_text and summary == problem else summary
 
 
+def list_secrets(config: NodeConfig) -> set[bytes]:
+    """Return the values that a report must not quote, and the keys within them, because etcd stores reports."""
+    found = {secret.reveal() for secret in config.secrets.values()}
+    for content in (config.content, *config.manifests.values()):
+        with suppress(SpecError):
+            found.update(_iter_secret_fields(load_yaml(content, where="configuration")))
+    return found.union(*map(_KEY_LIKE_WORD.findall, found))
+
+
 def sanitize_message(text: str, secrets: Collection[bytes]) -> str:
     """Return a single line without secrets. A long message loses its middle, because both ends matter."""
     line = " ".join(_redact(text, secrets).split())
@@ -49,6 +65,19 @@ def sanitize_details(lines: Sequence[str], secrets: Collection[bytes]) -> tuple[
     # The lines are joined first, because a private key spans several of them.
     clean = _redact("\n".join(lines), secrets).splitlines()
     return tuple(line[:_MAX_DETAIL_LENGTH] for line in clean[-_MAX_DETAIL_LINES:])
+
+
+def _iter_secret_fields(value: object) -> Iterator[bytes]:
+    """Yield the text of file assets and hooks, passwords, and the credentials among environment variables."""
+    if isinstance(value, dict):
+        for name, item in (*value.items(), (value.get("name"), value.get("value"))):
+            if not isinstance(item, str):
+                yield from _iter_secret_fields(item)
+            elif name in _SECRET_FIELDS or (str(name).isupper() and is_credential_name(str(name))):
+                yield item.encode(errors="replace")
+    elif isinstance(value, list):
+        for item in value:
+            yield from _iter_secret_fields(item)
 
 
 def _redact(text: str, secrets: Collection[bytes]) -> str:

@@ -19,6 +19,7 @@ from agents.kube.node_annotations import (
     AppliedConfiguration,
     NodeKeys,
 )
+from agents.pki.sealing import SealingKey
 from agents.project_version import get_project_version
 from nodeup.approval import discard_ended_approval
 from nodeup.bootstrap.approved import ROLLOUT_DIRECTORY
@@ -39,6 +40,7 @@ log = logging.getLogger(__name__)
 
 #: The trial's configuration. The apply writes it, because after an upgrade only that process has the new version.
 TRIAL_APPLIED_FILE = f"{ROLLOUT_DIRECTORY}/trial-applied.json"
+_SEALING_KEY_FILE = f"{ROLLOUT_DIRECTORY}/sealing.key"
 
 
 def record_complete_apply(session: NodeSession) -> None:
@@ -61,6 +63,20 @@ def record_renewal(session: NodeSession) -> None:
     host, applied = session.host, read_applied_configuration(session.host)
     if applied is not None and not session.spec.api_server and not has_running_task(host):
         _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, keys=_read_keys(session)))
+
+
+def ensure_sealing_key(host: Host) -> SealingKey:
+    """Return this machine's sealing key. A missing or corrupt key is replaced, in the published configuration too."""
+    host.make_directory(ROLLOUT_DIRECTORY, mode=0o700)
+    with host.alone_in(ROLLOUT_DIRECTORY):
+        stored = read_bytes_if_exists(host, _SEALING_KEY_FILE)
+        key = SealingKey.parse_or_generate(stored)
+        if key.private != stored:
+            host.write(_SEALING_KEY_FILE, key.private, mode=0o600)
+        # A configuration without a key belongs to older agents, to which a trial may still roll back.
+        if (applied := read_applied_configuration(host)) and applied.sealing_key not in {"", key.public}:
+            _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, sealing_key=key.public))
+    return key
 
 
 def has_running_task(host: Host) -> bool:
@@ -128,6 +144,7 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
         agents_digest=digest,
         rollout="" if previous is None else previous.rollout,
         keys=keys and date_token_signer(keys, previous.keys if previous else None, session.clock.now()),
+        sealing_key=ensure_sealing_key(session.host).public,
     )
 
 

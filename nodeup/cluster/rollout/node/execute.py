@@ -32,10 +32,15 @@ from nodeup.cluster.rollout.node._health import measure_baseline
 from nodeup.cluster.rollout.node._heartbeat import report_while_running
 from nodeup.cluster.rollout.node._journal import read_journal
 from nodeup.cluster.rollout.node._machine import LocalMachine, take_over_machine
+from nodeup.cluster.rollout.node._messages import list_secrets
 from nodeup.cluster.rollout.node._own_node import OwnNode, read_node_name
 from nodeup.cluster.rollout.node._trial import ETCD_POLL_INTERVAL, Trial, describe_exception
 from nodeup.cluster.rollout.node._trial_steps import Journal, Outcome, TrialPhase
-from nodeup.cluster.rollout.node.applied import read_applied_configuration, refuse_skipped_rotation_step
+from nodeup.cluster.rollout.node.applied import (
+    ensure_sealing_key,
+    read_applied_configuration,
+    refuse_skipped_rotation_step,
+)
 from nodeup.cluster.rollout.objects.configuration import pack_configuration, unpack_configuration
 from nodeup.cluster.rollout.objects.delivery import read_task
 from nodeup.cluster.rollout.objects.task import Preview, Task, TaskKind
@@ -144,8 +149,9 @@ class _Executor:
 
     def _read_approved_task(self, task_id: str, node_uid: str) -> tuple[Task, NodeConfig]:
         """Return the announced task. Raise RefusedError if no administrator has approved it for this node."""
+        key = ensure_sealing_key(self.host)
         try:
-            task, config = self.node.call_with_retries(lambda api: read_task(api, node_uid=node_uid))
+            task, config = self.node.call_with_retries(lambda api: read_task(api, node_uid=node_uid, key=key))
         except (AccessError, NotFoundError) as error:
             raise RefusedError(f"the task was not approved for this node, so nothing was changed: {error}") from error
         except (VerificationError, SpecError) as error:
@@ -239,4 +245,4 @@ class _Executor:
 
     def _register_secrets(self, config: NodeConfig) -> None:
         credentials = (value.encode() for name, value in self.options.environment.items() if is_credential_name(name))
-        self.node.secrets = (*(secret.reveal() for secret in config.secrets.values()), *credentials)
+        self.node.secrets = (*list_secrets(config), *credentials)

@@ -1,4 +1,4 @@
-"""Identify and serialize the configuration that a rollout delivers to an instance group. No I/O."""
+"""Identify, serialize and encrypt the configuration that a rollout delivers to an instance group. No I/O."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from agents.codec.documents import load_yaml
 from agents.codec.encode import encode
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import SpecError, VerificationError
+from agents.kube.api import Document
+from agents.pki.sealing import SealingKey, seal
 from nodeup.bootstrap.config_document import ConfigDocument
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.cluster.rollout.objects.secrets import get_secret_value
 
 _KIND = "NodeConfiguration"
 #: A Secret holds 1 MiB, and a task's Secret also holds the task.
@@ -54,6 +57,19 @@ def unpack_configuration(packed: bytes, *, revision: str) -> NodeConfig:
     if (actual := compute_revision(config)) != revision:
         raise VerificationError(f"the configuration has revision {actual[:12]}, but {revision[:12]} was approved")
     return config
+
+
+def build_configuration_data(config: NodeConfig, recipient: str | None) -> dict[str, bytes]:
+    """Return a Secret's data, encrypted to `recipient`. None selects the unencrypted form that 0.4.0 reads."""
+    packed = pack_configuration(config)
+    return {"configuration": packed} if recipient is None else {"sealed": seal(packed, recipient)}
+
+
+def parse_configuration_data(secret: Document, kind: str, key: SealingKey | None, *, revision: str) -> NodeConfig:
+    """Return the configuration in a Secret, in either form. Raise VerificationError if it cannot be verified."""
+    sealed = get_secret_value(secret, kind, "sealed")
+    packed = key.unseal(sealed) if key and sealed else get_secret_value(secret, kind, "configuration")
+    return unpack_configuration(packed, revision=revision)
 
 
 def _normalize(content: bytes) -> bytes:

@@ -2,7 +2,7 @@
 
 While a node has a task, four objects exist in kube-system. Their names contain the UID of the Node.
 
-    Secret node-agents-task-<uid>        the task and the configuration; the node can only read it
+    Secret node-agents-task-<uid>        the task and the sealed configuration; the node can only read it
     Secret node-agents-result-<uid>      the result; the node can write it
     Role and RoleBinding node-agents-task-<uid>   these two permissions, for the node's kubelet alone
 
@@ -17,8 +17,9 @@ from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import BusyError, ConflictError, NotFoundError, SpecError
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import ROLLOUT_NAMESPACE, TASK_ANNOTATION
+from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.objects.configuration import pack_configuration, unpack_configuration
+from nodeup.cluster.rollout.objects.configuration import build_configuration_data, parse_configuration_data
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH, build_secret, delete_if_exists, get_secret_value
 from nodeup.cluster.rollout.objects.task import Task, TaskResult
 
@@ -27,17 +28,17 @@ _ROLES_PATH = f"/apis/{_RBAC}/v1/namespaces/{ROLLOUT_NAMESPACE}/roles"
 _BINDINGS_PATH = f"/apis/{_RBAC}/v1/namespaces/{ROLLOUT_NAMESPACE}/rolebindings"
 
 
-def deliver_task(api: KubeApi, task: Task, config: NodeConfig, *, node_uid: str) -> None:
+def deliver_task(api: KubeApi, task: Task, config: NodeConfig, *, node_uid: str, recipient: str | None = None) -> None:
     """Give a node a task. Calling this again with the same task completes an interrupted delivery.
 
     A task that does not belong to a rollout, such as the preview of an interrupted plan, is replaced. So is any earlier
-    task of the same rollout.
+    task of the same rollout. `recipient` is the node's sealing key. With None, etcd gets the configuration unencrypted.
 
     Raises:
         BusyError: If the node has a task of a rollout and `task` is only a preview for a plan.
     """
     name, result_name = _task_name(node_uid), _result_name(node_uid)
-    data = {"task": dump_versioned_json("Task", task), "configuration": pack_configuration(config)}
+    data = {"task": dump_versioned_json("Task", task), **build_configuration_data(config, recipient)}
     secret = build_secret(name, "task", data)
     for path, document in (
         (SECRETS_PATH, build_secret(result_name, "result", {})),
@@ -66,17 +67,22 @@ def withdraw_task(api: KubeApi, node: str, *, node_uid: str) -> None:
     delete_if_exists(api, f"{SECRETS_PATH}/{_result_name(node_uid)}")
 
 
-def read_task(api: KubeApi, *, node_uid: str) -> tuple[Task, NodeConfig]:
+def read_task_id(api: KubeApi, *, node_uid: str) -> str:
+    """Return the ID of a node's task. Raise NotFoundError if it has none."""
+    return _parse_task(api.get(f"{SECRETS_PATH}/{_task_name(node_uid)}")).id
+
+
+def read_task(api: KubeApi, *, node_uid: str, key: SealingKey | None = None) -> tuple[Task, NodeConfig]:
     """Return a node's task and its verified configuration.
 
     Raises:
         AccessError: If the node has no task, or the API server has not seen the node's new permissions yet.
         NotFoundError: If the task was withdrawn.
-        VerificationError: If the Secret is not a task, or the configuration does not match the task.
+        VerificationError: If the Secret is not a task, or the configuration does not match the task or `key`.
     """
     secret = api.get(f"{SECRETS_PATH}/{_task_name(node_uid)}")
     task = _parse_task(secret)
-    return task, unpack_configuration(get_secret_value(secret, "task", "configuration"), revision=task.revision)
+    return task, parse_configuration_data(secret, "task", key, revision=task.revision)
 
 
 def write_result(api: KubeApi, result: TaskResult, *, node_uid: str) -> None:

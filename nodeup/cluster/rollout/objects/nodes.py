@@ -76,6 +76,11 @@ class ClusterNode:
     volumes_in_use: int = 0
 
     @property
+    def sealing_key(self) -> str:
+        """The public key that the node reports, or ""."""
+        return self.applied.sealing_key if self.applied else ""
+
+    @property
     def problems(self) -> tuple[str, ...]:
         """All abnormal conditions, including "NotReady"."""
         return self.conditions if self.is_ready else ("NotReady", *self.conditions)

@@ -207,6 +207,8 @@ class Rollout:
     left_out: tuple[str, ...] = ()
     #: The groups that the operator named with --instance-group. Empty if the request was for the whole cluster.
     selected_groups: tuple[str, ...] = ()
+    #: The sealing keys of the control-plane nodes that can decrypt the stored configurations.
+    coordinator_keys: tuple[str, ...] = ()
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()

@@ -13,8 +13,13 @@ from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import ConflictError, NotFoundError
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import ROLLOUT_ACTIVE_LABEL, ROLLOUT_SECRET
+from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.objects.configuration import compute_revision, pack_configuration, unpack_configuration
+from nodeup.cluster.rollout.objects.configuration import (
+    build_configuration_data,
+    compute_revision,
+    parse_configuration_data,
+)
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.secrets import (
     SECRETS_PATH,
@@ -60,18 +65,18 @@ def write_rollout(api: KubeApi, rollout: Rollout, *, replaces: StoredRollout | N
     return parse_rollout(api.replace(f"{SECRETS_PATH}/{ROLLOUT_SECRET}", secret))
 
 
-def write_configuration(api: KubeApi, config: NodeConfig, *, rollout_id: str) -> None:
-    """Store a configuration for the coordinator of a rollout. No node has permission to read this Secret."""
-    name = _configuration_name(rollout_id, compute_revision(config))
-    secret = build_secret(name, "configuration", {"configuration": pack_configuration(config)})
+def write_configuration(api: KubeApi, config: NodeConfig, *, rollout_id: str, recipient: str | None = None) -> None:
+    """Store a configuration for the coordinator with this sealing key, or unencrypted for all coordinators."""
+    name = _configuration_name(rollout_id, compute_revision(config), recipient)
+    secret = build_secret(name, "configuration", build_configuration_data(config, recipient))
     with suppress(ConflictError):
         api.create(SECRETS_PATH, {**secret, "immutable": True})
 
 
-def read_configuration(api: KubeApi, revision: str, *, rollout_id: str) -> NodeConfig:
-    """Return a stored configuration. Raise VerificationError if its content does not have this revision."""
-    secret = api.get(f"{SECRETS_PATH}/{_configuration_name(rollout_id, revision)}")
-    return unpack_configuration(get_secret_value(secret, "configuration", "configuration"), revision=revision)
+def read_configuration(api: KubeApi, revision: str, *, rollout_id: str, key: SealingKey | None = None) -> NodeConfig:
+    """Return the copy for `key`, or the unencrypted one. Raise VerificationError if it has another revision."""
+    secret = api.get(f"{SECRETS_PATH}/{_configuration_name(rollout_id, revision, key.public if key else None)}")
+    return parse_configuration_data(secret, "configuration", key, revision=revision)
 
 
 def delete_configurations(api: KubeApi, *, rollout_id: str) -> None:
@@ -85,5 +90,5 @@ def delete_configurations(api: KubeApi, *, rollout_id: str) -> None:
             delete_if_exists(api, f"{SECRETS_PATH}/{name}")
 
 
-def _configuration_name(rollout_id: str, revision: str) -> str:
-    return f"node-agents-configuration-{rollout_id}-{revision[:16]}"
+def _configuration_name(rollout_id: str, revision: str, recipient: str | None = None) -> str:
+    return f"node-agents-configuration-{rollout_id}-{revision[:16]}" + (f"-{recipient}" if recipient else "")

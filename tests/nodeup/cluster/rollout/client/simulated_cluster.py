@@ -17,6 +17,7 @@ from agents.kube import node_annotations as annotations
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import AppliedConfiguration, TaskPhase, TaskStatus, format_annotation
 from agents.pki.keyset import Keyset
+from agents.pki.sealing import SealingKey
 from agents.stores.url import open_store
 from examples.state_store.cluster import Cloud
 from examples.state_store.keysets import make_keysets
@@ -40,6 +41,11 @@ def _get_keysets() -> dict[str, Keyset]:
     return dict(make_keysets(datetime.now(UTC)))
 
 
+@cache
+def get_sealing_key(_node: str) -> SealingKey:
+    return SealingKey.parse_or_generate()
+
+
 def write_store(state: Path, cloud: Cloud = "metal") -> Path:
     """Write an example cluster below `state`, and return the cluster's directory."""
     url = f"file://{state}/{CLUSTER}"
@@ -60,6 +66,8 @@ class SimulatedNodes:
 
     def __init__(self, api: KubeApi) -> None:
         self._api = api
+        #: The coordinator runs on the first of these nodes.
+        self.control_planes: list[str] = []
         #: The kind of each task that was answered, with its node.
         self.tasks: list[tuple[TaskKind, str]] = []
         #: The response to every task. None stands for `PREVIEW`.
@@ -71,10 +79,17 @@ class SimulatedNodes:
     def add(self, name: str, group: str, revision: str, *, version: str = "1.34.0", is_labeled: bool = True) -> None:
         """Create a Ready Node that reports `revision`. kops 1.25 to 1.35 do not label Nodes with their group."""
         applied = AppliedConfiguration(
-            cluster=CLUSTER, instance_group=group, revision=revision, config_hash="", agents_version="0.4.0"
+            cluster=CLUSTER,
+            instance_group=group,
+            revision=revision,
+            config_hash="",
+            agents_version="0.4.0",
+            sealing_key=get_sealing_key(name).public,
         )
         labels = {GROUP_LABEL: group} if is_labeled else {}
-        labels |= {CONTROL_PLANE_LABEL: ""} if group.startswith("control-plane") else {}
+        if group.startswith("control-plane"):
+            labels[CONTROL_PLANE_LABEL] = ""
+            self.control_planes.append(name)
         reported = {annotations.CONFIGURATION_ANNOTATION: format_annotation(applied)}
         status = {"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"kubeletVersion": f"v{version}"}}
         metadata = {"name": name, "labels": labels, "annotations": reported}
@@ -89,7 +104,8 @@ class SimulatedNodes:
                     task_id = annotations.get_annotation(node, annotations.TASK_ANNOTATION)
                     if kind in {"ADDED", "MODIFIED"} and task_id not in answered:
                         with suppress(NotFoundError):
-                            task, _ = read_task(api, node_uid=node["metadata"]["uid"])
+                            key = get_sealing_key(node["metadata"]["name"])
+                            task, _ = read_task(api, node_uid=node["metadata"]["uid"], key=key)
                             if (task.kind, task.node) not in self.ignored:
                                 answered.add(task.id)
                                 self._answer(api, node, task)
@@ -107,6 +123,9 @@ class SimulatedNodes:
             applied = replace(
                 annotations.parse_applied_configuration(node), revision=task.revision, rollout=task.rollout
             )
+            if task.agents is not None:
+                key = get_sealing_key(task.node).public
+                applied = replace(applied, agents_digest=task.agents.digests["amd64"], sealing_key=key)
             reported[annotations.CONFIGURATION_ANNOTATION] = format_annotation(applied)
         write_result(api, result, node_uid=node["metadata"]["uid"])
         reported[annotations.TASK_STATUS_ANNOTATION] = format_annotation(status)
@@ -120,9 +139,10 @@ def running_nodes(api: KubeApi, *, with_coordinator: threading.Event) -> Iterato
 
     def coordinate() -> None:
         while not stopping.wait(0.05):
-            if with_coordinator.is_set():
+            if with_coordinator.is_set() and nodes.control_planes:
+                key = get_sealing_key(nodes.control_planes[0])
                 with api.clone() as own:
-                    run_coordinator(own, SystemClock(), node_name="coordinator", stopping=stopping)
+                    run_coordinator(own, SystemClock(), node_name="coordinator", stopping=stopping, key=key)
 
     threads = [threading.Thread(target=nodes.serve, args=(stopping,)), threading.Thread(target=coordinate)]
     for thread in threads:
