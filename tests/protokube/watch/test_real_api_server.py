@@ -190,7 +190,7 @@ def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: C
 def test_keys_are_reported_although_the_previous_release_published_the_upgrade(cluster: Cluster) -> None:
     machine = cluster.add_node("upgraded")
     keys = annotations.NodeKeys(keysets={"kubernetes-ca": annotations.KeyUse(uses=("a",), accepts=("a", "b"))})
-    tried = dump_versioned_json(annotations.APPLIED_CONFIGURATION_KIND, replace(APPLIED, keys=keys))
+    tried = dump_versioned_json(annotations.APPLIED_CONFIGURATION_KIND, replace(APPLIED, keys=keys, sealing_key="ab"))
     machine.host.write(annotations.LAST_TRIAL_FILE, tried)
 
     def reports(expected: annotations.AppliedConfiguration) -> bool:
@@ -198,9 +198,12 @@ def test_keys_are_reported_although_the_previous_release_published_the_upgrade(c
 
     with running_components(machine, "upgraded"):
         write_applied(machine, replace(APPLIED, rollout="r1"))
-        wait_until(lambda: reports(replace(APPLIED, rollout="r1", keys=keys)))
+        wait_until(lambda: reports(replace(APPLIED, rollout="r1", keys=keys, sealing_key="ab")))
         write_applied(machine, replace(APPLIED, revision="other"))
-        wait_until(lambda: reports(replace(APPLIED, revision="other")))
+        wait_until(lambda: reports(replace(APPLIED, revision="other", sealing_key="ab")))
+        # After a rollback, the previous release runs again, and it cannot decrypt.
+        write_applied(machine, replace(APPLIED, agents_digest="previous"))
+        wait_until(lambda: reports(replace(APPLIED, agents_digest="previous")))
 
 
 def test_task_starts_on_a_node_that_got_its_kubeconfig_and_registered_after_protokube_started(

@@ -3,29 +3,41 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
+import os
 import re
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 
+from agents.clock import SystemClock
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
-from agents.kube.node_annotations import TASK_ANNOTATION, get_annotation
+from agents.kube.node_annotations import (
+    CONFIGURATION_ANNOTATION,
+    TASK_ANNOTATION,
+    format_annotation,
+    get_annotation,
+    parse_applied_configuration,
+)
+from agents.pki.sealing import SealingKey
 from nodeup import cli
 from nodeup.cluster.rollout.client._scheduling import parse_node_marks
 from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.coordinator.loop import run_coordinator
 from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL
 from nodeup.cluster.rollout.objects.record import NodeMetadata, RolloutPhase
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
@@ -41,6 +53,9 @@ from tests.nodeup.cluster.rollout.client.simulated_cluster import (
 )
 from tests.support.kube_api_server import running_api_server
 from tests.support.proxy import tcp_proxy
+from tests.support.recorder import wait_until
+from tests.support.released import RELEASES, unpack_released
+from tests.support.secret_search import find_secrets
 from tests.support.signing import write_executable, write_keys, write_signed_release
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -97,6 +112,37 @@ def cluster(
             yield Cluster(api, nodes, store, coordinator, monkeypatch, capsys)
 
 
+def set_sealing_key(cluster: Cluster, name: str, key: str) -> None:
+    applied = replace(parse_applied_configuration(cluster.api.get(f"{NODES}/{name}")), sealing_key=key)
+    patch = {"metadata": {"annotations": {CONFIGURATION_ANNOTATION: format_annotation(applied)}}}
+    cluster.api.patch(f"{NODES}/{name}", patch)
+
+
+@contextmanager
+def finding_leaks(cluster: Cluster) -> Iterator[set[str]]:
+    """Give each group a secret. After the block, the set has the groups whose secret any version of a Secret held."""
+    secrets, leaks = {group: os.urandom(16).hex().encode() for group in (CONTROL_PLANE, WORKERS)}, set()
+    for group, secret in secrets.items():
+        path = next(cluster.store.glob(f"igconfig/*/{group}/nodeupconfig.yaml"))
+        asset = {"name": "site", "path": "/etc/site.key", "content": secret.decode()}
+        path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | {"FileAssets": [asset]}))
+    cluster.api.create(SECRETS_PATH, {"metadata": {"name": "mark"}})
+    with cluster.api.clone() as api, closing(api.watch(SECRETS_PATH, timeout=timedelta(minutes=5))) as events:
+        next(events)
+        yield leaks
+        cluster.api.delete(f"{SECRETS_PATH}/mark")
+        for kind, item in events:
+            if (kind, item["metadata"].get("name")) == ("DELETED", "mark"):
+                return
+            leaks |= find_secrets(json.dumps(item).encode(), secrets)
+    pytest.fail("the watch ended early")
+
+
+def publish_agents(directory: Path) -> tuple[str, str]:
+    executables = dict.fromkeys(("amd64", "arm64"), b"new")
+    return "--agents", write_signed_release(directory / "release", write_keys(directory), executables).as_uri()
+
+
 def start_command(*arguments: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "nodeup.cli", "rollout", *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -104,6 +150,71 @@ def start_command(*arguments: str) -> subprocess.Popen[str]:
 
 def read_until(process: subprocess.Popen[str], text: str) -> None:
     assert any(text in line for line in process.stdout), process.stderr.read()
+
+
+def test_rollout_reveals_no_secret_and_survives_a_new_worker_and_a_new_coordinator(cluster: Cluster) -> None:
+    revision = parse_applied_configuration(cluster.api.get(f"{NODES}/worker-1")).revision
+    with finding_leaks(cluster) as leaks:
+        assert cluster.run(*YES, "--detach")[0] == ExitCode.OK
+        cluster.nodes.add("worker-3", WORKERS, revision)
+
+        def before_pass() -> bool:
+            # The coordinator that can decrypt starts only after the first pass, in which the new one takes the Lease.
+            if next(passes):
+                cluster.coordinator.set()
+            return False
+
+        passes, key = itertools.count(), SealingKey.parse_or_generate()
+        run_coordinator(
+            cluster.api, SystemClock(), node_name="new", stopping=threading.Event(), is_outdated=before_pass, key=key
+        )
+
+    assert read_rollout(cluster.api).rollout.phase is RolloutPhase.COMPLETE
+    assert (TaskKind.APPLY, "worker-3") in cluster.nodes.tasks
+    assert leaks == set()
+
+
+def test_node_whose_key_is_removed_during_a_rollout_gets_no_task(cluster: Cluster) -> None:
+    with finding_leaks(cluster) as leaks:
+        assert cluster.run(*YES, "--detach", "--instance-group", WORKERS)[0] == ExitCode.OK
+        set_sealing_key(cluster, "worker-1", "")
+        cluster.coordinator.set()
+        wait_until(lambda: "no sealing key" in str(read_rollout(cluster.api).rollout.active), "the refusal")
+
+    assert leaks == set()
+
+
+def test_upgrade_of_a_worker_without_a_key_reveals_only_its_group(cluster: Cluster, tmp_path: Path) -> None:
+    set_sealing_key(cluster, "worker-1", "")
+    with finding_leaks(cluster) as leaks:
+        assert cluster.run(*YES, "--detach", *publish_agents(tmp_path))[0] == ExitCode.OK
+
+    assert leaks == {WORKERS}
+
+
+def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluster, tmp_path: Path) -> None:
+    agents, source = publish_agents(tmp_path), unpack_released(tmp_path / "source", RELEASES[3])
+    for name in ("cp-1", "worker-1", "worker-2"):
+        set_sealing_key(cluster, name, "")
+        cluster.nodes.ignored |= {(kind, name) for kind in TaskKind}
+    with finding_leaks(cluster) as leaks:
+        code, plan, _ = cluster.run(*YES)
+        assert (code, "--agents URL" in plan) == (ExitCode.REFUSED, True)
+        code, plan, _ = cluster.run(*agents)
+        assert (code, "unencrypted" in plan) == (ExitCode.OK, True)
+    assert leaks == set()
+
+    command = [sys.executable, "-c", Path(__file__).with_name("released_agents.py").read_text()]
+    with subprocess.Popen(command, cwd=source, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as released:
+        try:
+            code, _, errors = cluster.run(*YES, *agents, "--detach")
+            assert (code, "unencrypted" in errors) == (ExitCode.OK, True)
+            read_until(released, "stepped down")
+            cluster.coordinator.set()
+            assert cluster.run("status", "--watch")[0] == ExitCode.OK
+        finally:
+            released.kill()
+    assert all(parse_applied_configuration(node).agents_digest for node in cluster.api.iter_objects(NODES))
 
 
 def test_plan_warns_about_unknown_fields_and_a_stale_base_url(cluster: Cluster) -> None:

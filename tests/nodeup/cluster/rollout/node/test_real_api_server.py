@@ -31,6 +31,7 @@ from agents.pki.keypair import generate_rsa_key
 from agents.service.status import AgentStatus, write_status
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.node._own_node import KUBELET_KUBECONFIG
+from nodeup.cluster.rollout.node.applied import ensure_sealing_key
 from nodeup.cluster.rollout.node.execute import execute_pending_task
 from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, read_task, withdraw_task
@@ -89,11 +90,12 @@ class Worker(FakeClock):
             rollout="rollout-1",
             health_timeout=timedelta(seconds=50),
         )
-        deliver_task(self.admin, replace(task, **fields), config, node_uid=self.uid)  # type: ignore[arg-type]
+        key = ensure_sealing_key(self.node.host)
+        deliver_task(self.admin, replace(task, **fields), config, node_uid=self.uid, recipient=key.public)  # type: ignore[arg-type]
         # The node's clock is virtual, so it cannot wait for the API server's authorizer.
         deadline = time.monotonic() + 60
         with KubeApi(read_kubeconfig_access(self.node.host, KUBELET_KUBECONFIG)) as kubelet:
-            while none_on_error(AccessError, lambda: read_task(kubelet, node_uid=self.uid)) is None:
+            while none_on_error(AccessError, lambda: read_task(kubelet, node_uid=self.uid, key=key)) is None:
                 assert time.monotonic() < deadline
 
     def execute(self) -> TaskStatus:
