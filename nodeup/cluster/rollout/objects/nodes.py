@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -35,6 +36,7 @@ UNAVAILABLE_PROBLEMS = frozenset({"NotReady", "NetworkUnavailable"})
 _ABNORMAL_CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure")
 #: The taints with which the cluster autoscaler and Karpenter start to remove a node.
 _SCALE_DOWN_TAINTS = frozenset({"ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"})
+_EC2_NODE_NAME = re.compile(r"i-[0-9a-f]{8,17}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,7 +114,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
     read. The claim of a control-plane node is accepted, because that node can read the whole state store.
     """
     metadata, status = node["metadata"], node.get("status") or {}
-    labels, info = metadata.get("labels") or {}, status.get("nodeInfo") or {}
+    labels, info = _get_trusted_labels(node), status.get("nodeInfo") or {}
     applied, is_control_plane = parse_applied_configuration(node), CONTROL_PLANE_LABEL in labels
     claimed = applied.instance_group if applied is not None and is_control_plane else ""
     ready: Mapping[str, Any] = next((item for item in status.get("conditions") or () if item["type"] == "Ready"), {})
@@ -177,3 +179,13 @@ def needs_requested_reboot(node: ClusterNode, rollout: Rollout) -> bool:
     """
     has_rebooted = node.applied is not None and node.applied.rollout == rollout.id
     return rollout.reboot and not (has_rebooted or node.was_created_after(rollout.started))
+
+
+def _get_trusted_labels(node: Mapping[str, Any]) -> Mapping[str, str]:
+    """Return a Node's labels, or none if its providerID names another machine than its certificate does.
+
+    kops-controller derives the role and the group from the providerID, which the kubelet chooses.
+    """
+    name, provider = node["metadata"]["name"].partition(".")[0], (node.get("spec") or {}).get("providerID") or ""
+    is_comparable = provider.startswith("gce:") or (provider.startswith("aws:") and _EC2_NODE_NAME.fullmatch(name))
+    return {} if is_comparable and not provider.endswith(f"/{name}") else node["metadata"].get("labels") or {}

@@ -13,6 +13,8 @@ from agents.pki.sealing import SealingKey, seal
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.node._messages import list_secrets, sanitize_message
 from nodeup.cluster.rollout.node.applied import ensure_sealing_key, read_applied_configuration
+from nodeup.cluster.rollout.objects.nodes import parse_node
+from tests.fakes.rollout_nodes import build_node
 from tests.support.trial_node import TrialNode
 
 
@@ -42,6 +44,17 @@ def test_lost_key_is_replaced_and_published(tmp_path: Path) -> None:
 
     assert read_applied_configuration(host).sealing_key == key.public
     assert ensure_sealing_key(host) == key
+
+
+@pytest.mark.parametrize("prefix", ["aws:///us-east-1a", "gce://project/us-east1-b"])
+@pytest.mark.parametrize(("machine", "is_trusted"), [("i-0123456789abcdef0", True), ("i-0fedcba9876543210", False)])
+def test_labels_count_only_if_the_provider_id_is_the_nodes_own(prefix: str, machine: str, *, is_trusted: bool) -> None:
+    document = build_node("i-0123456789abcdef0", "cp") | {"spec": {"providerID": f"{prefix}/{machine}"}}
+    document["metadata"]["uid"] = "1"
+
+    node = parse_node(document, {})
+
+    assert (node.is_control_plane, node.group) == (is_trusted, "cp" if is_trusted else "")
 
 
 def test_report_does_not_quote_file_assets_hooks_or_credentials_in_manifests() -> None:
