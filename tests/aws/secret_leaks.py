@@ -44,7 +44,7 @@ def _read_secrets(s3: Any) -> tuple[dict[str, bytes], set[bytes]]:
         inner = {base64.b64decode(word) for word in re.findall(rb'\b(?:secret|auth)"?: *"?([\w+/=]{16,})', data)}
         if "/encryptionconfig" in name:
             keys |= inner
-        # Other secrets are tokens. Those with white space or punctuation only record the progress of a rotation.
+        # Any other secret is a token, or an empty marker.
         values |= dict.fromkeys(inner or re.findall(rb"\A[\w+/=]{24,}\Z", data), name)
     for name, content in _read_all(s3, "pki/private"):
         for material in re.findall(rb"privateMaterial: (\S+)", content):

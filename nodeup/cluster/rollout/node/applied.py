@@ -67,11 +67,11 @@ def record_renewal(session: NodeSession) -> None:
 
 def ensure_sealing_key(host: Host) -> SealingKey:
     """Return this machine's sealing key. A missing or corrupt key is replaced, in the published configuration too."""
-    host.make_directory(ROLLOUT_DIRECTORY, mode=0o700)
     with host.alone_in(ROLLOUT_DIRECTORY):
         stored = read_bytes_if_exists(host, _SEALING_KEY_FILE)
         key = SealingKey.parse_or_generate(stored)
         if key.private != stored:
+            host.make_directory(ROLLOUT_DIRECTORY, mode=0o700)
             host.write(_SEALING_KEY_FILE, key.private, mode=0o600)
         # A configuration without a key belongs to older agents, to which a trial may still roll back.
         if (applied := read_applied_configuration(host)) and applied.sealing_key not in {"", key.public}:

@@ -65,6 +65,7 @@ class Worker(FakeClock):
         self.node.host.write(KUBELET_KUBECONFIG, build_kubelet_kubeconfig(kubeconfig, self.name))
         self.node.host.answer(("journalctl",), stdout='E0101 10:00:00.000002 7 run.go:72] err="bad log level"\n')
         (directory / "kube_env.yaml").write_text(yaml.safe_dump(USER_DATA))
+        self.key = ensure_sealing_key(self.node.host)
         self.options = SessionOptions(conf=str(directory / "kube_env.yaml"), environment={})
         self.sleep(timedelta(seconds=1))
 
@@ -90,12 +91,11 @@ class Worker(FakeClock):
             rollout="rollout-1",
             health_timeout=timedelta(seconds=50),
         )
-        key = ensure_sealing_key(self.node.host)
-        deliver_task(self.admin, replace(task, **fields), config, node_uid=self.uid, recipient=key.public)  # type: ignore[arg-type]
+        deliver_task(self.admin, replace(task, **fields), config, node_uid=self.uid, recipient=self.key.public)  # type: ignore[arg-type]
         # The node's clock is virtual, so it cannot wait for the API server's authorizer.
         deadline = time.monotonic() + 60
         with KubeApi(read_kubeconfig_access(self.node.host, KUBELET_KUBECONFIG)) as kubelet:
-            while none_on_error(AccessError, lambda: read_task(kubelet, node_uid=self.uid, key=key)) is None:
+            while none_on_error(AccessError, lambda: read_task(kubelet, node_uid=self.uid, key=self.key)) is None:
                 assert time.monotonic() < deadline
 
     def execute(self) -> TaskStatus:
