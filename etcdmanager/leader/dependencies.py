@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from urllib.parse import urlsplit
 
 from agents.errors import AgentError, TransientError
 from etcdmanager.backups.storage.store import BackupStore
-from etcdmanager.config.spec import EtcdNode, format_endpoint
+from etcdmanager.config.spec import EtcdNode
 from etcdmanager.control.store import ControlStore
+from etcdmanager.etcd.addresses import locate_member_urls
 from etcdmanager.etcd.client import ClientTls, EtcdClient
 from etcdmanager.etcd.peer_port import probe_etcd_peer
 from etcdmanager.etcd.responses import Member
@@ -118,18 +119,21 @@ class EtcdConnections:
         """Return a URL at which the member's etcd responds, or "" if it responds at none.
 
         The probe tries the URLs in etcd's member list. If the member's manager responds, it also tries the URLs that
-        the manager is configured with (`node`). Each URL is tried unchanged, and with its host replaced by each of
+        the manager is configured with (`node`). Each URL is tried unchanged, at the peer URLs' hosts and at each of
         `addresses`. Those are the "ip:port" endpoints of the managers that use the member's name.
         """
         clients = (
             *member.client_urls,
             *((*node.client_urls, *node.quarantined_client_urls) if node is not None else ()),
         )
-        probes = [self._probe_client_url(member, url, deadline) for url in _expand_urls(clients, addresses)]
+        own = (*member.peer_urls, *addresses)
+        # The probe checks the member's ID, so it can also try URLs that other members may share.
+        urls = dict.fromkeys((*(url for url in clients if urlsplit(url).port), *locate_member_urls(clients, at=own)))
+        probes = [self._probe_client_url(member, url, deadline) for url in urls]
         trusted = self._authorities.peers.bundle if self._authorities is not None else b""
         probes += [
             probe_etcd_peer(url, trusted=trusted, deadline=deadline)
-            for url in _expand_urls(member.peer_urls, addresses)
+            for url in locate_member_urls(member.peer_urls, at=own)
         ]
         return next((url for url in await asyncio.gather(*probes) if url), "")
 
@@ -150,13 +154,11 @@ class EtcdConnections:
             await cached.client.close()
 
     def _build_client_url(self, node: EtcdNode, *, quarantined: bool) -> str:
-        urls = node.serving_urls(quarantined=quarantined)
         info = self._group.get_peer_info(node.name)
-        if not urls or info is None or not info.endpoints:
+        urls = locate_member_urls(node.serving_urls(quarantined=quarantined), at=info.endpoints if info else ())
+        if not urls:
             raise TransientError(f"no address is known for etcd member {node.name}", code="peer-unknown")
-        parts = urlsplit(urls[0])
-        host = info.endpoints[0].rpartition(":")[0].strip("[]")
-        return f"{parts.scheme}://{format_endpoint(host, parts.port or 0)}"
+        return urls[0]
 
     def _build_client_tls(self, name: str, url: str) -> ClientTls | None:
         tls = self._credentials.current_tls()
@@ -174,13 +176,3 @@ class LeaderDependencies:
     etcds: EtcdConnections
     control: ControlStore
     backups: BackupStore
-
-
-def _expand_urls(urls: Iterable[str], addresses: Iterable[str]) -> tuple[str, ...]:
-    """Return the URLs, plus a copy of each with its host replaced by each manager address ("ip:port"). No I/O."""
-    hosts = [address.rpartition(":")[0].strip("[]") for address in addresses]
-    split = [(url, urlsplit(url)) for url in urls]
-    swapped = [
-        f"{parts.scheme}://{format_endpoint(host, parts.port)}" for _, parts in split if parts.port for host in hosts
-    ]
-    return tuple(dict.fromkeys((*(url for url, parts in split if parts.port), *swapped)))

@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from agents.errors import AgentError
+from etcdmanager.etcd.addresses import locate_member_urls
 from etcdmanager.etcd.client import ClientTls, EtcdClient
 from etcdmanager.etcd.responses import Member, MemberStatus
 from etcdmanager.member.runtime.local_etcd import STATUS_DEADLINE, LocalEtcd, LocalEtcdAddress
@@ -46,10 +47,10 @@ async def move_leadership_away(
 
 
 async def read_member_status(member: Member, tls: ClientTls | None) -> MemberStatus | None:
-    """Return the status of another member, or None if that member does not respond at its client URL."""
-    if not member.client_urls:
+    """Return the status of another member, or None if that member does not respond on its client port."""
+    if not (urls := locate_member_urls(member.client_urls, at=member.peer_urls)):
         return None
-    url = member.client_urls[0]
+    url = urls[0]
     member_tls = None if tls is None or url.startswith("http://") else replace(tls, server_name=member.name)
     try:
         async with EtcdClient([url], tls=member_tls) as client:

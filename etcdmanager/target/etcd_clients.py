@@ -19,6 +19,7 @@ from agents.errors import AgentError, NotFoundError, SpecError
 from agents.host.local import LocalHost
 from etcdmanager.config.identity import ManagerIdentity, read_identity
 from etcdmanager.config.spec import ManagerConfig, format_endpoint, lookup_kops_etcd_cluster
+from etcdmanager.etcd.addresses import locate_member_urls
 from etcdmanager.etcd.blocking import create_blocking_client
 from etcdmanager.etcd.client import ClientTls, EtcdClient
 from etcdmanager.etcd.responses import Member, parse_alarms
@@ -175,7 +176,7 @@ async def _query_member(
     """Return a member's status, etcd's raw status response (None if etcd is unreachable) and the response time."""
     base_status = MemberStatus(name=member.name or f"{member.id:x}", role="learner" if member.is_learner else "voter")
     problem = "the member has never started"
-    for url in member.client_urls:
+    for url in locate_member_urls(member.client_urls, at=member.peer_urls):
         try:
             async with etcds.member_client(url, member.name) as client:
                 await client.status(deadline=_STATUS_TIMEOUT)
@@ -184,6 +185,9 @@ async def _query_member(
                 status = await client.status(deadline=_STATUS_TIMEOUT)
         except AgentError as error:
             problem = str(error)
+            continue
+        if status.member_id != member.id:
+            problem = f"another member ({status.member_id:x}) responds at {url}"
             continue
         member_status = replace(
             base_status,
