@@ -45,7 +45,8 @@ def can_request_renewal(host: Host, clock: Clock) -> bool:
 def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str], *, attempt: str = "") -> None:
     """Request renewal of the named certificates and save the results.
 
-    A call with another `attempt` does not reuse the earlier responses, which a previous CA may have signed.
+    Pass `attempt` to move the certificates to a new CA. A call with another `attempt` does not reuse the earlier
+    responses, which a previous CA may have signed.
 
     Raises:
         DeadlineError: If no control-plane node responds in time.
@@ -59,8 +60,11 @@ def renew_through_cluster(host: Host, clock: Clock, names: frozenset[str], *, at
             f"cannot renew certificates: this machine has no saved {missing}",
             hint="to request the certificates, run: nodeup apply",
         )
+    # A new CA signs only for a node whose kubelet certificate was just renewed. That copy is saved only if it is named.
+    proof = state.read_certificates(host, ("kubelet",)) if attempt else {}
     with KubeApi(read_kubeconfig_access(host, KUBECONFIG)) as api:
-        issued = _request_and_wait(api, clock, current, saved_request.node_name, attempt)
+        responses = _request_and_wait(api, clock, proof | current, saved_request.node_name, attempt)
+    issued = {name: responses[name] for name in current}
     pairs = {name: (pem, current[name][1]) for name, pem in issued.items()}
     validation = state.validate_certificates(replace(saved_request, names=tuple(sorted(names))), pairs, now=clock.now())
     if validation.defects:

@@ -62,10 +62,13 @@ def process_renewal_requests(host: Host, api: KubeApi, clock: Clock) -> int:
                     ),
                 )
     readable = [item for item in requests if item.name in certificates]
-    urgent = {item.name for item in readable if item.is_pending and _changes_issuer(host, item.certificate)}
+    moving = {item.node for item in readable if item.is_pending and _changes_issuer(host, item.certificate)}
+    urgent = {item.name for item in readable if item.node in moving}
     while chosen := select_requests_to_sign(readable, certificates, clock.now(), urgent=urgent):
+        # A node's other requests may depend on the response for its kubelet.
+        ordered = sorted(chosen, key=lambda item: not _is_kubelet_client(certificates[item.name]))
         handlers = [
-            partial(_process_request, host, api, request, certificates[request.name], clock) for request in chosen
+            partial(_process_request, host, api, request, certificates[request.name], clock) for request in ordered
         ]
         # Build a list instead of a generator, so that any() does not short-circuit and every request is processed.
         if any([_run_collecting_errors(errors, item) for item in handlers]):  # noqa: C419
@@ -114,7 +117,18 @@ def _process_request(
         return False
     # Only kubelet's client certificate is tied to the Node, because every request is authenticated with it. If another
     # certificate expired first, the Node would stay Ready, and kops-controller would refuse to replace the certificate.
-    if "O=system:nodes" not in certificate.subject.split(","):
+    if not _is_kubelet_client(certificate):
+        # A rotation must end the access of a revoked machine, so a new CA signs only after it has checked the kubelet.
+        needs_proof = request.approved is None and _changes_issuer(host, request.certificate)
+        if needs_proof and not _has_renewed_kubelet(api, request.node, node):
+            log.warning(
+                "not signing %s with the new CA until the kubelet certificate of node %s is renewed; if the machine "
+                "belongs to the cluster, run `kubectl certificate approve %s`",
+                request.name,
+                request.node,
+                request.name,
+            )
+            return False
         return _sign_request(host, api, request, clock)
     if request.approved is None and not _belongs_to_node(api, request.certificate, node):
         # Do not deny the request, because an operator cannot approve a denied request.
@@ -173,6 +187,18 @@ def _belongs_to_node(api: KubeApi, certificate: bytes, node: NodeRegistration) -
     """Return True if a certificate was issued for a Node, or for a Node that it replaced after a restore."""
     matches = partial(is_issued_for_registration, certificate)
     return matches(node) or any(map(matches, list_predecessors(api).get(node.uid, ())))
+
+
+def _is_kubelet_client(certificate: CertificateFacts) -> bool:
+    return "O=system:nodes" in certificate.subject.split(",")
+
+
+def _has_renewed_kubelet(api: KubeApi, name: str, node: NodeRegistration) -> bool:
+    """Return True if a recent response has a kubelet client certificate for this Node. Nodes cannot write responses."""
+    issued = (item.issued for item in list_renewal_requests(api) if item.node == name and item.issued)
+    return any(
+        _is_kubelet_client(read_certificate_facts(pem)[0]) and _belongs_to_node(api, pem, node) for pem in issued
+    )
 
 
 def _changes_issuer(host: Host, certificate: bytes) -> bool:

@@ -7,6 +7,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -17,11 +18,13 @@ from agents.kube.api import KubeApi
 from agents.kube.renewals import CSR_API_PATH, create_renewal_request
 from agents.pki.expiry import get_issued_lifetime, get_not_after
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
-from agents.pki.keypair import generate_rsa_key
+from agents.pki.keypair import generate_rsa_key, is_signed_by
 from agents.pki.renewal_protocol import build_renewal_csr
 from agents.secret import Secret
 from nodeup.bootstrap import state
 from nodeup.certificates.worker_renewal import KUBECONFIG, can_request_renewal, renew_through_cluster
+from protokube.renewal.predecessors import record_predecessors
+from protokube.renewal.registration import parse_registration
 from protokube.renewal.signer import process_renewal_requests
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
@@ -359,3 +362,57 @@ def create_request_as(scene: RenewalSetup, user: str, name: str, certificate: by
     with KubeApi(read_kubeconfig_access(scene.worker, KUBECONFIG)) as api:
         create_renewal_request(api, name, certificate, b"")
     scene.cluster.user = node
+
+
+def promote_new_ca(scene: RenewalSetup) -> None:
+    bundle = keypair("1").certificate_pem + keypair("2").certificate_pem
+    scene.control_plane = FakeHost(
+        {
+            KUBECONFIG: scene.control_plane.read(KUBECONFIG),
+            f"{CA}.crt": keypair("2").certificate_pem,
+            f"{CA}.key": keypair("2").key.reveal(),
+            "/srv/kubernetes/ca.crt": bundle,
+        }
+    )
+    state.write_request(scene.worker, replace(state.read_request(scene.worker), ca=bundle))
+
+
+def list_moved_certificates(scene: RenewalSetup) -> set[str]:
+    saved = scene.saved_certificates()
+    return {name for name, (pem, _) in saved.items() if is_signed_by(pem, keypair("2").certificate_pem)}
+
+
+@pytest.mark.parametrize("names", [NAMES, frozenset({"kube-proxy"})])
+def test_worker_moves_only_the_named_certificates_to_new_ca(scene: RenewalSetup, names: frozenset[str]) -> None:
+    promote_new_ca(scene)
+    scene.clock.meanwhile = scene.process_requests
+
+    renew_through_cluster(scene.worker, scene.clock, names, attempt="2")
+
+    assert list_moved_certificates(scene) == names
+
+
+@pytest.mark.parametrize("remedy", ["approval", "restore"])
+def test_node_that_registered_again_gets_nothing_from_new_ca_until_vouched_for(
+    scene: RenewalSetup, remedy: str
+) -> None:
+    scene.request_then_process()
+    renew_through_cluster(scene.worker, scene.clock, NAMES)
+    earlier = parse_registration(scene.cluster.objects["/api/v1/nodes/node-1"])
+    register_node_again(scene)
+    promote_new_ca(scene)
+
+    with pytest.raises(SpecError, match="not issued for this Node object"):
+        scene.request_then_process()
+    with pytest.raises(DeadlineError, match="kube-proxy, kubelet, kubelet-server"):
+        renew_through_cluster(scene.worker, scene.clock, NAMES)
+
+    with KubeApi(read_kubeconfig_access(scene.control_plane, KUBECONFIG)) as api:
+        if remedy == "restore":
+            record_predecessors(api, "node-1", api.get("/api/v1/nodes/node-1")["metadata"]["uid"], [earlier])
+        else:
+            approval = {"status": {"conditions": [{"type": "Approved", "status": "True"}]}}
+            api.patch(f"{CSR_API_PATH}/{find_kubelet_request(scene)}/approval", approval)
+    scene.process_requests()
+    renew_through_cluster(scene.worker, scene.clock, NAMES)
+    assert list_moved_certificates(scene) == NAMES
