@@ -28,6 +28,9 @@ _ETCD_BINARIES = ("etcdctl", "etcdutl", ETCD)
 #: The timeout for connecting and for each read, so a slow download is not interrupted.
 _TIMEOUT_SECONDS = 60
 _CHUNK_BYTES = 1 << 20
+#: The limit for a download and for each unpacked file. kube-apiserver, the largest program, has about 100 MiB.
+_MAX_FILE_BYTES = 1 << 30
+_MAX_CHECKSUM_BYTES = 1 << 20
 _CODE = "download-failed"
 _HINT = f"retry, check HTTPS_PROXY, or set {MIRROR_VARIABLE} to a mirror"
 
@@ -36,7 +39,7 @@ def download_release(release: Release, directory: Path, environment: Mapping[str
     """Write a release's binaries into an empty directory, and return them with the program itself last.
 
     Raises:
-        VerificationError: If the file does not have the published hash, or is not a valid release.
+        VerificationError: If the file is too large, does not have the published hash, or is not a valid release.
         NotFoundError, AccessError, TransientError: If a request fails.
         SpecError: If the mirror's URL is invalid.
     """
@@ -44,10 +47,12 @@ def download_release(release: Release, directory: Path, environment: Mapping[str
     url, checksum_url = to_mirror_url(release.url, mirror), to_mirror_url(release.checksum_url, mirror)
     client = HttpClient(timeout_seconds=_TIMEOUT_SECONDS, environment=environment)
     log.info("downloading %s from %s", release, url)
-    expected = find_checksum(b"".join(_iter_body(client, checksum_url)), release, where=checksum_url)
+    expected = find_checksum(
+        b"".join(_iter_body(client, checksum_url, _MAX_CHECKSUM_BYTES)), release, where=checksum_url
+    )
     path, digest, steps = directory / url.rpartition("/")[2], hashlib.sha256(), StepReporter()
     with path.open("xb") as file:
-        for chunk in _iter_body(client, url):
+        for chunk in _iter_body(client, url, _MAX_FILE_BYTES):
             digest.update(chunk)
             file.write(chunk)
             steps.show(f"download {release} ({format_size(file.tell())})")
@@ -71,12 +76,17 @@ def _read_mirror(environment: Mapping[str, str]) -> str:
     raise SpecError(f"invalid {MIRROR_VARIABLE}: expected an http:// or https:// URL without credentials", code="usage")
 
 
-def _iter_body(client: HttpClient, url: str) -> Iterator[bytes]:
+def _iter_body(client: HttpClient, url: str, limit_bytes: int) -> Iterator[bytes]:
     try:
         with client.open(url) as response:
             if url.startswith("https:") and not response.url.startswith("https:"):
                 raise VerificationError(f"cannot download {url}: it redirects to a URL without TLS", code=_CODE)
-            yield from iter(lambda: response.read(_CHUNK_BYTES), b"")
+            received_bytes = 0
+            while chunk := response.read(_CHUNK_BYTES):
+                received_bytes += len(chunk)
+                # `length` is the part of Content-Length that is still to come, or None without that header.
+                _require_size(url, received_bytes + (response.length or 0), limit_bytes)
+                yield chunk
             # `read` with a size does not report a body that is shorter than its Content-Length.
             if response.length:
                 raise TransientError(f"cannot download {url}: the connection closed early", code=_CODE, hint=_HINT)
@@ -85,6 +95,15 @@ def _iter_body(client: HttpClient, url: str) -> Iterator[bytes]:
             raise _make_status_error(url, error.code) from error
     except (OSError, HTTPException, ValueError) as error:
         raise make_connection_error(f"cannot download {url}", error, code=_CODE, hint=_HINT) from error
+
+
+def _require_size(name: str, size_bytes: int, limit_bytes: int) -> None:
+    if size_bytes > limit_bytes:
+        raise VerificationError(
+            f"{name} is larger than the limit of {format_size(limit_bytes)}",
+            code=_CODE,
+            hint="check the mirror or proxy",
+        )
 
 
 def _make_status_error(url: str, status: int) -> AgentError:
@@ -111,6 +130,7 @@ def _unpack_tar(archive: Path, targets: Mapping[str, Path]) -> None:
     with open_tar(archive) as tar:
         for member in tar:
             if member.name in targets and member.isfile() and (source := tar.extractfile(member)):
+                _require_size(member.name, member.size, _MAX_FILE_BYTES)
                 with targets[member.name].open("wb") as file:
                     shutil.copyfileobj(source, file, _CHUNK_BYTES)
 
@@ -119,6 +139,7 @@ def _unpack_zip(archive: Path, targets: Mapping[str, Path]) -> None:
     try:
         with zipfile.ZipFile(archive) as opened:
             for name in targets.keys() & opened.namelist():
+                _require_size(name, opened.getinfo(name).file_size, _MAX_FILE_BYTES)
                 with opened.open(name) as source, targets[name].open("wb") as file:
                     shutil.copyfileobj(source, file, _CHUNK_BYTES)
     except zipfile.BadZipFile as error:

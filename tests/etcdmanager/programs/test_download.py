@@ -234,3 +234,19 @@ def test_concurrent_downloads_all_get_complete_files(tmp_path: Path) -> None:
 )
 def test_release_version_is_taken_from_specs_and_servers(text: str, version: str) -> None:
     assert parse_release_version(text) == version
+
+
+def test_oversized_checksum_file_is_rejected(files: dict[str, bytes]) -> None:
+    files[next(iter(files)) + ".sha256"] += b"\n" * (2 << 20)
+
+    with pytest.raises(VerificationError, match="is larger than"):
+        download(SERVER)
+
+
+def test_oversized_program_is_rejected(tmp_path: Path) -> None:
+    responses = iter([FakeResponse(body=b"0" * 64), FakeResponse(body=b"0", claimed_bytes=2 << 30)])
+
+    with http_server(lambda _: next(responses)) as server, pytest.raises(VerificationError, match="is larger than"):
+        download(SERVER, **{MIRROR: server.url})
+
+    assert list_cached_files(tmp_path) == []

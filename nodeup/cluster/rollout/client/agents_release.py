@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping
 from contextlib import closing
@@ -11,6 +12,8 @@ from agents.pki.signatures import PublicKey
 from nodeup.assets.signed_release import fetch_signed_checksums
 from nodeup.assets.transport import DownloadTransport
 from nodeup.cluster.rollout.objects.task import AgentsRelease
+
+log = logging.getLogger(__name__)
 
 _ARCHITECTURES = ("amd64", "arm64")
 #: A digest alone, as in kops' releases, or followed by a file name, as sha256sum prints it.
@@ -45,11 +48,20 @@ def resolve_agents_release(url: str, environment: Mapping[str, str], *, key: Pub
             urls[architecture] = executable
     if not urls:
         raise NotFoundError(f"found no release of the agents at {url}: {'; '.join(problems)}", hint=_HINT)
+    _verify_or_warn(url, digests, key, transport)
+    return AgentsRelease(urls=urls, digests=digests)
+
+
+def _verify_or_warn(url: str, digests: Mapping[str, str], key: PublicKey | None, transport: DownloadTransport) -> None:
     if key is not None:
         checksums = fetch_signed_checksums(url, key, transport)
         for architecture, digest in digests.items():
             checksums.verify_digest(f"linux/{architecture}/nodeup", digest)
-    return AgentsRelease(urls=urls, digests=digests)
+    elif url.lower().startswith("http://"):
+        log.warning(
+            "the release's checksums were read without TLS or a signature, so an attacker on the network could choose "
+            "the program that every node runs as root; use an https:// URL, or add --public-key"
+        )
 
 
 def _read_checksum(transport: DownloadTransport, url: str) -> str:

@@ -85,3 +85,11 @@ def test_release_options_are_never_ignored(options, text, tmp_path, monkeypatch,
 
     assert cli.main() == ExitCode.USAGE
     assert text in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_release_without_tls_causes_a_warning_unless_it_is_verified(release, keys, caplog, has_key):
+    with http_server(make_asset_handler(release)) as server:
+        resolve_agents_release(server.url, {}, key=read_public_key(keys.public) if has_key else None)
+
+    assert ("--public-key" in caplog.text) != has_key
