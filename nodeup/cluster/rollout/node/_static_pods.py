@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import ssl
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -20,6 +19,7 @@ from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
 from agents.net.http import HTTPException
 from agents.net.local_get import probe_local_server
+from agents.net.tls import create_unverified_context
 from nodeup.cluster.rollout.node._health_checks import PodManifest
 from nodeup.paths import MANIFESTS
 
@@ -46,11 +46,9 @@ def read_pod_manifests(host: Host) -> Iterator[PodManifest]:
 def run_probe(url: str) -> str:
     """Return why an HTTP probe fails, or "". Running it here avoids the initial delay that kubelet waits for."""
     parts = urlsplit(url)
-    path, context = f"{parts.path}?{parts.query}" if parts.query else parts.path, None
-    if parts.scheme == "https":
-        # Like kubelet's probes, this request sends no credentials and does not verify the self-signed certificate.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    path = f"{parts.path}?{parts.query}" if parts.query else parts.path
+    # Like kubelet's probes, this request sends no credentials and does not verify the self-signed certificate.
+    context = create_unverified_context() if parts.scheme == "https" else None
     try:
         status, _ = probe_local_server("127.0.0.1", parts.port, path, tls=context)
     except (OSError, HTTPException) as error:
