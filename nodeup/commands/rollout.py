@@ -42,6 +42,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     for subparser in (resume, abort):
         subparser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
+    for subparser in (pause, resume, abort):
+        subparser.add_argument("--yes", action="store_true", help="accepted for scripts; this command never prompts")
     for subparser in (status, pause, resume, abort):
         subparser.add_argument("--cluster", metavar="CLUSTER", help="fail unless the cluster has this name")
         _add_cluster_options(subparser)

@@ -389,10 +389,10 @@ def test_unfinished_rollout_blocks_another_and_can_be_paused_and_aborted(cluster
     assert cluster.run(*YES)[0] == ExitCode.BUSY
     assert cluster.run("pause", "--cluster", "other.example.com")[0] == ExitCode.REFUSED
     assert f"nodeup rollout abort --name {CLUSTER}\n" in cluster.run("pause", "--name", CLUSTER)[1]
-    assert ": Paused" in cluster.run("pause")[1]
+    assert ": Paused" in cluster.run("pause", "--yes")[1]
     assert cluster.run(*YES)[0] == ExitCode.BUSY
     assert ": Running" in cluster.run("resume", "--detach")[1]
-    assert ": Aborted" in cluster.run("abort", "--force")[1]
+    assert ": Aborted" in cluster.run("abort", "--force", "--yes")[1]
 
     assert cluster.run(*YES, "--detach")[0] == ExitCode.OK
     assert ": Paused" in cluster.run("pause")[1]
