@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from agents.errors import SpecError, none_on_error
@@ -26,6 +27,27 @@ _IMAGE_SECTIONS = {
 _MAX_SKEW = {"kubelet": 3, "kube-proxy": 3, "kube-controller-manager": 1, "kube-scheduler": 1}
 #: The first release whose coordinator checks the health of the whole cluster.
 GATED_AGENTS_VERSION = Version(major=0, minor=4)
+#: The settings whose values the agents up to 0.4.0 hide although they know them.
+_KNOWN_HIDDEN_SETTINGS = re.compile(
+    r"(CAs\.|(FileAssets|Hooks|secrets|manifests)\[|containerdConfig\.config(Override|Additions)).*"
+    r"|APIServerConfig\.(ServiceAccountPublicKeys|EncryptionConfigSecretHash|KubeAPIServer\.env)"
+    r"|discoveryServiceWithUniverse|.*(password|secret|credentials?|token)",
+    re.IGNORECASE,
+)
+
+
+def list_ignored_settings(preview: Preview) -> tuple[str, ...]:
+    """Return the new or changed settings that the node's agents ignore.
+
+    Agents up to 0.4.0 do not list them, but they hide the value of every field that they do not know.
+    """
+    unknown = (
+        change.path
+        for change in preview.settings
+        if (change.old, change.new) in {("", "(hidden)"), ("(hidden)", "(changed)")}
+        and not _KNOWN_HIDDEN_SETTINGS.fullmatch(change.path)
+    )
+    return tuple(unknown) if preview.ignored_settings is None else preview.ignored_settings
 
 
 def find_kubernetes_violations(

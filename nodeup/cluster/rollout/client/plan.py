@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from textwrap import shorten
 
 from agents.errors import RefusedError
 from agents.kube.api import Document
-from agents.values.names import format_names
 from nodeup.cluster.rollout.client._budgets import BudgetProblem
+from nodeup.cluster.rollout.client._checks import run_checks
 from nodeup.cluster.rollout.client._keys import (
     drops_token_key,
     find_key_violations,
@@ -25,7 +25,6 @@ from nodeup.cluster.rollout.client._machines import (
 from nodeup.cluster.rollout.client._node_metadata import plan_node_metadata
 from nodeup.cluster.rollout.client._scheduling import NodeMarks
 from nodeup.cluster.rollout.client._versions import (
-    GATED_AGENTS_VERSION,
     find_etcd_violations,
     find_held_back_groups,
     find_kubernetes_violations,
@@ -37,7 +36,7 @@ from nodeup.cluster.rollout.client.selection import NOT_READY_FIX, SkippedNodes
 from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, compute_max_unavailable
 from nodeup.cluster.rollout.coordinator.progress import order_groups
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.cluster.rollout.objects.record import GroupTarget, NodeMetadata, Rollout
+from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.cluster.rollout.unsafe import UNSAFE_PREFIX
 from nodeup.spec.boot import Role
@@ -132,6 +131,11 @@ class RolloutPlan:
     #: Mismatches between kops and the release of the agents. They do not prevent the rollout.
     warnings: tuple[str, ...] = ()
 
+    @property
+    def included_cohorts(self) -> tuple[CohortPreview, ...]:
+        """The cohorts whose nodes the rollout updates."""
+        return tuple(cohort for group in self.groups if group.is_included for cohort in group.cohorts)
+
 
 def build_plan(  # noqa: PLR0913
     draft: Rollout,
@@ -193,7 +197,8 @@ def build_plan(  # noqa: PLR0913
             node.name for node in nodes if included and node.is_control_plane and has_old_agents(node)
         ),
     )
-    return replace(plan, rollout=replace(rollout, left_out=_limit_lines(list(_list_left_out(plan)))))
+    left_out = [line for finding in run_checks(plan) for line in finding.left_out]
+    return replace(plan, rollout=replace(rollout, left_out=_limit_lines(left_out)))
 
 
 def changes_control_plane(group: GroupPlan) -> bool:
@@ -205,71 +210,19 @@ def changes_control_plane(group: GroupPlan) -> bool:
 
 def find_refusal(plan: RolloutPlan) -> RefusedError | None:
     """Return the error that prevents the plan's approval, or None."""
-    return next(_list_refusals(plan), None)
+    errors = (
+        RefusedError(
+            f"cannot start the rollout: {item.refusal.format(first=item.items[0])}", code=item.code, hint=item.hint
+        )
+        for item in run_checks(plan)
+        if item.refusal
+    )
+    return next(errors, None)
 
 
 def format_rollout_id(started: datetime, suffix: str) -> str:
     """Return an ID that sorts by `started` and is valid in object names."""
     return f"{started:%Y%m%d-%H%M%S}-{suffix}"
-
-
-def _list_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
-    if plan.violations:
-        yield RefusedError(
-            f"cannot start the rollout: {plan.violations[0]}",
-            code="rollout-versions",
-            hint="change the versions with kops, or the selection with --instance-group",
-        )
-    yield from _list_outage_refusals(plan)
-    if plan.old_coordinators and plan.rollout.agents is None:
-        yield RefusedError(
-            f"cannot start the rollout: the agents on {format_names(plan.old_coordinators)} are older than "
-            f"{GATED_AGENTS_VERSION}",
-            code="rollout-old-agents",
-            hint="first upgrade the control plane's agents with --agents URL and --instance-group",
-        )
-    cohorts = (cohort for group in plan.groups if group.is_included for cohort in group.cohorts)
-    if failed := next((cohort for cohort in cohorts if cohort.preview is None), None):
-        yield RefusedError(
-            f"cannot start the rollout: the preview on node {failed.previewed_on} failed",
-            code="rollout-preview",
-            hint="fix the cause that the plan shows, or select the other groups with --instance-group",
-        )
-    if budgets := [problem.budget for problem in plan.budgets if problem.is_permanent]:
-        options = " ".join(f"--ignore-budget {name}" for name in budgets)
-        yield RefusedError(
-            f"cannot start the rollout: a drain can never meet PodDisruptionBudget {format_names(budgets)}",
-            code="rollout-budget",
-            hint=f"add a node or change the budget, or accept that its pods are down with {options}",
-        )
-    if not plan.rollout.groups and any(group.replace_reasons for group in plan.groups):
-        yield RefusedError(
-            "cannot start the rollout: no instance group can be updated in place",
-            code="rollout-needs-new-machines",
-            hint="replace the machines with kops rolling-update cluster",
-        )
-
-
-def _list_outage_refusals(plan: RolloutPlan) -> Iterator[RefusedError]:
-    if unsafe := [reason for group in plan.groups for reason in group.unsafe_reasons]:
-        yield RefusedError(
-            f"cannot start the rollout: {unsafe[0]}",
-            code="rollout-unsafe",
-            hint="correct the cluster spec and run kops update cluster --yes; new machines would cause the same outage",
-        )
-    if plan.misplaced_pods:
-        yield RefusedError(
-            "cannot start the rollout: a restart of the kubelet would fail pods that require other node labels: "
-            f"{format_names(plan.misplaced_pods)}",
-            code="rollout-unsafe",
-            hint="first move these pods, or make their nodeSelector and node affinity accept the old and new labels",
-        )
-    if plan.key_violations:
-        yield RefusedError(
-            f"cannot start the rollout: {plan.key_violations[0]}",
-            code="rollout-keys",
-            hint="change a CA or key in steps, and finish each step on all nodes before the next one",
-        )
 
 
 def _plan_group(
@@ -331,23 +284,6 @@ def _split_unreachable(
     names = tuple(item.previewed_on for item in previews if item.preview is None and item.previewed_on in down)
     skipped = SkippedNodes(nodes=names, reason="the node is not Ready, and its preview failed", fix=NOT_READY_FIX)
     return [item for item in previews if item.previewed_on not in names], (skipped,) if names else ()
-
-
-def _list_left_out(plan: RolloutPlan) -> Iterator[str]:
-    yield from (f"{spec} was edited, but kops update cluster --yes has not run" for spec in plan.edited_specs)
-    if plan.held_back:
-        yield f"{format_names(plan.held_back)}: the Kubernetes upgrade needs a second pass"
-    for group in plan.groups:
-        name = f"instance group {group.target.name}"
-        if group.replace_reasons:
-            yield f"{name} needs new machines: {group.replace_reasons[0]}"
-        elif group.is_drain_forbidden:
-            yield f"{name} needs a drain, but rollingUpdate.drainAndTerminate is false"
-        if group.label_reasons:
-            yield f"{name} needs new machines for {format_names(group.label_reasons)}"
-        if plan.old_coordinators and group.is_included and group.target.node_metadata != NodeMetadata():
-            yield f"{name}: the control plane's agents are too old to change labels and taints"
-    yield from (f"{format_names(item.nodes)}: {item.reason}" for item in plan.skipped)
 
 
 def _limit_lines(lines: Sequence[str]) -> tuple[str, ...]:

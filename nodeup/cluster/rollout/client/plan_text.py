@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from agents.cli.tables import format_table
 from agents.values.durations import format_age
 from agents.values.names import format_names
+from nodeup.cluster.rollout.client._checks import run_checks
 from nodeup.cluster.rollout.client._node_metadata import describe_node_metadata
-from nodeup.cluster.rollout.client._versions import GATED_AGENTS_VERSION
 from nodeup.cluster.rollout.client.plan import CohortPreview, GroupPlan, RolloutPlan, changes_control_plane
 from nodeup.cluster.rollout.client.status import describe_failure
 from nodeup.cluster.rollout.client.text import join_lines
@@ -16,19 +16,9 @@ from nodeup.cluster.rollout.objects.nodes import NEEDS_UPDATE_ANNOTATION
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.task import Preview
 
-_EDITED_SPECS_HEADING = "These edits are not part of the plan, because kops update cluster --yes has not run since:"
-_MISPLACED_PODS_HEADING = "These pods require other node labels. A restart of the kubelet fails them, despite budgets:"
-_TOKEN_NOTE = (
-    "A service account key is distrusted, so all tokens that it has signed stop working. After a promotion, kubelets",
-    "replace default tokens within an hour, and projected tokens with a longer expirationSeconds within 24 hours.",
-    "Nothing replaces the tokens in Secrets. Recreate those of this key, unless nodeup rotate has checked them:",
-    "  kubectl get secrets --all-namespaces --field-selector type=kubernetes.io/service-account-token",
-)
 _MACHINE_NOTE = (
     "A rollout never changes a machine's image, instance type or disks. Nodes do not report their image or disk types,",
     "so a change to those is listed only for machines that are older than an earlier rollout.",
-)
-_ROLLING_UPDATE_NOTE = (
     "kops rolling-update cluster will still report the instances as needing an update, because their user data stays",
     "the same. Running it replaces them.",
 )
@@ -45,22 +35,10 @@ def format_plan(plan: RolloutPlan, *, source: str, stopped: Rollout | None = Non
         _format_summary(plan.groups),
         *_format_changes(plan.groups),
         _format_node_metadata(plan.groups),
-        tuple(_format_new_machines(plan.groups)),
-        tuple(_format_forbidden_drains(plan.groups)),
-        tuple(_format_skipped(plan)),
-        _format_list("Warnings:", plan.warnings),
-        _format_list("Version checks failed:", plan.violations),
-        _format_list("Checks of CAs and encryption keys failed:", plan.key_violations),
-        _TOKEN_NOTE if plan.invalidates_tokens else (),
-        _format_list(_MISPLACED_PODS_HEADING, plan.misplaced_pods),
-        _format_list("These PodDisruptionBudgets can never be met:", _describe_budgets(plan, is_permanent=True)),
-        _format_list("These PodDisruptionBudgets may hold up a drain:", _describe_budgets(plan, is_permanent=False)),
-        _format_list(_EDITED_SPECS_HEADING, plan.edited_specs),
-        _format_old_coordinators(plan.old_coordinators) if plan.old_coordinators else (),
+        *((*_format_list(finding.heading, finding.items), *finding.advice) for finding in run_checks(plan)),
         tuple(_format_procedure(plan)) if plan.rollout.groups else (_explain_empty_plan(plan, is_partial=is_partial),),
-        _format_held_back(plan.held_back) if plan.held_back else (),
         _format_stopped(stopped, is_replaced=bool(plan.rollout.groups)) if stopped else (),
-        (*_MACHINE_NOTE, *_ROLLING_UPDATE_NOTE) if plan.rollout.groups else (),
+        _MACHINE_NOTE if plan.rollout.groups else (),
     )
     return "\n\n".join(join_lines(section) for section in sections if section)
 
@@ -135,49 +113,8 @@ def _format_node_metadata(groups: Sequence[GroupPlan]) -> tuple[str, ...]:
     return _format_list("Each Node gets these changes after its configuration:", lines)
 
 
-def _format_forbidden_drains(groups: Sequence[GroupPlan]) -> Iterator[str]:
-    if names := [group.target.name for group in groups if group.is_drain_forbidden]:
-        yield f"These groups need a drain, but their rollingUpdate.drainAndTerminate is false: {', '.join(names)}"
-        yield "They are left out. To update them, change that setting or replace their machines."
-
-
-def _describe_budgets(plan: RolloutPlan, *, is_permanent: bool) -> list[str]:
-    return [f"{item.budget}: {item.reason}" for item in plan.budgets if item.is_permanent is is_permanent]
-
-
-def _format_old_coordinators(nodes: Sequence[str]) -> tuple[str, ...]:
-    return (
-        f"The agents on {format_names(nodes)} are older than {GATED_AGENTS_VERSION}.",
-        "Their coordinator checks only the node that it updates, not the cluster. It drops the soak, --ignore-budget,",
-        "drainAndTerminate, labels and taints from the rollout. Upgrade the control plane alone first:",
-        "  nodeup rollout --agents URL [--public-key FILE] --instance-group CONTROL-PLANE-GROUP ...",
-    )
-
-
-def _format_new_machines(groups: Sequence[GroupPlan]) -> Iterator[str]:
-    if unsafe := dict.fromkeys(reason for group in groups for reason in group.unsafe_reasons):
-        yield "These changes would cause an outage, in place or on new machines:"
-        yield from (f"  {reason}" for reason in unsafe)
-        return
-    if any(group.replace_reasons or group.label_reasons or group.machine_differences for group in groups):
-        yield "These changes need new machines (kops rolling-update cluster --instance-group NAME --yes):"
-    for group in groups:
-        yield from (f"  {group.target.name}: {reason} (the group is left out)" for reason in group.replace_reasons)
-        yield from (f"  {group.target.name}: {reason}" for reason in group.label_reasons)
-        for difference in group.machine_differences:
-            yield f"  {group.target.name}: {difference.reason} ({format_names(difference.nodes)})"
-
-
-def _format_skipped(plan: RolloutPlan) -> Iterator[str]:
-    if plan.skipped:
-        yield "Skipped nodes:"
-    for skipped in plan.skipped:
-        yield f"  {format_names(skipped.nodes)}: {skipped.reason}"
-        yield f"    fix: {skipped.fix}"
-
-
 def _explain_empty_plan(plan: RolloutPlan, *, is_partial: bool) -> str:
-    if plan.rollout.left_out or any(group.machine_differences for group in plan.groups):
+    if plan.rollout.left_out or any(group.cohorts or group.machine_differences for group in plan.groups):
         return "There is no node that a rollout can update."
     return "The nodes of the selected groups are up to date." if is_partial else "All nodes are up to date."
 
@@ -198,13 +135,6 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
         yield f"The cluster must stay healthy for {format_age(rollout.soak_time)} after each canary and at the end."
     if rollout.ignored_budgets:
         yield f"A drain deletes the pods that these budgets protect: {', '.join(rollout.ignored_budgets)}"
-
-
-def _format_held_back(groups: Sequence[str]) -> tuple[str, ...]:
-    return (
-        f"The state store still has an older Kubernetes version for {format_names(groups)}.",
-        "Once the control plane is updated, run kops update cluster --yes and nodeup rollout again.",
-    )
 
 
 def _format_stopped(stopped: Rollout, *, is_replaced: bool) -> tuple[str, ...]:

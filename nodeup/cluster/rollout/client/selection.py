@@ -87,14 +87,16 @@ def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode]) -> tuple[Cohort
     """Return the nodes that a rollout would update.
 
     A NotReady worker is a cohort of its own, because only its own preview shows whether it still performs tasks.
+    Each version of the agents has its own cohort, because it may ignore other settings.
     """
     groups = {group.name: group for group in rollout.groups}
-    members: dict[tuple[str, str, bool, str], list[ClusterNode]] = {}
+    members: dict[tuple[str, str, str, bool, str], list[ClusterNode]] = {}
     for node in sorted(nodes, key=lambda node: (not node.is_ready, bool(node.task), node.is_cordoned, node.name)):
         group = groups.get(node.group)
         if group and node.applied and _is_available(node, group) and not is_up_to_date(node, group, rollout):
             alone = "" if node.is_ready or node.is_control_plane else node.name
-            members.setdefault((node.group, node.applied.revision, node.needs_addon_update, alone), []).append(node)
+            key = (node.group, node.applied.revision, node.applied.agents_version, node.needs_addon_update, alone)
+            members.setdefault(key, []).append(node)
     return tuple(
         Cohort(group=group, revision=revision, nodes=tuple(found))
         for (group, revision, *_), found in sorted(members.items())

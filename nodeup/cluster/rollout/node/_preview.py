@@ -25,7 +25,7 @@ from nodeup.cluster.rollout.node._preview_rules import (
     find_replace_reasons,
     read_kubelet_root,
 )
-from nodeup.cluster.rollout.node._preview_settings import compare_settings
+from nodeup.cluster.rollout.node._preview_settings import MAX_SETTINGS, compare_settings, list_changed_settings
 from nodeup.cluster.rollout.node._preview_sysctls import KERNEL_LIMITS
 from nodeup.cluster.rollout.node.agents_upgrade import download_agents, find_executable, needs_agents_upgrade
 from nodeup.cluster.rollout.objects.task import Preview, Task
@@ -33,11 +33,12 @@ from nodeup.engine.converge import detect_drift
 from nodeup.engine.edits import describe_edits
 from nodeup.engine.report import PlanReport, build_plan_report
 from nodeup.paths import MANIFESTS
-from nodeup.planners import build_plan_context
+from nodeup.planners import build_plan_context, plan
 from nodeup.planners.certificates import BOOTSTRAP_RESOURCE_ID, KUBELET
 from nodeup.planners.context import PlanContext
 from nodeup.planners.native_agents import load_etcd_manifests
 from nodeup.planners.protokube import PROTOKUBE
+from nodeup.planners.warnings import collect_plan_warnings
 from nodeup.resources.file import File
 from nodeup.resources.mount import FormattedVolume
 from nodeup.resources.unit import Unit
@@ -51,6 +52,10 @@ from nodeup.spec.node import CLUSTER_CA, NodeSpec
 
 _MAX_RESOURCES = 200
 _ETCD_VARIABLE = re.compile("ETCD_(?!MANAGER_)")
+#: The words with which a planner's warning reports an entry that has no effect.
+_DROPPED = re.compile(r"\b(skipped|ignored|ignores|removed in containerd)\b")
+#: The parts of a warning that repeat a value, which may be secret.
+_VALUE = re.compile(r"(?<=found ).*(?=; )|(?<=found ).*|(?<=://)\S+|\S+:\S+@\S+")
 
 
 def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, download: bool) -> Preview:
@@ -67,7 +72,10 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     change = _observe_change(session, current, options, task)
     upgrades_agents = needs_agents_upgrade(session.host, task)
     deferred = tuple(edit.path for edit in find_node_overwrites(session) if edit.is_deferred and not edit.deferred_with)
-    change = replace(change, deferred_files=deferred)
+    # New agents may know a field that these do not, so its effect on pods is unknown.
+    unread = () if upgrades_agents else (*current.unknown_fields, *session.spec.unknown_fields)
+    change = replace(change, deferred_files=deferred, unread_fields=frozenset(map(str.casefold, unread)))
+    ignored, warnings = _split_warnings(session, change.current)
     replace_reasons = find_replace_reasons(change)
     downloads = download and not replace_reasons
     if downloads:
@@ -108,7 +116,22 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         labels=current.kubelet.text_map("nodeLabels"),
         taints=read_list_items(current.kubelet, "taints"),
         key_problems=check_running_keys(session.host, current, checked) if checked else None,
+        ignored_settings=tuple(_VALUE.sub("(hidden)", text) for text in ignored[:MAX_SETTINGS]),
+        warnings=tuple(_VALUE.sub("(hidden)", text) for text in warnings[:MAX_SETTINGS]),
     )
+
+
+def _split_warnings(session: NodeSession, current: PlanContext) -> tuple[list[str], list[str]]:
+    """Return the warnings about new or changed settings that have no effect, and all other warnings."""
+    changed = set(map(str.casefold, list_changed_settings(current.spec, session.spec, session.facts.architecture)))
+    old_names = {name for name in current.spec.list_ignored_settings() if name.casefold() not in changed}
+    old_warnings = none_on_error(
+        AgentError, lambda: collect_plan_warnings(current, plan(current.spec, current.facts, current.profile))
+    )
+    is_new = {f"{name} is not recognized": name not in old_names for name in session.spec.list_ignored_settings()}
+    is_new |= {text: text not in (old_warnings or ()) for text in session.warnings if _DROPPED.search(text)}
+    others = [text for text in dict.fromkeys((*is_new, *session.warnings)) if not is_new.get(text)]
+    return [text for text in is_new if is_new[text]], others
 
 
 def _iter_etcd_versions(host: Host, current: PlanContext) -> Iterator[tuple[str, str]]:

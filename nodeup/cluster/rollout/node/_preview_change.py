@@ -42,6 +42,8 @@ class NodeChange:
     restarts_runtime: bool = False
     #: The changed files that nodeup rewrites only at boot, because a hook that does not run again may have edited them.
     deferred_files: tuple[str, ...] = ()
+    #: The paths of the fields that the agents ignore, in lower case. Changing one cannot affect a pod.
+    unread_fields: frozenset[str] = frozenset()
     #: The number of pods that the kubelet has.
     pods: int = 0
     #: The names of the certificates that the machine has received from kops-controller.

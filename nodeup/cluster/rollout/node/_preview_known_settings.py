@@ -87,7 +87,11 @@ def find_unknown_settings(change: NodeChange) -> tuple[str, ...]:
     files = {*_iter_file_assets(change.current), *_iter_file_assets(change.candidate)}
     safe_files = {name for name, _ in files} - {name for name, is_safe in files if not is_safe}
     changed = list_changed_settings(change.current.spec, change.candidate.spec, change.candidate.facts.architecture)
-    return tuple(path for path in changed if not known.fullmatch(path) and path not in safe_files)
+    return tuple(
+        path
+        for path in changed
+        if not known.fullmatch(path) and path not in safe_files and path.casefold() not in change.unread_fields
+    )
 
 
 def _iter_safe_runtime_settings(change: NodeChange) -> Iterator[str]:

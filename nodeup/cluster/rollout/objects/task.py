@@ -90,6 +90,10 @@ class Preview:
     taints: tuple[str, ...] = ()
     #: The differences from each of `Task.checked_keysets` that the node has. None if the node made no such check.
     key_problems: Mapping[str, tuple[str, ...]] | None = None
+    #: The new or changed settings that the node's agents would ignore. None if the agents are too old to list them.
+    ignored_settings: tuple[str, ...] | None = None
+    #: The node's other warnings about the configuration, including the settings that it already ignores.
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

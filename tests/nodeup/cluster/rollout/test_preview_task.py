@@ -25,9 +25,13 @@ from examples.state_store.stand_ins import write_stub_assets
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import save_config_copy
-from nodeup.cluster.rollout.node._preview import preview_task
+from nodeup.cluster.rollout.client._versions import list_ignored_settings
+from nodeup.cluster.rollout.node._preview import _split_warnings, preview_task
 from nodeup.cluster.rollout.objects.task import AgentsRelease, Preview, SettingChange, Task, TaskKind
 from nodeup.load import load_boot_config, load_group_config
+from nodeup.planners import build_plan_context
+from nodeup.planners.context import Profile
+from nodeup.session.load_and_plan import open_session
 from nodeup.session.options import SessionOptions
 from tests.support.asset_server import make_asset_handler
 from tests.support.http import HttpServer, http_server
@@ -107,8 +111,8 @@ def root(site: Site, tmp_path: Path) -> Path:
 
 
 def test_unchanged_configuration_reports_only_the_current_versions(site: Site, root: Path) -> None:
-    assert replace(site.preview(root, site.load()), labels={}, taints=()) == Preview(
-        kubernetes_version="1.34.0", etcd_versions={"main": "3.5.16", "events": "3.5.16"}
+    assert replace(site.preview(root, site.load()), labels={}, taints=(), warnings=()) == Preview(
+        ignored_settings=(), kubernetes_version="1.34.0", etcd_versions={"main": "3.5.16", "events": "3.5.16"}
     )
 
 
@@ -270,3 +274,25 @@ def test_worker_is_compared_with_its_saved_copy_and_downloads_nothing_if_it_must
     assert [setting.path for setting in preview.settings] == ["VolumeMounts[0].device", "VolumeMounts[0].path"]
     assert preview.replace_reasons == ("the new volume at /data would hide the files that are there",)
     assert host.stat("/var/cache/nodeup") is None
+
+
+def test_new_unknown_field_is_reported_and_needs_no_drain(site: Site, root: Path) -> None:
+    preview = site.preview(root, site.edit("KubeletConfig:\n", "KubeletConfig:\n  futureLimit: 3\n"))
+
+    assert preview.ignored_settings == ("KubeletConfig.futureLimit is not recognized",)
+    assert preview.drain_reasons == ()
+    assert list_ignored_settings(replace(preview, ignored_settings=None)) == ("KubeletConfig.futureLimit",)
+
+
+def test_setting_that_is_already_ignored_is_only_a_warning(site: Site, root: Path) -> None:
+    config = site.edit("KubeletConfig:\n", "KubeletConfig:\n  futureLimit: 3\n")
+    document = yaml.safe_load(config.content) | {"Hooks": [[{"name": "bad name", "manifest": "ExecStart=/bin/true"}]]}
+    config = replace(config, content=yaml.safe_dump(document).encode())
+    session = open_session(SessionOptions(conf=site.get_conf(GROUP), environment={}, root=root, candidate=config))
+
+    field, hook = site.preview(root, config).ignored_settings
+    ignored, warnings = _split_warnings(session, build_plan_context(session.spec, session.facts, Profile.NATIVE))
+
+    assert hook.endswith("the hook is skipped")
+    assert not ignored
+    assert {field, hook} <= set(warnings)

@@ -374,3 +374,13 @@ def test_changed_image_is_reported_until_the_older_machines_are_gone() -> None:
     assert (difference.reason, difference.nodes) == ("image: ami-1 -> ami-2", ("web-1",))
     assert record_machine_settings("web", spec, [old, new], recorded, later) == recorded
     assert record_machine_settings("web", spec, [new], recorded, later).fields == {"image": "ami-2"}
+
+
+def test_setting_that_one_version_of_the_agents_ignores_is_left_out() -> None:
+    nodes = [with_applied(make_node(f"web-{minor}"), agents_version=f"0.{minor}.0") for minor in (5, 6)]
+    previews = {"web-5": Preview(warnings=("no probes",)), "web-6": Preview(ignored_settings=("futureLimit",))}
+
+    plan = make_plan([make_group("web")], nodes, previews)
+
+    assert plan.rollout.left_out == ("the agents on web-6 ignore a setting: futureLimit",)
+    assert "Warnings:\n  web: no probes" in format_plan(plan, source="")

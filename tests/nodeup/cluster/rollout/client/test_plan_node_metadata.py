@@ -49,3 +49,10 @@ def test_label_from_the_tags_of_an_instance_needs_a_new_machine_even_after_the_r
     assert plan_node_metadata(group, [], marks).needs_new_machines == ("setting label changed=2",)
     own = {"web-1": NodeMarks(labels=OLD_LABELS, own_labels=frozenset({"changed", "removed"}))}
     assert plan_node_metadata(group, cohorts, own).needs_new_machines == ()
+
+
+def test_plan_lists_the_removal_of_a_taint_that_only_one_preview_reports() -> None:
+    """SECURITY.md states this limit: only the nodes know their previous configuration."""
+    group, taints = make_group("web", config=make_config(KubeletConfig={})), ("manual:NoSchedule",)
+    cohorts = [(Preview(taints=taints), ["web-1"]), (Preview(), ["web-2"])]
+    assert plan_node_metadata(group, cohorts, {"web-2": NodeMarks(taints=taints)}).in_place.removed_taints == taints
