@@ -228,8 +228,8 @@ class Reconciler:
             with suppress(NotFoundError):
                 return read_configuration(self._api, task.revision, rollout_id=task.rollout, key=key), key is not None
         raise NotFoundError(
-            "the configuration is not stored for this coordinator, whose machine or sealing key may be newer than the "
-            "rollout; run nodeup rollout abort, and start the rollout again"
+            "no node-agents-configuration Secret exists for this coordinator, whose machine or sealing key may be "
+            "newer than the rollout; run nodeup rollout abort, and start the rollout again"
         )
 
     def _clean_up(self) -> None:

@@ -6,16 +6,19 @@ import hashlib
 import json
 import zlib
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from agents.codec.documents import load_yaml
 from agents.codec.encode import encode
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import SpecError, VerificationError
 from agents.kube.api import Document
-from agents.pki.sealing import SealingKey, seal
 from nodeup.bootstrap.config_document import ConfigDocument
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.objects.secrets import get_secret_value
+
+if TYPE_CHECKING:
+    from agents.pki.sealing import SealingKey
 
 _KIND = "NodeConfiguration"
 #: A Secret holds 1 MiB, and a task's Secret also holds the task.
@@ -61,6 +64,8 @@ def unpack_configuration(packed: bytes, *, revision: str) -> NodeConfig:
 
 def build_configuration_data(config: NodeConfig, recipient: str | None) -> dict[str, bytes]:
     """Return a Secret's data, encrypted to `recipient`. None selects the unencrypted form that 0.4.0 reads."""
+    from agents.pki.sealing import seal
+
     packed = pack_configuration(config)
     return {"configuration": packed} if recipient is None else {"sealed": seal(packed, recipient)}
 

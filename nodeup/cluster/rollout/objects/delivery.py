@@ -12,16 +12,19 @@ An annotation on the Node then tells the node to read its task.
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import BusyError, ConflictError, NotFoundError, SpecError
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import ROLLOUT_NAMESPACE, TASK_ANNOTATION
-from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.objects.configuration import build_configuration_data, parse_configuration_data
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH, build_secret, delete_if_exists, get_secret_value
 from nodeup.cluster.rollout.objects.task import Task, TaskResult
+
+if TYPE_CHECKING:
+    from agents.pki.sealing import SealingKey
 
 _RBAC = "rbac.authorization.k8s.io"
 _ROLES_PATH = f"/apis/{_RBAC}/v1/namespaces/{ROLLOUT_NAMESPACE}/roles"

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import ConflictError, NotFoundError
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import ROLLOUT_ACTIVE_LABEL, ROLLOUT_SECRET
-from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.objects.configuration import (
     build_configuration_data,
@@ -28,6 +28,9 @@ from nodeup.cluster.rollout.objects.secrets import (
     format_secret_type,
     get_secret_value,
 )
+
+if TYPE_CHECKING:
+    from agents.pki.sealing import SealingKey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
