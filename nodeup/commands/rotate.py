@@ -14,7 +14,7 @@ from agents.values.durations import parse_human_duration
 _KEYSET_ACTIONS = ("start", "promote", "complete", "abort", "repair")
 _ENCRYPTION_ACTIONS = ("start", "abort", "reinstate")
 _SWITCHES = {
-    "--restart-pods": "evict the pods that need the new keys, one of each workload at a time and within its budget",
+    "--restart-pods": "evict the pods that need the new keys, within their budget and a DaemonSet's maxUnavailable",
     "--ignore-pods": "continue although pods may not trust the new CA",
     "--ignore-tokens": "continue although the tokens in Secrets become invalid",
     "--manual-update": "stop for you to run each kops update cluster, as Terraform needs",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from agents.errors import TransientError, VerificationError, none_on_error
@@ -56,11 +57,11 @@ def read_signer_since(api: KubeApi) -> datetime | None:
     return max(times, default=None)
 
 
-def read_controllers(api: KubeApi) -> dict[str, Controller]:
+def read_controllers(
+    api: KubeApi, kinds: Sequence[str] = ("replicasets", "statefulsets", "daemonsets")
+) -> dict[str, Controller]:
     """Return the controllers that have other than default requirements, by UID."""
-    items = (
-        i for kind in ("replicasets", "statefulsets", "daemonsets") for i in api.iter_objects(f"/apis/apps/v1/{kind}")
-    )
+    items = (i for kind in kinds for i in api.iter_objects(f"/apis/apps/v1/{kind}"))
     return {item["metadata"]["uid"]: found for item in items if (found := _parse_controller(item)) != Controller()}
 
 
@@ -72,7 +73,13 @@ def _parse_controller(item: Document) -> Controller:
         .get("deprecated.daemonset.template.generation"),
     }
     holds_updates = item["spec"].get("updateStrategy", {}).get("type") == "OnDelete"
+    size = item.get("status", {}).get("desiredNumberScheduled", 0)
+    rolling = item["spec"]["updateStrategy"].get("rollingUpdate", {}) if size and not holds_updates else {}
+    limit = str(rolling.get("maxUnavailable", 1))
     return Controller(
+        # Kubernetes rounds a DaemonSet's percentage up. With maxSurge the limit is 0, but an eviction cannot surge.
+        max_unavailable=max(math.ceil(int(limit[:-1]) * size / 100) if limit.endswith("%") else int(limit), 1),
+        size=size,
         min_ready=timedelta(seconds=item["spec"].get("minReadySeconds", 0)),
         current_labels={name: value for name, value in labels.items() if value and holds_updates},
     )

@@ -1,10 +1,10 @@
-"""Restart pods through the Eviction API, one pod of each workload at a time."""
+"""Restart pods through the Eviction API, as many at a time as each workload can spare."""
 
 from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -14,7 +14,7 @@ from agents.kube.api import KubeApi
 from agents.kube.drain import delete_pod, evict_pod, is_refused_by_budget
 from agents.values.durations import format_age
 from agents.values.names import format_names
-from nodeup.cluster.rotation._pods import PodState, choose_eviction
+from nodeup.cluster.rotation._pods import PodState, choose_evictions
 from nodeup.cluster.rotation.retry import retry_transient
 
 log = logging.getLogger(__name__)
@@ -59,30 +59,34 @@ def restart_pods(
                 code="rotation-pods",
                 hint="fix the workload or its PodDisruptionBudget, or restart it yourself, and run this command again",
             )
-        for name in pending:
-            if name in recovering or len(recovering) >= _PARALLEL_WORKLOADS:
-                continue
-            is_evicted, message = _evict_next(api, clock, workloads[name], is_repair=is_repair)
-            if is_evicted:
-                recovering[name], last_eviction = _count_ready(workloads[name]), clock.monotonic()
-            if message not in reported:
-                reported.add(message)
-                report(message)
+        for name in (name for name in pending if name not in recovering and len(recovering) < _PARALLEL_WORKLOADS):
+            for is_evicted, message in _evict_next(api, clock, workloads[name], is_repair=is_repair):
+                if is_evicted:
+                    recovering[name], last_eviction = _count_ready(workloads[name]), clock.monotonic()
+                if message not in reported:
+                    reported.add(message)
+                    report(message)
         clock.sleep(_POLL_INTERVAL)
 
 
-def _evict_next(api: KubeApi, clock: Clock, replicas: Sequence[PodState], *, is_repair: bool) -> tuple[bool, str]:
-    """Try to evict a pod of a workload. Return whether that worked, and a line for the operator."""
-    if (chosen := choose_eviction(replicas)) is None:
-        pod = next(state.pod for state in replicas if not state.is_ready)
-        return False, f"waiting for pod {pod} to {'terminate' if pod.is_terminating else 'become available'}"
-    after = retry_transient(clock, partial(evict_pod, api, chosen.pod))
-    if is_repair and not chosen.is_ready and after is not None and is_refused_by_budget(after):
-        retry_transient(clock, partial(delete_pod, api, chosen.pod))
-        return True, f"deleted pod {chosen.pod}, which is not ready"
-    if after is not None and after.refusal:
-        return False, f"cannot evict pod {chosen.pod} yet: {after.refusal}"
-    return True, f"evicted pod {chosen.pod}"
+def _evict_next(
+    api: KubeApi, clock: Clock, replicas: Sequence[PodState], *, is_repair: bool
+) -> Iterator[tuple[bool, str]]:
+    """Try to evict the next pods of a workload. For each, yield whether that worked and a line for the operator."""
+    if not (batch := choose_evictions(replicas)):
+        if pod := next((state.pod for state in replicas if not state.is_ready), None):
+            yield False, f"waiting for pod {pod} to {'terminate' if pod.is_terminating else 'become available'}"
+        else:
+            yield False, f"waiting for the missing pods of {replicas[0].pod.workload}"
+    for chosen in batch:
+        after = retry_transient(clock, partial(evict_pod, api, chosen.pod))
+        if is_repair and not chosen.is_ready and after is not None and is_refused_by_budget(after):
+            retry_transient(clock, partial(delete_pod, api, chosen.pod))
+            yield True, f"deleted pod {chosen.pod}, which is not ready"
+        elif after is not None and after.refusal:
+            yield False, f"cannot evict pod {chosen.pod} yet: {after.refusal}"
+        else:
+            yield True, f"evicted pod {chosen.pod}"
 
 
 def _warn_about_unready_pods(workloads: Iterable[Sequence[PodState]]) -> None:

@@ -23,6 +23,9 @@ class Controller:
     """The settings of a pod's controller that a restart must respect."""
 
     min_ready: timedelta = timedelta()
+    max_unavailable: int = 1
+    #: The number of nodes that should run a DaemonSet's pod, or 0 for another controller.
+    size: int = 0
     #: With the strategy OnDelete, a pod without these labels would come back with an update that its owner holds back.
     current_labels: Mapping[str, str] = field(default_factory=dict)
 
@@ -50,6 +53,7 @@ class PodState:
     """An unfinished pod. `pod.has_controller` is True only if an eviction restarts it unchanged."""
 
     pod: Pod
+    controller: Controller = field(default_factory=Controller)
     is_ready: bool = True
     may_lack_ca: bool = False
     #: When the kubelet has replaced the old tokens that the pod started with, or None if it started with none.
@@ -66,15 +70,17 @@ def judge_pods(pods: Iterable[Document], criteria: PodCriteria, now: datetime) -
     return [_judge(pod, criteria, now) for pod in pods if not has_finished(pod)]
 
 
-def choose_eviction(replicas: Sequence[PodState]) -> PodState | None:
-    """Return the next pod of a workload to evict, or None if no pod needs that or the workload cannot spare one.
+def choose_evictions(replicas: Sequence[PodState]) -> list[PodState]:
+    """Return the pods of a workload to evict together, unready ones first.
 
-    If a replacement does not become ready, not even a repeated command evicts another pod that is ready.
+    Unready and missing pods count against the limit, so not even a repeated command exceeds it if replacements fail.
     """
-    chosen = min((state for state in replicas if state.needs_restart), key=lambda state: state.is_ready, default=None)
-    if chosen is None or any(state.pod.is_terminating for state in replicas):
-        return None
-    return chosen if not chosen.is_ready or all(state.is_ready for state in replicas) else None
+    controller, ready = replicas[0].controller, sum(state.is_ready for state in replicas)
+    running = [state for state in replicas if not state.pod.is_terminating]
+    due = [state for state in running if state.needs_restart]
+    if unready := [state for state in due if not state.is_ready]:
+        return unready[: max(controller.max_unavailable - (len(replicas) - len(running)), 0)]
+    return due[: max(controller.max_unavailable - (max(controller.size, len(replicas)) - ready), 0)]
 
 
 def _judge(pod: Document, criteria: PodCriteria, now: datetime) -> PodState:
@@ -92,6 +98,7 @@ def _judge(pod: Document, criteria: PodCriteria, now: datetime) -> PodState:
             has_controller=owner.get("kind") in _REPLACING_CONTROLLERS and is_current,
             workload=name_workload(pod),
         ),
+        controller=controller,
         is_ready=_is_available(pod, controller, now) and not is_terminating,
         may_lack_ca=_may_lack_ca(pod, criteria),
         old_token_until=criteria.signer_since and compute_token_deadline(pod, criteria.signer_since),

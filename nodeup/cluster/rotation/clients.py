@@ -183,6 +183,8 @@ class Clients:
     def _list_pods(self, criteria: PodCriteria) -> list[PodState]:
         if criteria == PodCriteria():
             return []
+        # The size of a DaemonSet changes whenever an autoscaler adds or removes a node.
+        criteria = replace(criteria, controllers={**criteria.controllers, **read_controllers(self.api, ["daemonsets"])})
         return judge_pods(self.api.iter_objects("/api/v1/pods"), criteria, self.clock.now())
 
     def _read_criteria(self) -> PodCriteria:

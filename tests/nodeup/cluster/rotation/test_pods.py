@@ -6,7 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from nodeup.cluster.rotation._pods import ROOT_CA, Controller, PodCriteria, PodState, judge_pods
+from nodeup.cluster.rotation._pod_criteria import _parse_controller
+from nodeup.cluster.rotation._pods import ROOT_CA, Controller, PodCriteria, PodState, choose_evictions, judge_pods
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 HOUR = timedelta(hours=1)
@@ -63,3 +64,26 @@ def test_controller_decides_when_a_pod_is_available_and_whether_an_eviction_woul
     states = [judge(**CA, controllers={"db": controller}) for controller in controllers]
 
     assert [(state.is_ready, state.needs_restart) for state in states] == [(True, True), (False, False)]
+
+
+@pytest.mark.parametrize(
+    ("strategy", "limit", "unready", "missing", "expected"),
+    [
+        ("RollingUpdate", 5, 0, 0, 5),
+        ("RollingUpdate", "11%", 0, 0, 3),
+        ("RollingUpdate", 0, 0, 0, 1),
+        ("OnDelete", 5, 0, 0, 1),
+        ("RollingUpdate", 5, 2, 1, 2),
+        ("RollingUpdate", 5, 6, 0, 0),
+    ],
+)
+def test_daemon_set_restarts_within_max_unavailable(
+    strategy: str, limit: object, unready: int, missing: int, expected: int
+) -> None:
+    spec = {
+        "updateStrategy": {"type": strategy, "rollingUpdate": {"maxUnavailable": limit, "maxSurge": int(not limit)}}
+    }
+    controller = _parse_controller({"metadata": {}, "spec": spec, "status": {"desiredNumberScheduled": 20}})
+    old, failed = judge(**CA, controllers={"db": controller}), judge(None, {"conditions": []})
+
+    assert len(choose_evictions([old] * (20 - unready - missing) + [failed] * unready)) == expected
