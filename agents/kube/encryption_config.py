@@ -22,6 +22,8 @@ _LOCAL_PROVIDERS = ("aescbc", "aesgcm", "secretbox")
 _LABEL_BYTES = 40
 #: Starts the line that `nodeup rotate` writes into the file.
 ROTATION_COMMENT = "# nodeup rotate: "
+#: The entry of `EncryptionConfig.readers` for values that are not encrypted.
+IDENTITY = ("the identity provider", "")
 
 _Mapping = dict[str, Any]
 
@@ -57,7 +59,7 @@ class EncryptionConfig:
         try:
             # The round trip through JSON separates the parts that YAML aliases share.
             config = cls(json.loads(json.dumps(load_yaml(content.reveal(), where=where), default=str)))
-            if config.resources and all(key["secret"] and key["name"] for _, key in _iter_keys(config._entries)):
+            if config.readers and all(key["secret"] and key["name"] for _, key in _iter_keys(config._entries)):
                 return config
         except (SpecError, LookupError, TypeError, AttributeError):
             pass
@@ -78,6 +80,14 @@ class EncryptionConfig:
             for name in map(str, entry["resources"]):
                 found[name] = found.get(name, False) or any(map(_get_kind, entry["providers"]))
         return found
+
+    @property
+    def readers(self) -> dict[str, list[tuple[str, str]]]:
+        """The description and the material of each key or plugin that reads a resource. The first one writes it."""
+        return {
+            name: [key for entry in self._find_entries(name) for one in entry["providers"] for key in _describe(one)]
+            for name in self.resources
+        }
 
     @property
     def keys(self) -> tuple[LocalKey, ...]:
@@ -176,6 +186,14 @@ def _iter_keys(entries: Iterable[_Mapping]) -> Iterator[tuple[str, _Mapping]]:
     for entry in entries:
         for provider in entry["providers"]:
             yield from ((_get_kind(provider), key) for key in _get_keys(provider))
+
+
+def _describe(provider: _Mapping) -> list[tuple[str, str]]:
+    if kms := provider.get("kms"):
+        return [(f"KMS provider {kms.get('name', '')}", str(kms.get("apiVersion") or "v1"))]
+    return [(f"{_get_kind(provider)} key {key['name']}", str(key["secret"])) for key in _get_keys(provider)] or [
+        IDENTITY
+    ]
 
 
 def _get_kind(provider: _Mapping) -> str:

@@ -6,11 +6,11 @@ Source: kubernetes staging/src/k8s.io/apiserver/pkg/server/options/encryptioncon
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from agents.codec.documents import as_mapping, load_yaml
+from agents.kube.encryption_config import IDENTITY, EncryptionConfig
 from agents.secret import Secret
 from nodeup.spec.section import Section
 
@@ -28,9 +28,6 @@ class EncryptionKey:
     material: str = field(default="", repr=False)
 
 
-_IDENTITY = EncryptionKey("the identity provider")
-
-
 def find_encryption_file(config: Section, secrets: Mapping[str, Secret]) -> bytes | None:
     """Return the file that a nodeup.Config gives its API server, b"" without encryption, or None if it is unknown."""
     api_server = config.section("APIServerConfig")
@@ -45,16 +42,12 @@ def parse_encryption_keys(content: bytes) -> dict[str, list[EncryptionKey]]:
     """Return the keys that can read each resource. The first one writes it. `ALL_RESOURCES` is always present.
 
     Raises:
-        SpecError: If the file is not a YAML mapping.
+        SpecError: If the file is not an EncryptionConfiguration.
     """
-    document = as_mapping(load_yaml(content, where=ENCRYPTION_SECRET), where=ENCRYPTION_SECRET) if content else {}
-    keys: dict[str, list[EncryptionKey]] = {}
-    for entry in Section("", document).sections("resources"):
-        for resource in entry.texts("resources"):
-            for provider in entry.sections("providers"):
-                for key in _iter_keys(provider):
-                    keys.setdefault(resource, []).append(key)
-    return {ALL_RESOURCES: [_IDENTITY], **keys}
+    readers = EncryptionConfig.parse(Secret(content), where=ENCRYPTION_SECRET).readers if content else {}
+    return {
+        name: [EncryptionKey(*key) for key in keys] for name, keys in ({ALL_RESOURCES: [IDENTITY]} | readers).items()
+    }
 
 
 def get_for_resource(entries: Mapping[str, _T], resource: str) -> _T | None:
@@ -70,15 +63,3 @@ def _decode_asset(asset: Section) -> bytes | None:
         return base64.b64decode(f"{text}==") if asset.boolean("isBase64") else text.encode()
     except ValueError:
         return None
-
-
-def _iter_keys(provider: Section) -> Iterator[EncryptionKey]:
-    for kind in provider.fields:
-        settings = provider.section(kind)
-        if kind == "identity":
-            yield _IDENTITY
-        elif kind == "kms":
-            yield EncryptionKey(f"KMS provider {settings.text('name')}", settings.text("apiVersion") or "v1")
-        else:
-            for key in settings.sections("keys"):
-                yield EncryptionKey(f"{kind} key {key.text('name')}", key.text("secret"))
