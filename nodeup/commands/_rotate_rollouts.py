@@ -32,7 +32,7 @@ class RolloutCommand:
     cluster: ClusterLocation
 
     def run(self, groups: Sequence[str], *, is_urgent: bool) -> None:
-        """Approve a rollout, and follow it to its end."""
+        """Approve a rollout that changes only keys, and follow it to its end."""
         words = ["--yes", f"--cluster={self.cluster.name}", f"--instance-group={','.join(groups)}"]
         words += [f"--soak={self.arguments.soak or _DEFAULT_SOAK}"]
         words += ["--skip-rehearsal"] if self.arguments.skip_rehearsal or is_urgent else []
@@ -70,6 +70,7 @@ class RolloutCommand:
         parser = argparse.ArgumentParser()
         add_common_options(parser)
         rollout.configure(parser)
+        parser.set_defaults(rotated_keys=self.arguments.keys)
         parsed = parser.parse_args([f"--name={self.cluster.name}", f"--state={self.cluster.state_store}", *words])
         # The same connection, even if the operator has switched kubectl's context in the meantime.
         for name in ("kubeconfig", "context", "cluster_api", "cluster_login"):

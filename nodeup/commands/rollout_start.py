@@ -47,6 +47,7 @@ from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.cluster.rollout.objects.store import read_rollout
 from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
+from nodeup.cluster.rotation.scope import restrict_to_keys
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
 from nodeup.commands.rollout_control import follow_to_end, get_named_cluster, print_status, verify_cluster_name
 from nodeup.load import load_boot_config
@@ -165,13 +166,17 @@ def _make_proposal(
         soak_time=parse_human_duration(arguments.soak, where="--soak") if arguments.soak else DEFAULT_SOAK_TIME,
         ignored_budgets=_parse_budget_names(arguments.ignore_budget),
         selected_groups=tuple(arguments.instance_group),
+        # Only `nodeup rotate` sets this.
+        keys_only="rotated_keys" in arguments,
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
     if agents is not None:
         survey = _confirm_unsealed_groups(arguments, cluster, survey)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
-    if pending_addons:
+    if draft.keys_only:
+        plan = restrict_to_keys(plan, arguments.rotated_keys)
+    elif pending_addons:
         line = f"the control plane has not applied addon {format_names(pending_addons)}"
         log.warning("%s", line)
         plan = replace(plan, rollout=replace(plan.rollout, left_out=(*plan.rollout.left_out, line)))

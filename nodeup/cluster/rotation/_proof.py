@@ -15,16 +15,12 @@ from agents.values.names import format_names
 from nodeup.cluster.rollout.client.plan import CohortPreview
 from nodeup.cluster.rollout.client.survey import Survey, preview_each_node
 from nodeup.cluster.rollout.client.text import join_lines
+from nodeup.cluster.rotation.scope import refuse_other_changes
 
 log = logging.getLogger(__name__)
 
 #: The resources that hold keys or load them. Any other difference from the plan does not concern a rotation.
 _KEY_RESOURCES = re.compile(r"(bootstrap|readers):.*|file:.*(\.crt|\.key|\.pub|/kubeconfig)")
-#: The settings that a rotation changes.
-_KEY_SETTINGS = re.compile(
-    r"(CAs|KeypairIDs)\..+|APIServerConfig\.(ServiceAccountPublicKeys|EncryptionConfigSecretHash)"
-    r"|secrets\[encryptionconfig\]"
-)
 #: A server may be restarting, or an autoscaler may have deleted the node.
 _RETRY_DELAY = timedelta(seconds=10)
 
@@ -56,7 +52,7 @@ def prove_keysets(
         )
 
 
-def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, cluster: str) -> None:
+def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, cluster: str, selector: str) -> None:
     """Raise RefusedError if a rollout would also change settings that the plan of a rotation does not show."""
     cohorts = {
         (node.group, node.applied.revision): node
@@ -64,14 +60,7 @@ def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, clus
         if node.is_ready and node.applied and node.applied.revision != survey.groups[node.group].target.revision
     }
     asked = replace(survey, selected=tuple(cohorts.values()))
-    previews = (answer.preview for answer in preview_each_node(api, clock, asked, cluster=cluster, checked_keysets=()))
-    paths = {setting.path for preview in previews if preview for setting in preview.settings}
-    if others := sorted(path for path in paths if not _KEY_SETTINGS.fullmatch(path)):
-        raise RefusedError(
-            join_lines([f"a rollout would also change {format_names(others)}"]),
-            code="kops-changes-pending",
-            hint="review and apply that with nodeup rollout, and run this command again",
-        )
+    refuse_other_changes(preview_each_node(api, clock, asked, cluster=cluster, checked_keysets=()), selector)
 
 
 def _list_problems(answer: CohortPreview) -> Iterator[str]:

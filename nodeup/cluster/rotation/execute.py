@@ -1,7 +1,4 @@
-"""Perform a rotation. Each step starts from what is observed, so any step can be repeated.
-
-check the nodes and the clients ─► change the keys with kops ─► kops update cluster ─► rollout
-"""
+"""Perform the operations of a rotation that `next_step` chooses. Any of them can be repeated."""
 
 from __future__ import annotations
 
@@ -19,9 +16,11 @@ from agents.values.names import format_names
 from nodeup.cluster.rollout.client.survey import Survey
 from nodeup.cluster.rotation._distribution import Distribution
 from nodeup.cluster.rotation._encryption import change_config, rewrite_and_verify
+from nodeup.cluster.rotation._phase import Observed, Operation, find_pending_step, next_step
 from nodeup.cluster.rotation._proof import prove_keysets, require_only_key_changes
 from nodeup.cluster.rotation.clients import ClientOptions, Clients
 from nodeup.cluster.rotation.delegated_trust import remove_distrusted_cas
+from nodeup.cluster.rotation.inventory import ENCRYPTION_KEY
 from nodeup.cluster.rotation.keysets import KeysetChange
 from nodeup.cluster.rotation.kops import Kops
 from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
@@ -70,21 +69,23 @@ class KeyRotator:
 
     def rotate(self, plan: RotationPlan) -> StoredKeys:
         """Take the steps of a plan, and return the keys once every node has them."""
-        keys = plan.keys
         if plan.action is Action.ABORT and plan.steps:
+            # Do not cancel a rollout for an abort that could not be published.
             self._require_no_pending_update()
-            self.rollouts.wait(abort=bool(self._observe(keys).lagging))
-        else:
-            self._check_stored_changes(plan)
-        for step in plan.steps:
-            keys = self._take_step(plan, step, keys)
-        self._distribute(keys, is_abort=plan.action is Action.ABORT)
-        if not plan.steps and plan.action is not Action.REPAIR:
-            self._finish_interrupted_update()
-        if keys.keysets:
-            self._prove(keys)
-            retry_transient(self.clock, lambda: remove_distrusted_cas(self.api, keys.keysets))
-        return self._require_unchanged(keys)
+        keys, done = plan.keys, frozenset[Operation]()
+        while True:
+            found, step = self._observe(keys), find_pending_step(keys, plan)
+            is_ready = step is not None and step is not Step.ADD and found.is_ready_for(step, plan.list_changes(step))
+            operation = next_step(Observed(keys=keys, are_nodes_ready=is_ready, done=done), plan)
+            if operation is None:
+                return self._require_unchanged(keys)
+            done |= {operation}
+            if step and operation is Operation.STORE:
+                keys, done = self._store(keys, plan.list_changes(step), _build_secret(plan, step, keys)), frozenset()
+            elif step and operation is Operation.PREPARE:
+                self._prepare(plan, step, keys)
+            else:
+                self._perform(operation, plan, keys, found)
 
     def reinstate(self, stored: StoredConfig, config: EncryptionConfig) -> None:
         """Store a configuration that adds the retired keys, and roll it out. Only the rollout needs an API server."""
@@ -108,6 +109,26 @@ class KeyRotator:
             is_abort=is_abort,
         )
 
+    def _perform(self, operation: Operation, plan: RotationPlan, keys: StoredKeys, found: Distribution) -> None:
+        """Perform an operation that is the same for every step."""
+        match operation:
+            case Operation.CANCEL_ROLLOUT:
+                self.rollouts.wait(abort=bool(found.lagging))
+            case Operation.CHECK_STORED:
+                self._check_stored_changes(plan)
+            case Operation.DISTRIBUTE:
+                self._distribute(keys)
+            case Operation.FINISH_UPDATE:
+                self._finish_interrupted_update()
+            case Operation.CHECK_SCOPE:
+                check = partial(require_only_key_changes, self.api, self.clock, found.survey, cluster=self.cluster.name)
+                selector = ",".join([*keys.keysets, *[ENCRYPTION_KEY] * bool(keys.encryption)])
+                retry_transient(self.clock, lambda: check(selector=selector))
+            case Operation.PROVE:
+                self._prove(keys)
+            case Operation.CLEAN_UP:
+                retry_transient(self.clock, lambda: remove_distrusted_cas(self.api, keys.keysets))
+
     def _check_stored_changes(self, plan: RotationPlan) -> None:
         """Check the nodes and the clients before a change that the operator may have made with kops is rolled out."""
         self.rollouts.wait()
@@ -118,30 +139,14 @@ class KeyRotator:
             self.get_clients(plan.keys, found.pending_changes, is_abort=plan.action is Action.ABORT).prepare(
                 self.report
             )
-        if found.lagging:
-            self._require_only_key_changes(found)
 
-    def _take_step(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> StoredKeys:
-        changes, is_abort = plan.list_changes(step), plan.action is Action.ABORT
-        # If the nodes are ready for its own step, an abort does not wait for an earlier one, which may be stuck.
-        if not is_abort or not self._observe(keys).is_ready_for(step, changes):
-            self._distribute(keys, is_abort=is_abort)
+    def _prepare(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> None:
+        """Make sure that a step locks out no client, and leaves no value in etcd unreadable."""
         self.report(f"\n== {' '.join(describe_step(plan, step))}")
-        if not is_abort:
-            self._require_only_key_changes(self._observe(keys))
-        if changes and step is not Step.ADD:
-            self.get_clients(keys, changes, is_abort=is_abort).prepare(self.report)
-        secret = self._prepare_secret(plan, step, keys)
-        if keys.keysets and not is_abort:
-            self._prove(keys)
-        return self._store(keys, changes, secret)
-
-    def _prepare_secret(self, plan: RotationPlan, step: Step, keys: StoredKeys) -> Secret | None:
-        """Do what must precede a step of the encryption key, and return the secret after it, or None for no change."""
-        if step not in plan.encryption_steps or not (plan.encryption and (stored := keys.encryption)):
-            return None
-        changed = change_config(stored.config, plan.encryption, step)
-        if step is Step.RETIRE:
+        if step is not Step.ADD and (changes := plan.list_changes(step)):
+            self.get_clients(keys, changes, is_abort=plan.action is Action.ABORT).prepare(self.report)
+        if step is Step.RETIRE and step in plan.encryption_steps and plan.encryption and (stored := keys.encryption):
+            changed = change_config(stored.config, plan.encryption, step)
             etcd_clusters = self._observe(keys).etcd_clusters
             rewrite_and_verify(self.api, self.cluster, (stored.config, changed), etcd_clusters, self.report)
             # An API server that appeared meanwhile may have written with another key.
@@ -149,7 +154,6 @@ class KeyRotator:
                 _require_applied(distribution)
             name = self.cluster.open_state().save_retired_config(stored.content)
             self.report(f"the kops secret {name} keeps the retired keys for old backups")
-        return format_stored_config(changed, plan.encryption)
 
     def _store(self, keys: StoredKeys, changes: Sequence[KeysetChange], secret: Secret | None) -> StoredKeys:
         """Change the keys, and let kops publish them."""
@@ -168,12 +172,10 @@ class KeyRotator:
             self.kops.update_cluster()
         return stored
 
-    def _distribute(self, keys: StoredKeys, *, is_abort: bool = False) -> None:
+    def _distribute(self, keys: StoredKeys) -> None:
         """Return once every node reports the keys, and new machines get them too."""
         self.rollouts.wait()
         distribution = self._publish(keys)
-        if is_abort and distribution.lagging:
-            self._require_only_key_changes(distribution)
         for _ in range(_ROLLOUTS_PER_STEP):
             if distribution.lagging:
                 self.rollouts.run(distribution.groups, is_urgent=distribution.refuses_new_workers)
@@ -219,10 +221,6 @@ class KeyRotator:
     def _observe(self, keys: StoredKeys) -> Distribution:
         return retry_transient(self.clock, lambda: observe_distribution(self.api, self.cluster, keys))
 
-    def _require_only_key_changes(self, found: Distribution) -> None:
-        check = partial(require_only_key_changes, self.api, self.clock, found.survey, cluster=self.cluster.name)
-        retry_transient(self.clock, check)
-
     def _require_no_pending_update(self) -> None:
         if not (self.is_update_manual or self.accepts_kops_changes):
             self.kops.require_no_pending_changes()
@@ -231,6 +229,13 @@ class KeyRotator:
         if self.cluster.read_again(keys) != keys:
             raise _build_conflict()
         return keys
+
+
+def _build_secret(plan: RotationPlan, step: Step, keys: StoredKeys) -> Secret | None:
+    """Return the secret `encryptionconfig` after a step, or None if the step does not change it."""
+    if step not in plan.encryption_steps or not (plan.encryption and keys.encryption):
+        return None
+    return format_stored_config(change_config(keys.encryption.config, plan.encryption, step), plan.encryption)
 
 
 def _require_applied(distribution: Distribution) -> Distribution:

@@ -22,7 +22,7 @@ def list_plan_steps(plan: RotationPlan, distribution: Distribution) -> list[str]
     """Return one line for each step."""
     lines = [" ".join(describe_step(plan, step)) for step in plan.steps]
     if not distribution.is_applied and not (plan.action is Action.ABORT and lines):
-        lines.insert(0, "Roll out the keys as they are stored now, with all that nodeup rollout --plan shows.")
+        lines.insert(0, "Roll out the keys as they are stored now.")
     return [*lines, "Check the keys of every node, and of the clients."] if plan.keys.keysets else lines
 
 

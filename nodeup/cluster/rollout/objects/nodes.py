@@ -151,7 +151,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
 
 def is_up_to_date(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bool:
     """Return True if a node of `group` needs nothing more from the rollout."""
-    return has_configuration(node, group, rollout) and not node.needs_addon_update
+    return has_configuration(node, group, rollout) and (rollout.keys_only or not node.needs_addon_update)
 
 
 def has_configuration(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bool:

@@ -194,6 +194,8 @@ class Rollout:
     groups: tuple[GroupTarget, ...]
     agents: AgentsRelease | None = None
     reboot: bool = False
+    #: True if the operator approved only a change of keys. Outdated addons then wait for another rollout.
+    keys_only: bool = False
     health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
     drain_timeout: timedelta = DEFAULT_DRAIN_TIMEOUT
     #: True until the rehearsal has passed. No node is changed before that.
