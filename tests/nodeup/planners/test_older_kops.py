@@ -119,12 +119,13 @@ def test_mirror_endpoints_keep_their_meaning_in_config_toml() -> None:
     ]
 
 
-def test_sandbox_image_is_left_to_containerd_if_additions_configure_a_registry() -> None:
+def test_sandbox_image_is_also_pulled_if_additions_configure_a_registry() -> None:
+    """The pull goes through CRI, so it uses these TLS settings together with the node's credentials."""
     image = {"podInfraContainerImage": "123456789012.dkr.ecr.eu-west-1.amazonaws.com/pause:3.9"}
     additions = {"configAdditions": {f"{TLS}.ca_file": "/ca"}}
 
     assert list(plan_sandbox_image(older_context(32, kubelet=image)))
-    assert not list(plan_sandbox_image(older_context(32, kubelet=image, containerd=additions)))
+    assert list(plan_sandbox_image(older_context(32, kubelet=image, containerd=additions)))
 
 
 @pytest.mark.parametrize(
