@@ -22,6 +22,7 @@ from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.region.account import REGION
+from tests.aws.secret_leaks import assert_no_secret_leaks
 from tests.aws.test_rollouts import assert_healthy
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
@@ -240,3 +241,7 @@ def test_encryption_key_alone_is_aborted_and_then_replaced(workstation: Workstat
         assert len(set(re.findall(r"name: (\S+)", workstation.cluster.inspect(instance, command)))) == 1
     workstation.run("nodeup", "rotate")
     workstation.cluster.check.assert_works()
+
+
+def test_no_backup_log_or_support_bundle_reveals_a_secret_of_the_state_store(workstation: Workstation) -> None:
+    assert_no_secret_leaks(workstation.cluster)
