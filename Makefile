@@ -85,7 +85,7 @@ fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on mem
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
 .PHONY: conformance test-root test-machines test-kubernetes test-aws test-control-planes test-certificates
-.PHONY: test-api-server test-aws-trial test-restores test-rollout test-vm test-release
+.PHONY: test-api-server test-cluster test-aws-trial test-restores test-rollout test-vm test-release
 .PHONY: crash-matrix simulate soak bench
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	@test -n "$(CORPUS)$(KOPS_REPOSITORY)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
@@ -113,7 +113,9 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/agents/kube/test_real_api_server.py tests/agents/kube/test_kubeconfig_forms.py \
 		-k "not test_real_cluster or with_its_contents or second_run or incident"
 
-test-kubernetes: test-api-server  ## run test-api-server, then boot a two-node Kubernetes cluster from user data (needs root)
+test-kubernetes: test-api-server test-cluster  ## run test-api-server and test-cluster (needs root)
+
+test-cluster: $(VENV) $(ETCD)  ## boot a two-node Kubernetes cluster from user data (needs root)
 	$(PYTEST) -s tests/kubernetes/test_cluster.py
 
 test-aws: $(VENV) $(ETCD)  ## run a cluster's lifecycle on a mock AWS region, with the real kops if KOPS is set (needs root)
