@@ -11,7 +11,6 @@ import shutil
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError, none_on_error
 from agents.values.versions import Version
 from nodeup.spec.section import Section
@@ -29,8 +28,7 @@ def check_base_url(contents: Iterable[bytes], recorded: str, environment: Mappin
 
     `contents` are the groups' nodeupconfig.yaml files, and `recorded` is the content of kops-version.txt.
     """
-    where = "nodeupconfig.yaml"
-    configs = [Section("", as_mapping(load_yaml(content, where=where), where=where)) for content in contents]
+    configs = [Section.parse(content, where="nodeupconfig.yaml") for content in contents]
     current = environment.get("KOPS_BASE_URL", "").partition("?")[0].rstrip("/").rpartition("/")[2]
     segments = (
         *(("the cluster was last updated with a KOPS_BASE_URL", text) for text in _iter_applied_releases(configs)),

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError
 from nodeup.paths import MANIFESTS
 from nodeup.resources.container_restart import ReadOnceContainer
@@ -64,9 +63,7 @@ def find_read_once_containers_in_manifests(
     yield from (reader for reader in _CILIUM_READERS if all(path in files for path in reader.files))
     for text in manifests:
         with suppress(SpecError):
-            yield from _find_read_once_containers_in_pod(
-                Section("", as_mapping(load_yaml(text, where="manifest"), where="manifest")), files
-            )
+            yield from _find_read_once_containers_in_pod(Section.parse(text, where="manifest"), files)
 
 
 def _find_read_once_containers_in_pod(pod: Section, files: Collection[str]) -> Iterator[ReadOnceContainer]:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from agents.codec.documents import as_list, as_mapping, as_str, dump_json, load_json, load_yaml
+from agents.codec.documents import as_list, as_mapping, as_str, dump_json, load_json
 from agents.errors import SpecError
 from nodeup.spec.schema import FieldsSchema, ListSchema, Scalar, check_schema
 from nodeup.spec.section import Section
@@ -118,7 +118,7 @@ class EtcdManifest:
 
 def read_etcd_manifest(content: bytes, *, where: str) -> EtcdManifest:
     """Parse a pod manifest that kops wrote. Raise SpecError if it is truncated or is not an etcd-manager manifest."""
-    pod = Section("", as_mapping(load_yaml(content, where=where), where=where))
+    pod = Section.parse(content, where=where)
     label = pod.section("metadata").section("labels").text("k8s-app")
     containers = pod.section("spec").sections("containers")
     if not label.startswith(_PREFIX) or not containers:

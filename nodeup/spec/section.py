@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from agents.codec.documents import as_str
+from agents.codec.documents import as_mapping, as_str, load_yaml
 from agents.errors import SpecError
 
 
@@ -20,6 +20,11 @@ class Section:
 
     path: str
     fields: Mapping[str, object]
+
+    @classmethod
+    def parse(cls, content: str | bytes, *, where: str) -> Section:
+        """Return the top level of a YAML document, which may be empty. Raise SpecError if it is not a mapping."""
+        return cls("", as_mapping(load_yaml(content, where=where), where=where))
 
     def __bool__(self) -> bool:
         return bool(self.fields)

@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
 from agents.kube.api import Document, KubeApi
 from agents.kube.drain import list_pods_to_evict
@@ -138,9 +137,8 @@ def _get_addresses(node: Document) -> frozenset[str]:
 
 def _read_member_groups(state: str, cluster: str) -> dict[str, str]:
     store, key = open_store(state, environment=os.environ), f"{cluster}/cluster-completed.spec"
-    if (content := none_on_error(NotFoundError, lambda: store.read(key))) is None:
-        return {}
-    return parse_member_groups(Section("", as_mapping(load_yaml(content, where=key), where=key)), cluster)
+    content = none_on_error(NotFoundError, lambda: store.read(key))
+    return parse_member_groups(Section.parse(content or b"", where=key), cluster)
 
 
 def _uses_own_api_server(api: KubeApi, node: Document) -> bool:

@@ -7,11 +7,10 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import RefusedError
 from agents.kube.node_annotations import KeyUse, NodeKeys
 from agents.values.names import format_names
-from nodeup.cluster.rollout.client.groups import StoredGroup
+from nodeup.cluster.rollout.client.groups import StoredGroup, parse_settings
 from nodeup.cluster.rollout.client.survey import Survey
 from nodeup.cluster.rollout.keys.conflicts import KeyStep, find_key_changes
 from nodeup.cluster.rollout.keys.fingerprints import (
@@ -28,7 +27,6 @@ from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.steps import Step, StoredConfig
 from nodeup.spec.boot import Role
 from nodeup.spec.node import CLUSTER_CA
-from nodeup.spec.section import Section
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +88,8 @@ def compare_keys(keys: StoredKeys, survey: Survey, cluster: str) -> Distribution
     groups = survey.groups.values()
     configured = [_describe_group(group) for group in groups]
     has_secret = keys.encryption is None or all(
-        _get_secret_hash(group) == _hash_secret(keys.encryption)
+        parse_settings(group).section("APIServerConfig").text("EncryptionConfigSecretHash")
+        == _hash_secret(keys.encryption)
         for group in groups
         if group.target.role is not Role.NODE
     )
@@ -160,8 +159,3 @@ def _find_pending_changes(keys: StoredKeys, reports: Iterable[NodeKeys]) -> Iter
 def _hash_secret(stored: StoredConfig) -> str:
     # Source: kops upup/pkg/fi/cloudup/apply_cluster.go.
     return base64.urlsafe_b64encode(hashlib.sha256(stored.content.reveal()).digest()).decode()
-
-
-def _get_secret_hash(group: StoredGroup) -> str:
-    document = as_mapping(load_yaml(group.config.content, where="nodeup config"), where="nodeup config")
-    return Section("", document).section("APIServerConfig").text("EncryptionConfigSecretHash")

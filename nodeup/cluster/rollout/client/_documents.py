@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import NotFoundError, none_on_error
 from agents.stores.url import open_blob
 from nodeup.spec.section import Section
@@ -14,4 +13,4 @@ def read_object(url: str, environment: Mapping[str, str]) -> Section:
     """Return a kops API object, or an empty section if it does not exist."""
     store, key = open_blob(url, environment=environment)
     content = none_on_error(NotFoundError, lambda: store.read(key))
-    return Section("", {} if content is None else as_mapping(load_yaml(content, where=url), where=url))
+    return Section.parse(content or b"", where=url)

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from agents.clock import Clock
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import NotFoundError, RefusedError, none_on_error
 from agents.kube.api import KubeApi
 from agents.pki.keyset import Keyset
@@ -70,7 +69,7 @@ def generate_configs(cluster: MetalCluster, boots: Sequence[BootConfig]) -> dict
     Raises:
         RefusedError: If kops-controller is outdated and `boots` has no control plane.
     """
-    channel = _parse(cluster.store.read(CHANNEL), where=f"{cluster.store.url}/{CHANNEL}")
+    channel = Section.parse(cluster.store.read(CHANNEL), where=f"{cluster.store.url}/{CHANNEL}")
     addons = compare_addons(channel, Section("", cluster.api.get(_NAMESPACE_PATH)))
     configs = _generate_control_planes(cluster, [boot for boot in boots if boot.role is Role.CONTROL_PLANE], addons)
     try:
@@ -143,7 +142,3 @@ def _has_current_pods(document: Mapping[str, object]) -> bool:
     desired = status.number("desiredNumberScheduled")
     is_observed = status.number("observedGeneration") == daemon_set.section("metadata").number("generation")
     return bool(desired) and is_observed and status.number("updatedNumberScheduled") == desired
-
-
-def _parse(content: bytes, *, where: str) -> Section:
-    return Section("", as_mapping(load_yaml(content, where=where), where=where))

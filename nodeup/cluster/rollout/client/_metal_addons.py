@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
-from agents.codec.documents import as_mapping, load_json, load_yaml, load_yaml_all
+from agents.codec.documents import as_mapping, load_json, load_yaml_all
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.spec.section import Section
 
@@ -70,7 +70,7 @@ def switch_to_state_store(
     config: NodeConfig, *, enrolled_base: str, config_base: str, read: Callable[[str], bytes]
 ) -> NodeConfig:
     """Undo the change with which kops makes an enrolled machine apply its copy. `read` reads a key of the store."""
-    document = Section("", as_mapping(load_yaml(config.content, where="nodeup config"), where="nodeup config"))
+    document = Section.parse(config.content, where="nodeup config")
     if manifest := document.text("channelsManifest"):
         return replace(config, manifests={**config.manifests, manifest: read(_CHANNELS_MANIFEST)})
     # Up to kops 1.35, the configuration itself lists the channel.

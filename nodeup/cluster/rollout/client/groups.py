@@ -7,7 +7,6 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.values.versions import Version
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.objects.record import GroupTarget
@@ -66,8 +65,7 @@ def has_autoscaler(group: StoredGroup) -> bool:
 
 def parse_settings(group: StoredGroup) -> Section:
     """Return the content of the group's nodeupconfig.yaml."""
-    where = f"the configuration of {group.target.name}"
-    return Section("", as_mapping(load_yaml(group.config.content, where=where) or {}, where=where))
+    return Section.parse(group.config.content, where=f"the configuration of {group.target.name}")
 
 
 def compute_plan_digest(groups: Iterable[StoredGroup], agents: AgentsRelease | None) -> str:

@@ -9,7 +9,6 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from agents.codec.documents import as_mapping, load_yaml
 from agents.errors import SpecError, none_on_error
 from agents.kube.node_annotations import KeyUse, NodeKeys
 from agents.pki.keypair import is_signed_by
@@ -44,7 +43,7 @@ def describe_keys(
     Raises:
         VerificationError: If a certificate is corrupt.
     """
-    document = _parse_document(config)
+    document = Section.parse(config.content, where="nodeup config")
     if bundles is None:
         bundles = {name: text.encode() for name, text in document.text_map("CAs").items()}
     keysets = {}
@@ -72,7 +71,7 @@ def parse_keysets(config: NodeConfig) -> dict[str, Keyset]:
 
     A keyset that lacks this key, or distrusts it, is left out.
     """
-    selected, keysets = _parse_document(config).text_map("KeypairIDs"), {}
+    selected, keysets = Section.parse(config.content, where="nodeup config").text_map("KeypairIDs"), {}
     for name, text in {**config.public_keysets, **config.authorities}.items():
         keyset = Keyset.parse(text, where=f"keyset {name}")
         if keyset.is_trusted(selected.get(name, "")):
@@ -92,10 +91,6 @@ def describe_keyset(keyset: Keyset) -> KeyUse:
 def fingerprint_certificate(pem: bytes) -> str:
     """Return the fingerprint of a certificate's public key."""
     return _digest(export_certificate_key_der(pem))
-
-
-def _parse_document(config: NodeConfig) -> Section:
-    return Section("", as_mapping(load_yaml(config.content, where="nodeup config"), where="nodeup config"))
 
 
 def _find_signer(config: NodeConfig, document: Section, name: str) -> tuple[str, ...]:
