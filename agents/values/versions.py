@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass
 from typing import Self
 
-from agents.errors import SpecError
+from agents.errors import SpecError, none_on_error
 
 #: Matches two or three numbers that are not part of a longer word or number. The leading "v" and the patch number are
 #: optional.
@@ -40,6 +40,11 @@ class Version:
                 major, minor, patch = match.groups(default="0")
                 return cls(major=int(major), minor=int(minor), patch=int(patch))
         raise SpecError(f"expected a version such as 1.34.2, found {text[:200]!r}")
+
+    @classmethod
+    def try_parse(cls, text: str) -> Self | None:
+        """Return the result of `parse`, or None if the text contains no version."""
+        return none_on_error(SpecError, lambda: cls.parse(text))
 
     def at_least(self, major: int, minor: int, patch: int = 0) -> bool:
         """Return True if this version is equal to or later than the given version."""

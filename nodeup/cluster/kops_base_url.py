@@ -11,7 +11,6 @@ import shutil
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from agents.errors import SpecError, none_on_error
 from agents.values.versions import Version
 from nodeup.spec.section import Section
 
@@ -34,7 +33,7 @@ def check_base_url(contents: Iterable[bytes], recorded: str, environment: Mappin
         *(("the cluster was last updated with a KOPS_BASE_URL", text) for text in _iter_applied_releases(configs)),
         ("this shell has a KOPS_BASE_URL", current),
     )
-    urls = {f"{origin} for kops {text}": text for origin, text in segments if _parse_version(text)}
+    urls = {f"{origin} for kops {text}": text for origin, text in segments if Version.try_parse(text)}
     installed = _read_installed_version(environment) if urls else ""
     return tuple(
         f"{url}, but {reason}"
@@ -52,10 +51,10 @@ def _iter_applied_releases(configs: Sequence[Section]) -> Iterator[str]:
 def _find_mismatch(release: str, configs: Sequence[Section], recorded: str, installed: str) -> str:
     """Return the evidence that `release` is not the release of kops that manages the cluster, or ""."""
     version = Version.parse(release)
-    if version < (_parse_version(recorded) or version):
+    if version < (Version.try_parse(recorded) or version):
         return f"kops-version.txt has {recorded}"
     is_same_stage = _PRERELEASE.findall(installed) == _PRERELEASE.findall(release)
-    if (own := _parse_version(installed)) and not (own == version and is_same_stage):
+    if (own := Version.try_parse(installed)) and not (own == version and is_same_stage):
         return f"the kops on your PATH is {installed}"
     minor = max(map(_infer_oldest_minor, configs), default=0)
     return f"the node configurations need kops 1.{minor} or later" if version < Version(major=1, minor=minor) else ""
@@ -63,7 +62,7 @@ def _find_mismatch(release: str, configs: Sequence[Section], recorded: str, inst
 
 def _infer_oldest_minor(config: Section) -> int:
     """Return the oldest kops 1.x that writes such a configuration. No kops supports a Kubernetes newer than itself."""
-    kubernetes = _parse_version(config.text("KubernetesVersion"))
+    kubernetes = Version.try_parse(config.text("KubernetesVersion"))
     changes = {
         36: config.has("channelsManifest"),
         37: config.has("channelsManifest") and not config.has("usesLegacyGossip"),
@@ -84,7 +83,3 @@ def _read_installed_version(environment: Mapping[str, str]) -> str:
     except (OSError, subprocess.SubprocessError):
         return ""
     return done.stdout.decode(errors="replace").strip()
-
-
-def _parse_version(text: str) -> Version | None:
-    return none_on_error(SpecError, lambda: Version.parse(text))

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
-from agents.errors import AgentError, SpecError, VerificationError, none_on_error
+from agents.errors import AgentError, VerificationError, none_on_error
 from agents.pki.validity import read_certificate_lifetime
 from agents.values.versions import Version
 from nodeup.cluster.preflight._stored_cluster import StoredCluster
@@ -290,7 +290,7 @@ def _iter_pinned(value: object) -> Iterator[str]:
 
 
 def _parse_minor(text: str) -> tuple[int, int] | None:
-    version = none_on_error(SpecError, lambda: Version.parse(text))
+    version = Version.try_parse(text)
     return None if version is None else (version.major, version.minor)
 
 

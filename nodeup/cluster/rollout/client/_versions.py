@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from agents.errors import SpecError, none_on_error
 from agents.values.versions import Version
 from nodeup.cluster.rollout.client.groups import StoredGroup, parse_settings
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
@@ -61,7 +60,7 @@ def find_kubernetes_violations(
     components = {name: _read_component_versions(stored[name]) for name in groups}
     found = []
     for node in nodes:
-        if (current := _try_parse_version(node.kubelet_version)) is None:
+        if (current := Version.try_parse(node.kubelet_version)) is None:
             continue
         target = current
         if node.name in reconfigured:
@@ -85,7 +84,7 @@ def find_kubernetes_violations(
 def find_etcd_violations(group: StoredGroup, preview: Preview) -> Iterator[str]:
     """Yield the reasons that a node's etcd members cannot reach the versions of their group."""
     for name, text in preview.etcd_versions.items():
-        target, current = group.etcd_versions.get(name), _try_parse_version(text)
+        target, current = group.etcd_versions.get(name), Version.try_parse(text)
         if target and current and (violation := find_etcd_violation(name, current, target, group.etcd_releases)):
             yield violation
 
@@ -103,7 +102,7 @@ def find_held_back_groups(stored: Mapping[str, StoredGroup]) -> tuple[str, ...]:
     servers = [group.kubernetes_version for group in stored.values() if group.target.role is not Role.NODE]
     held_back = []
     for name, group in sorted(stored.items()):
-        desired = min(servers) if servers else _try_parse_version(group.cluster_spec.text("kubernetesVersion"))
+        desired = min(servers) if servers else Version.try_parse(group.cluster_spec.text("kubernetesVersion"))
         if desired and group.kubernetes_version < desired:
             held_back.append(name)
     return tuple(held_back)
@@ -111,7 +110,7 @@ def find_held_back_groups(stored: Mapping[str, StoredGroup]) -> tuple[str, ...]:
 
 def has_old_agents(node: ClusterNode) -> bool:
     """Return True if a node's agents are older than `GATED_AGENTS_VERSION`. A source tree reports no version."""
-    version = _try_parse_version(node.applied.agents_version) if node.applied else None
+    version = Version.try_parse(node.applied.agents_version) if node.applied else None
     return version is not None and version < GATED_AGENTS_VERSION
 
 
@@ -128,7 +127,7 @@ def _read_component_versions(group: StoredGroup) -> dict[str, Version]:
         for key in path:
             section = section.section(key)
         tag = section.text("image").partition("@")[0].rpartition("/")[2].partition(":")[2]
-        version = _try_parse_version(tag)
+        version = Version.try_parse(tag)
         # A tag with another major version is a vendor's own numbering.
         if version and version.major == group.kubernetes_version.major and section.boolean("enabled") is not False:
             versions[name] = version
@@ -147,7 +146,3 @@ def _check_components(group: str, versions: Mapping[str, Version], servers: Sequ
             yield f"{prefix}: it must not be newer than any API server"
         elif server.minor - versions[name].minor > _MAX_SKEW[name]:
             yield f"{prefix}: it may be at most {_MAX_SKEW[name]} minor versions older"
-
-
-def _try_parse_version(text: str) -> Version | None:
-    return none_on_error(SpecError, lambda: Version.parse(text))

@@ -6,7 +6,6 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from agents.errors import SpecError
 from agents.paths import CONTAINERD_CONFIG, CONTAINERD_SOCKET, canonical_path
 from agents.values.versions import Version
 from nodeup.explain.leaves import iter_leaves
@@ -89,12 +88,7 @@ def read_runtime_settings(context: PlanContext) -> Mapping[str, str]:
 
 def read_runtime_version(context: PlanContext) -> Version | None:
     """Return the version of containerd that nodeup installs, or None if it installs none or the version is unknown."""
-    if not installs_runtime(context):
-        return None
-    try:
-        return Version.parse(context.spec.containerd.text("version"))
-    except SpecError:
-        return None
+    return Version.try_parse(context.spec.containerd.text("version")) if installs_runtime(context) else None
 
 
 def skips_runtime(context: PlanContext) -> bool:
