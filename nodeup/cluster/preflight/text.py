@@ -10,6 +10,7 @@ from datetime import datetime
 
 from agents.cli.tables import format_table
 from agents.values.durations import format_age
+from agents.values.names import format_names
 from nodeup.cluster.preflight.report import ClusterReport, Differences, EtcdReport, Finding, Severity, Verdict
 
 _WIDTH, _INDENT = 120, 9
@@ -130,9 +131,7 @@ def _shorten(kind: str, name: str, group: str) -> str:
 
 
 def _format_names(names: Sequence[str]) -> str:
-    if len(names) <= _MAX_NAMES:
-        return ", ".join(names)
-    return f"{', '.join(names[: _MAX_NAMES - 1])} and {len(names) - _MAX_NAMES + 1} more"
+    return format_names(names, limit=_MAX_NAMES if len(names) <= _MAX_NAMES else _MAX_NAMES - 1)
 
 
 def _wrap(label: str, text: str, *, indent: int = _INDENT) -> list[str]:

@@ -6,10 +6,12 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 from agents.kube.api import Document
 from agents.kube.node_annotations import KeyUse, NodeKeys
 from agents.pki.keyset import Keyset
+from agents.values.names import format_names
 from agents.values.timestamps import format_second
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.selection import SkippedNodes
@@ -27,7 +29,7 @@ from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.boot import Role
 from nodeup.spec.node import CLUSTER_CA
 
-_MAX_LISTED_NODES = 3
+_format_nodes = partial(format_names, limit=3)
 #: The settings in a preview that select a signer or encryption keys.
 _KEY_SETTINGS = re.compile(r"KeypairIDs\..+|secrets\[encryptionconfig\]|.*\.encryptionProviderConfig", re.IGNORECASE)
 _UPGRADE_AGENTS = "upgrade their agents first (nodeup rollout --agents URL), or use kops rolling-update"
@@ -50,7 +52,7 @@ def find_key_violations(
     violations = []
     for change in _find_changes(stored, nodes, updated):
         if change.blockers:
-            violations.append(f"{change.describe(_list_nodes(change.blockers))}: {_explain_fix(change)}")
+            violations.append(f"{change.describe(_format_nodes(change.blockers))}: {_explain_fix(change)}")
         concerns_workers = not change.purpose.is_encryption and change.purpose.name in WORKER_KEYSETS
         if silent := [node.name for node in unknown if concerns_workers or node.name not in workers]:
             violations.append(_describe_unknown(silent))
@@ -152,7 +154,7 @@ def _find_unready_signers(
     others = {n.name: keys for n in nodes if n.is_control_plane and n.name not in updated and (keys := _get_keys(n))}
     for name, signer in sorted(needed):
         if unready := [node for node, keys in others.items() if keys.keysets.get(name, KeyUse()).uses != signer]:
-            yield f"workers need certificates from the promoted key of {name}: first update {_list_nodes(unready)}"
+            yield f"workers need certificates from the promoted key of {name}: first update {_format_nodes(unready)}"
 
 
 def _explain_fix(change: KeyChange) -> str:
@@ -176,7 +178,7 @@ def _changes_keys(preview: Preview, group: StoredGroup) -> bool:
 
 
 def _describe_unknown(names: Sequence[str]) -> str:
-    return f"the rollout changes keys, but the keys of {_list_nodes(names)} are unknown: {_UPGRADE_AGENTS}"
+    return f"the rollout changes keys, but the keys of {_format_nodes(names)} are unknown: {_UPGRADE_AGENTS}"
 
 
 def _find_pending_keysets(group: StoredGroup, target: NodeKeys) -> Iterator[str]:
@@ -196,8 +198,3 @@ def _lacks_cluster_ca(node: ClusterNode, references: Iterable[NodeKeys]) -> bool
     if not _is_worker(node) or (keys := _get_keys(node)) is None or (own := keys.keysets.get(CLUSTER_CA)) is None:
         return False
     return not all(map(own.matches, wanted))
-
-
-def _list_nodes(names: Sequence[str]) -> str:
-    more = len(names) - _MAX_LISTED_NODES
-    return ", ".join(names[:_MAX_LISTED_NODES]) + (f" and {more} more" if more > 0 else "")

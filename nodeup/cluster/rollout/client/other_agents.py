@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
+from agents.values.names import format_names
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 
 #: A new node can become Ready before protokube has annotated it.
 _REPORT_WITHIN = timedelta(minutes=2)
-_MAX_NAMES = 5
 
 
 def find_nodes_without_agents(nodes: Iterable[ClusterNode], now: datetime) -> tuple[ClusterNode, ...]:
@@ -21,9 +21,8 @@ def find_nodes_without_agents(nodes: Iterable[ClusterNode], now: datetime) -> tu
 
 def describe_nodes_without_agents(nodes: Sequence[ClusterNode]) -> str:
     """Return the warning for a non-empty result of `find_nodes_without_agents`."""
-    names = ", ".join(f"{node.name} (created {node.created})" for node in nodes[:_MAX_NAMES])
-    more = f" and {len(nodes) - _MAX_NAMES} more" if len(nodes) > _MAX_NAMES else ""
+    names = format_names([f"{node.name} (created {node.created})" for node in nodes])
     return (
-        f"upstream's agents, or a release without rollouts, run on {names}{more}. If kops update cluster ran without "
+        f"upstream's agents, or a release without rollouts, run on {names}. If kops update cluster ran without "
         "KOPS_BASE_URL, run it again with that variable, then migrate or replace these machines"
     )

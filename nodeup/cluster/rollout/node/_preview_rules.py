@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from agents.values.names import format_names
 from nodeup.cluster.rollout.node._preview_change import (
     NodeChange,
     index_volumes,
@@ -37,7 +38,6 @@ _REGISTRATION_SETTINGS = {
     "registerSchedulable": ("true", "run kubectl cordon or uncordon for existing nodes"),
     "cloudProvider": ("", "replace nodes that have no provider ID"),
 }
-_MAX_NAMED_SETTINGS = 5
 
 
 def find_drain_reasons(change: NodeChange) -> tuple[str, ...]:
@@ -85,8 +85,7 @@ def _find_unknown_effects(change: NodeChange) -> Iterator[str]:
         unit = "the kubelet" if change.restarts_kubelet else "containerd"
         yield f"{unit} restarts, and its previous settings are unknown without a hash in user data"
     if paths := find_unknown_settings(change):
-        more = f" and {len(paths) - _MAX_NAMED_SETTINGS} more" if len(paths) > _MAX_NAMED_SETTINGS else ""
         yield (
-            f"{', '.join(paths[:_MAX_NAMED_SETTINGS])}{more} may affect running pods "
+            f"{format_names(paths)} may affect running pods "
             "(DaemonSet pods and static pods survive a drain: add --reboot if they need the change)"
         )
