@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -16,10 +15,13 @@ from nodeup.cluster.rollout.client.plan import format_rollout_id
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.coordinator.transitions import succeed
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
-from nodeup.cluster.rollout.objects.store import StoredRollout, read_rollout, write_configuration, write_rollout
-
-#: A coordinator writes the record several times a second while it updates a large batch.
-_ATTEMPTS = 20
+from nodeup.cluster.rollout.objects.store import (
+    StoredRollout,
+    read_rollout,
+    retry_on_conflict,
+    write_configuration,
+    write_rollout,
+)
 
 
 def can_be_replaced(rollout: Rollout) -> bool:
@@ -77,7 +79,4 @@ def update_rollout(api: KubeApi, clock: Clock, transition: Callable[[Rollout, da
         changed = transition(stored.rollout, clock.now())
         return stored if changed == stored.rollout else write_rollout(api, changed, replaces=stored)
 
-    for _ in range(_ATTEMPTS - 1):
-        with suppress(ConflictError):
-            return attempt()
-    return attempt()
+    return retry_on_conflict(attempt)

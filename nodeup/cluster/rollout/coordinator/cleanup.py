@@ -7,15 +7,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 from agents.clock import Clock
-from agents.errors import ConflictError, NotFoundError
+from agents.errors import NotFoundError
 from agents.kube.api import Document, KubeApi
 from nodeup.cluster.rollout.coordinator.transitions import abort
 from nodeup.cluster.rollout.objects.delivery import withdraw_task
 from nodeup.cluster.rollout.objects.marks import build_drain_patch, build_release_patch
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeMetadata, NodeStep, Rollout, RolloutPhase
-from nodeup.cluster.rollout.objects.store import delete_configurations, read_rollout, write_rollout
-
-_ATTEMPTS = 20
+from nodeup.cluster.rollout.objects.store import delete_configurations, read_rollout, retry_on_conflict, write_rollout
 
 
 def take_out_of_service(api: KubeApi, name: str, *, uid: str) -> None:
@@ -50,10 +48,7 @@ def force_abort(api: KubeApi, clock: Clock) -> Rollout:
         RefusedError: If the rollout is complete.
         ConflictError: If a coordinator keeps changing the record.
     """
-    for _ in range(_ATTEMPTS - 1):
-        with suppress(ConflictError):
-            return _try_abort(api, clock)
-    return _try_abort(api, clock)
+    return retry_on_conflict(lambda: _try_abort(api, clock))
 
 
 def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
@@ -92,7 +87,4 @@ def _patch_node(api: KubeApi, name: str, uid: str, build_patch: Callable[[Docume
             if (node := api.get(f"/api/v1/nodes/{name}"))["metadata"]["uid"] == uid:
                 api.patch(f"/api/v1/nodes/{name}", build_patch(node))
 
-    for _ in range(_ATTEMPTS - 1):
-        with suppress(ConflictError):
-            return attempt()
-    return attempt()
+    retry_on_conflict(attempt)

@@ -6,9 +6,10 @@ never run at once, and two coordinators never start more nodes than one would.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
 from agents.errors import ConflictError, NotFoundError
@@ -31,6 +32,12 @@ from nodeup.cluster.rollout.objects.secrets import (
 
 if TYPE_CHECKING:
     from agents.pki.sealing import SealingKey
+
+
+#: A coordinator writes the record several times a second while it updates a large batch.
+_ATTEMPTS = 20
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +73,14 @@ def write_rollout(api: KubeApi, rollout: Rollout, *, replaces: StoredRollout | N
         return parse_rollout(api.create(SECRETS_PATH, secret))
     secret["metadata"]["resourceVersion"] = replaces.version
     return parse_rollout(api.replace(f"{SECRETS_PATH}/{ROLLOUT_SECRET}", secret))
+
+
+def retry_on_conflict(attempt: Callable[[], _T]) -> _T:
+    """Repeat a read and its conditional write if another writer came first. Raise ConflictError if that persists."""
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(ConflictError):
+            return attempt()
+    return attempt()
 
 
 def write_configuration(api: KubeApi, config: NodeConfig, *, rollout_id: str, recipient: str | None = None) -> None:
