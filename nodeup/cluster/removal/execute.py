@@ -13,7 +13,7 @@ from datetime import timedelta
 
 from agents.cli.progress import StepReporter
 from agents.clock import Clock
-from agents.errors import ConflictError, DeadlineError, NotFoundError
+from agents.errors import ConflictError, DeadlineError, NotFoundError, none_on_error
 from agents.kube.api import KubeApi
 from agents.kube.drain import evict_pods, set_unschedulable
 from agents.kube.pods import DrainProgress
@@ -96,11 +96,8 @@ def _drain(api: KubeApi, clock: Clock, planned: ClusterNode, timeout: timedelta)
 
 def _read_same_node(api: KubeApi, planned: ClusterNode) -> ClusterNode | None:
     """Return the node's current state, or None if it was deleted. Raise ConflictError if it was replaced."""
-    try:
-        node = parse_node(api.get(f"{NODES_PATH}/{planned.name}"), {})
-    except NotFoundError:
-        return None
-    if node.uid != planned.uid:
+    node = none_on_error(NotFoundError, lambda: parse_node(api.get(f"{NODES_PATH}/{planned.name}"), {}))
+    if node is not None and node.uid != planned.uid:
         raise _build_outdated_plan_error(planned.name)
     return node
 

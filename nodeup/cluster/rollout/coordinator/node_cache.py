@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from agents.errors import NotFoundError
+from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import Document, KubeApi
 from nodeup.cluster.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT, WatchCache, list_summaries
 from nodeup.cluster.rollout.objects.nodes import HOSTS_PATH, ClusterNode, parse_host_groups, parse_node
@@ -44,11 +44,8 @@ class NodeCache(WatchCache[ClusterNode]):
 
 
 def _list_host_groups(api: KubeApi) -> dict[str, str]:
-    try:
-        return parse_host_groups(tuple(api.iter_objects(HOSTS_PATH)))
-    except NotFoundError:
-        # Only clusters with bare-metal machines have this resource type.
-        return {}
+    # Only clusters with bare-metal machines have this resource type.
+    return parse_host_groups(none_on_error(NotFoundError, lambda: tuple(api.iter_objects(HOSTS_PATH))) or ())
 
 
 def _list_nodes(api: KubeApi, host_groups: dict[str, str]) -> tuple[dict[str, ClusterNode], str]:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError, none_on_error
@@ -190,10 +191,8 @@ class _Observer:
     def _check_etcd_members(self, units: Mapping[str, Mapping[str, str]]) -> Iterator[Check]:
         for unit, properties in units.items():
             if unit.startswith(ETCD_MANAGER_PREFIX):
-                try:
-                    status = read_status(self._host, get_status_path(unit.removesuffix(".service")))
-                except AgentError:
-                    status = None
+                path = get_status_path(unit.removesuffix(".service"))
+                status = none_on_error(AgentError, partial(read_status, self._host, path))
                 yield rules.check_etcd_member(
                     unit, status, started=self._find_start_time(properties), now=self._clock.now()
                 )

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
-from agents.errors import NotFoundError
 from agents.host.protocol import Host
+from agents.host.reading import read_bytes_if_exists
 from agents.kube.node_annotations import TASK_JOURNAL_FILE
 from nodeup.bootstrap.approved import ROLLOUT_DIRECTORY
 from nodeup.cluster.rollout.node._trial_steps import Journal
@@ -14,10 +14,8 @@ _KIND = "TaskJournal"
 
 def read_journal(host: Host) -> Journal | None:
     """Return the journal, or None if no task is unfinished. Raise SpecError if the file is corrupt."""
-    try:
-        return load_versioned_json(_KIND, Journal, host.read(TASK_JOURNAL_FILE), where=TASK_JOURNAL_FILE)
-    except NotFoundError:
-        return None
+    content = read_bytes_if_exists(host, TASK_JOURNAL_FILE)
+    return None if content is None else load_versioned_json(_KIND, Journal, content, where=TASK_JOURNAL_FILE)
 
 
 def write_journal(host: Host, journal: Journal) -> Journal:

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 
-from agents.errors import AgentError, NotFoundError, none_on_error
+from agents.errors import AgentError, none_on_error
 from agents.host.protocol import FileKind, Host
+from agents.host.reading import list_names_if_exists
 from nodeup.approval import load_running_spec
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY
@@ -197,10 +198,8 @@ def _would_hide_files(volume: FormattedVolume, session: NodeSession) -> bool:
 
 def _list_directory(host: Host, path: str) -> tuple[str, ...]:
     stat = host.stat(path)
-    try:
-        return () if stat is None or stat.kind is FileKind.FILE else host.list(path)
-    except NotFoundError:  # A dangling symlink.
-        return ()
+    # A dangling symlink has a stat, but cannot be listed.
+    return () if stat is None or stat.kind is FileKind.FILE else list_names_if_exists(host, path)
 
 
 def _iter_restarts(report: PlanReport) -> Iterator[str]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from agents.codec.versioned_json import dump_versioned_json, load_versioned_json
-from agents.errors import ConflictError, NotFoundError
+from agents.errors import ConflictError, NotFoundError, none_on_error
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import ROLLOUT_ACTIVE_LABEL, ROLLOUT_SECRET
 from nodeup.bootstrap.messages import NodeConfig
@@ -50,10 +50,7 @@ class StoredRollout:
 
 def read_rollout(api: KubeApi) -> StoredRollout | None:
     """Return the current or most recent rollout, or None if the cluster never had one."""
-    try:
-        return parse_rollout(api.get(f"{SECRETS_PATH}/{ROLLOUT_SECRET}"))
-    except NotFoundError:
-        return None
+    return none_on_error(NotFoundError, lambda: parse_rollout(api.get(f"{SECRETS_PATH}/{ROLLOUT_SECRET}")))
 
 
 def parse_rollout(secret: Document) -> StoredRollout:

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import IO
 
 from agents.codec.documents import parse_json
-from agents.errors import NotFoundError, VerificationError, none_on_error
+from agents.errors import VerificationError
 from agents.host.archives import translate_archive_errors
+from agents.host.reading import read_bytes_if_exists
 from nodeup.assets.image import extract_from_layers
 from nodeup.assets.oci_archive import extract_archive_files
 from nodeup.assets.required_images import image_archives, registry_mirrors
@@ -26,7 +27,7 @@ def fetch_binary(session: NodeSession, component: Component, directory: Path) ->
     directory.mkdir(exist_ok=True)
     if binary := _extract_from_tarballs(session, component, directory):
         return binary
-    current = none_on_error(NotFoundError, lambda: session.host.read(component.manifest))
+    current = read_bytes_if_exists(session.host, component.manifest)
     if current is not None and parse_manifest(component.program, current).image == component.image:
         return None
     mirrors = registry_mirrors(session.spec)

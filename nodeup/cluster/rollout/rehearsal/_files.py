@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agents.errors import NotFoundError, none_on_error
 from agents.host.protocol import Host
+from agents.host.reading import read_bytes_if_exists
 from agents.host.rooted import RootedHost
 from nodeup.cluster.rollout.rehearsal._components import Component
 from nodeup.resources.certificate import Certificate, Kubeconfig
@@ -42,7 +43,7 @@ def stage_changed_files(session: NodeSession, components: Sequence[Component], r
         if isinstance(file.content, FromResource):
             _produce_output(file.content, session, staging)
         content = resolve_content_bytes(file.content, session.context)
-        if content != _read_if_present(session.host, file.path):
+        if content != read_bytes_if_exists(session.host, file.path):
             staging.write(file.path, content, mode=0o600)
             changed.append(file.path)
     return changed
@@ -62,7 +63,3 @@ def _produce_output(content: FromResource, session: NodeSession, staging: Host) 
 
 def _is_available(content: Content, session: NodeSession) -> bool:
     return none_on_error(NotFoundError, lambda: resolve_content_bytes(content, session.context)) is not None
-
-
-def _read_if_present(host: Host, path: str) -> bytes | None:
-    return none_on_error(NotFoundError, lambda: host.read(path))
