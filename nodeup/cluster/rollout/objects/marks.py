@@ -11,6 +11,7 @@ from typing import Any
 
 from agents.kube.node_annotations import get_annotation
 from nodeup.cluster.rollout.objects.record import NodeMetadata
+from nodeup.spec.kubelet_parsing import split_taint
 
 _MARKS_ANNOTATION = "node-agents.kops.k8s.io/marks"
 #: Stands for a cordon that a rollout set.
@@ -79,15 +80,9 @@ def _finish_patch(
 
 
 def _merge_taints(current: list[dict[str, str]], metadata: NodeMetadata) -> list[dict[str, str]]:
-    added = [_parse_taint(text) for text in metadata.taints]
-    replaced = {(taint["key"], taint["effect"]) for taint in (*added, *map(_parse_taint, metadata.removed_taints))}
+    added = [split_taint(text) for text in metadata.taints]
+    replaced = {(taint["key"], taint["effect"]) for taint in (*added, *map(split_taint, metadata.removed_taints))}
     return [taint for taint in current if (taint["key"], taint["effect"]) not in replaced] + added
-
-
-def _parse_taint(text: str) -> dict[str, str]:
-    pair, _, effect = text.rpartition(":")
-    key, _, value = pair.partition("=")
-    return {"key": key, "effect": effect} | ({"value": value} if value else {})
 
 
 def _read_marks(node: Mapping[str, Any]) -> set[str]:
