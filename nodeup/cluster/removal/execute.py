@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import timedelta
 
 from agents.cli.progress import StepReporter
@@ -61,8 +60,7 @@ def execute_removal(
         log.info("deleted Host %s", removal.name)
     if node is not None:
         withdraw_task(api, node.name, node_uid=node.uid)
-        with suppress(NotFoundError):
-            api.delete(f"{NODES_PATH}/{node.name}", uid=node.uid)
+        delete_if_exists(api, f"{NODES_PATH}/{node.name}", uid=node.uid)
         log.info("deleted Node %s", node.name)
     # A request that is already approved would be signed even for a Node that registers again.
     for request in list_node_requests(api, removal.name):

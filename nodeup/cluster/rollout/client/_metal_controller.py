@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import cast
 
@@ -23,6 +23,7 @@ from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.bootstrap.messages import BootstrapRequest, NodeConfig
 from nodeup.bootstrap.tokens import sign_machine_token
 from nodeup.cluster.rollout.objects.nodes import HOSTS_PATH
+from nodeup.cluster.rollout.objects.secrets import delete_if_exists
 
 log = logging.getLogger(__name__)
 
@@ -86,5 +87,4 @@ def _temporary_host(api: KubeApi, clock: Clock, group: str) -> Iterator[tuple[st
 def _delete_abandoned_hosts(api: KubeApi, now: datetime) -> None:
     for metadata in [host["metadata"] for host in api.iter_objects(HOSTS_PATH, labels=f"{_LABEL}=true")]:
         if now - datetime.fromisoformat(metadata["creationTimestamp"]) > _ABANDONED_AFTER:
-            with suppress(NotFoundError):
-                api.delete(f"{HOSTS_PATH}/{metadata['name']}")
+            delete_if_exists(api, f"{HOSTS_PATH}/{metadata['name']}")

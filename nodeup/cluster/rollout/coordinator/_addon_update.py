@@ -11,6 +11,7 @@ from agents.kube.api import KubeApi
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.objects.addons import ADDON_PODS_PATH, find_nodes_with_outdated_pods, list_addon_pods
 from nodeup.cluster.rollout.objects.nodes import NEEDS_UPDATE_ANNOTATION
+from nodeup.cluster.rollout.objects.secrets import delete_if_exists
 
 
 def mark_outdated_nodes(api: KubeApi, nodes: NodeIndex) -> None:
@@ -37,8 +38,7 @@ def update_addons(api: KubeApi, node: str, *, versions: Collection[str], replace
             _set_mark(api, node, None)
         return ""
     if (pod := outdated.get(awaited[0])) is not None and not pod.is_terminating:
-        with suppress(NotFoundError):
-            api.delete(f"{ADDON_PODS_PATH}/{pod.name}", uid=pod.uid)
+        delete_if_exists(api, f"{ADDON_PODS_PATH}/{pod.name}", uid=pod.uid)
     return awaited[0]
 
 

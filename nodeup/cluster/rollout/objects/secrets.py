@@ -44,7 +44,7 @@ def get_secret_value(secret: Document, kind: str, key: str) -> bytes:
     return base64.b64decode((secret.get("data") or {}).get(key) or "")
 
 
-def delete_if_exists(api: KubeApi, path: str) -> None:
-    """Delete an object unless it is already gone."""
+def delete_if_exists(api: KubeApi, path: str, *, uid: str = "") -> None:
+    """Delete an object unless it is already gone. Raise ConflictError if `uid` is given and does not match."""
     with suppress(NotFoundError):
-        api.delete(path)
+        api.delete(path, uid=uid)
