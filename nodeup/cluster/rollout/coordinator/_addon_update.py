@@ -10,6 +10,7 @@ from agents.errors import NotFoundError
 from agents.kube.api import KubeApi
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.objects.addons import ADDON_PODS_PATH, find_nodes_with_outdated_pods, list_addon_pods
+from nodeup.cluster.rollout.objects.delivery import annotate_node
 from nodeup.cluster.rollout.objects.nodes import NEEDS_UPDATE_ANNOTATION
 from nodeup.cluster.rollout.objects.secrets import delete_if_exists
 
@@ -19,7 +20,7 @@ def mark_outdated_nodes(api: KubeApi, nodes: NodeIndex) -> None:
     for name in find_nodes_with_outdated_pods(api):
         if (node := nodes.get(name)) is not None and node.group in nodes.groups and not node.needs_addon_update:
             with suppress(NotFoundError):
-                _set_mark(api, name, "")
+                annotate_node(api, name, {NEEDS_UPDATE_ANNOTATION: ""})
                 nodes.update(name, replace(node, needs_addon_update=True))
 
 
@@ -35,12 +36,8 @@ def update_addons(api: KubeApi, node: str, *, versions: Collection[str], replace
     awaited = sorted(set(replaced) - working) or sorted(outdated)
     if not awaited:
         if not any(pod.is_outdated for pod in pods):
-            _set_mark(api, node, None)
+            annotate_node(api, node, {NEEDS_UPDATE_ANNOTATION: None})
         return ""
     if (pod := outdated.get(awaited[0])) is not None and not pod.is_terminating:
         delete_if_exists(api, f"{ADDON_PODS_PATH}/{pod.name}", uid=pod.uid)
     return awaited[0]
-
-
-def _set_mark(api: KubeApi, node: str, value: str | None) -> None:
-    api.patch(f"/api/v1/nodes/{node}", {"metadata": {"annotations": {NEEDS_UPDATE_ANNOTATION: value}}})

@@ -25,7 +25,7 @@ from agents.kube.node_annotations import (
 from agents.pki.keypair import get_common_name, load_certificate
 from nodeup.cluster.rollout.node._messages import sanitize_details, sanitize_message
 from nodeup.cluster.rollout.node._trial_steps import Outcome
-from nodeup.cluster.rollout.objects.delivery import write_result
+from nodeup.cluster.rollout.objects.delivery import annotate_node, write_result
 from nodeup.cluster.rollout.objects.task import Preview, TaskResult
 
 log = logging.getLogger(__name__)
@@ -104,7 +104,7 @@ class OwnNode:
             return
         log.info("task %s: %s", task_id, status.message)
         try:
-            self.call(lambda api: self._annotate(api, {TASK_STATUS_ANNOTATION: format_annotation(status)}))
+            self.call(lambda api: annotate_node(api, self.name, {TASK_STATUS_ANNOTATION: format_annotation(status)}))
             self._last_status = status
         except AgentError as error:
             log.info("cannot report the progress of task %s: %s", task_id, error)
@@ -131,12 +131,9 @@ class OwnNode:
         except (AccessError, NotFoundError, SpecError) as error:
             log.warning("cannot store the result of task %s, which may have been withdrawn: %s", task_id, error)
         try:
-            self.call_with_retries(lambda api: self._annotate(api, annotations))
+            self.call_with_retries(lambda api: annotate_node(api, self.name, annotations))
         except NotFoundError as error:
             log.warning("cannot report the status of task %s: %s", task_id, error)
-
-    def _annotate(self, api: KubeApi, annotations: dict[str, str]) -> None:
-        api.patch(self.path, {"metadata": {"annotations": annotations}})
 
 
 def read_node_name(host: Host) -> str:

@@ -11,6 +11,7 @@ An annotation on the Node then tells the node to read its task.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -58,16 +59,21 @@ def deliver_task(api: KubeApi, task: Task, config: NodeConfig, *, node_uid: str,
             raise BusyError(f"node {task.node} is working on rollout {previous.rollout}") from None
         secret["metadata"]["resourceVersion"] = existing["metadata"]["resourceVersion"]
         api.replace(f"{SECRETS_PATH}/{name}", secret)
-    api.patch(f"/api/v1/nodes/{task.node}", {"metadata": {"annotations": {TASK_ANNOTATION: task.id}}})
+    annotate_node(api, task.node, {TASK_ANNOTATION: task.id})
 
 
 def withdraw_task(api: KubeApi, node: str, *, node_uid: str) -> None:
     """Delete a node's task, its result and the node's permissions for them. A task that has started still finishes."""
     with suppress(NotFoundError):
-        api.patch(f"/api/v1/nodes/{node}", {"metadata": {"annotations": {TASK_ANNOTATION: None}}})
+        annotate_node(api, node, {TASK_ANNOTATION: None})
     for path in (_BINDINGS_PATH, _ROLES_PATH, SECRETS_PATH):
         delete_if_exists(api, f"{path}/{_task_name(node_uid)}")
     delete_if_exists(api, f"{SECRETS_PATH}/{_result_name(node_uid)}")
+
+
+def annotate_node(api: KubeApi, node: str, annotations: Mapping[str, str | None]) -> None:
+    """Set annotations of a Node in one patch. A value of None removes the annotation."""
+    api.patch(f"/api/v1/nodes/{node}", {"metadata": {"annotations": annotations}})
 
 
 def read_task_id(api: KubeApi, *, node_uid: str) -> str:
