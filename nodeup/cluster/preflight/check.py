@@ -11,6 +11,7 @@ from agents.errors import AgentError, NotFoundError, SpecError, VerificationErro
 from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.kops_base_url import STALE_URL_FIX, check_base_url
 from nodeup.cluster.preflight import _backups, _cluster_checks
 from nodeup.cluster.preflight._backups import BackupStore
@@ -142,9 +143,7 @@ class Preflight:
     def _check_stores(self, listed: Iterable[BackupStore]) -> ClusterReport:
         """Return the part of a report that describes the backups and their buckets."""
         stores = tuple(listed)
-        by_bucket: dict[str, list[BackupStore]] = {}
-        for store in filter(lambda store: store.url, stores):
-            by_bucket.setdefault(store.bucket, []).append(store)
+        by_bucket = group_by((store for store in stores if store.url), lambda store: store.bucket)
         buckets = [(self._read_features(members[0].url), members) for members in by_bucket.values()]
         etcd = tuple(map(_backups.describe_backups, stores))
         return ClusterReport(

@@ -11,6 +11,7 @@ from datetime import datetime
 from agents.cli.tables import format_table
 from agents.values.durations import format_age
 from agents.values.names import format_names
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.preflight.report import ClusterReport, Differences, EtcdReport, Finding, Severity, Verdict
 
 _WIDTH, _INDENT = 120, 9
@@ -98,11 +99,8 @@ def _format_groups(report: ClusterReport) -> str:
 
 def _format_differences(report: ClusterReport) -> Iterator[str]:
     """Yield one block for each set of groups that differ from upstream in the same way."""
-    groups: dict[tuple[tuple[str, str], ...], list[str]] = {}
-    for group in report.groups:
-        if group.differences is not None:
-            groups.setdefault(tuple(_summarize(group.differences, group.name)), []).append(group.name)
-    for summary, names in groups.items():
+    summaries = {g.name: tuple(_summarize(g.differences, g.name)) for g in report.groups if g.differences is not None}
+    for summary, names in group_by(summaries, lambda name: summaries[name]).items():
         yield from _wrap("", f"Differences from upstream's current nodeup on {_format_names(names)}:", indent=0)
         yield from (line for label, text in summary for line in _wrap(f"  {label}", text, indent=_INDENT + 2))
 

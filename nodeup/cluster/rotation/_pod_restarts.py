@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
@@ -14,6 +13,7 @@ from agents.kube.api import KubeApi
 from agents.kube.drain import delete_pod, evict_pod, is_refused_by_budget
 from agents.values.durations import format_age
 from agents.values.names import format_names
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rotation._pods import PodState, choose_evictions
 from nodeup.cluster.rotation.retry import retry_transient
 
@@ -46,7 +46,7 @@ def restart_pods(
     recovering: dict[str, int] = {}
     reported, last_eviction = set[str](), clock.monotonic()
     while True:
-        workloads = _group_by_workload(retry_transient(clock, list_pods))
+        workloads = group_by(retry_transient(clock, list_pods), lambda state: state.pod.workload)
         recovering = {name: ready for name, ready in recovering.items() if _count_ready(workloads[name]) < ready}
         pending = [name for name, replicas in workloads.items() if any(state.needs_restart for state in replicas)]
         if not pending and not recovering:
@@ -94,13 +94,6 @@ def _warn_about_unready_pods(workloads: Iterable[Sequence[PodState]]) -> None:
     pods = (state.pod for replicas in workloads for state in replicas if not state.is_ready)
     if names := [str(pod) for pod in pods if pod.has_controller and not pod.is_terminating]:
         log.warning("these pods need no restart, but are not available: %s", format_names(names))
-
-
-def _group_by_workload(pods: Sequence[PodState]) -> defaultdict[str, list[PodState]]:
-    workloads = defaultdict(list)
-    for state in pods:
-        workloads[state.pod.workload].append(state)
-    return workloads
 
 
 def _count_ready(replicas: Sequence[PodState]) -> int:

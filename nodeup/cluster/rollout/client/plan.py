@@ -9,6 +9,7 @@ from textwrap import shorten
 
 from agents.errors import RefusedError
 from agents.kube.api import Document
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.client._budgets import BudgetProblem
 from nodeup.cluster.rollout.client._checks import run_checks
 from nodeup.cluster.rollout.client._keys import (
@@ -154,9 +155,7 @@ def build_plan(  # noqa: PLR0913
     and `edited` the specs that kops has not processed. `pods` is read only if a service account key is distrusted.
     """
     previews, unreachable = _split_unreachable(previews, nodes)
-    members: dict[str, list[ClusterNode]] = {name: [] for name in stored}
-    for node in nodes:
-        members.get(node.group, []).append(node)
+    members = group_by(nodes, lambda node: node.group)
     recorded = {settings.group: settings for settings in draft.machines}
     groups = tuple(
         _plan_group(stored[target.name], members[target.name], previews, draft, marks or {})

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from agents.cli.tables import format_table
 from agents.values.durations import format_age
 from agents.values.names import format_names
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.client._checks import run_checks
 from nodeup.cluster.rollout.client._node_metadata import describe_node_metadata
 from nodeup.cluster.rollout.client.plan import CohortPreview, GroupPlan, RolloutPlan, changes_control_plane
@@ -14,7 +15,6 @@ from nodeup.cluster.rollout.client.status import describe_failure
 from nodeup.cluster.rollout.client.text import join_lines
 from nodeup.cluster.rollout.objects.nodes import NEEDS_UPDATE_ANNOTATION
 from nodeup.cluster.rollout.objects.record import Rollout
-from nodeup.cluster.rollout.objects.task import Preview
 
 _MACHINE_NOTE = (
     "A rollout never changes a machine's image, instance type or disks. Nodes do not report their image or disk types,",
@@ -72,17 +72,18 @@ def _summarize_drain(group: GroupPlan) -> str:
 
 def _format_changes(groups: Sequence[GroupPlan]) -> Iterator[tuple[str, ...]]:
     """Yield one section for each distinct change. Groups that differ only by their zone usually share one."""
-    cohorts: dict[tuple[str, ...], list[CohortPreview]] = {}
-    for cohort in (cohort for group in groups for cohort in group.cohorts):
-        lines = _describe_preview(cohort.preview, cohort) if cohort.preview else _describe_failure(cohort)
-        cohorts.setdefault(tuple(lines), []).append(cohort)
-    for description, found in cohorts.items():
+    cohorts = (cohort for group in groups for cohort in group.cohorts)
+    for description, found in group_by(cohorts, lambda cohort: tuple(_describe_cohort(cohort))).items():
         names = ", ".join(dict.fromkeys(cohort.group for cohort in found))
         nodes = format_names([name for cohort in found for name in cohort.nodes])
         yield (f"{names} ({nodes}):", *(f"  {line}" for line in description))
 
 
-def _describe_preview(preview: Preview, cohort: CohortPreview) -> Iterator[str]:
+def _describe_cohort(cohort: CohortPreview) -> Iterator[str]:
+    if (preview := cohort.preview) is None:
+        yield f"the preview on node {cohort.previewed_on} failed: {cohort.failure[0]}"
+        yield from (f"  {line}" for line in cohort.failure[1:])
+        return
     for change in preview.settings:
         yield f"{change.path}: {change.old or '(unset)'} -> {change.new or '(unset)'}"
     if preview.replace_reasons:
@@ -99,12 +100,6 @@ def _describe_preview(preview: Preview, cohort: CohortPreview) -> Iterator[str]:
         yield f"reboot:   {'; '.join(preview.reboot_reasons)}"
     yield f"drain:    {'; '.join(cohort.drain_reasons) or 'not needed, pods keep running'}"
     yield from (f"note:     {note}" for note in preview.notes)
-
-
-def _describe_failure(cohort: CohortPreview) -> Iterator[str]:
-    cause, *details = cohort.failure
-    yield f"the preview on node {cohort.previewed_on} failed: {cause}"
-    yield from (f"  {line}" for line in details)
 
 
 def _format_node_metadata(groups: Sequence[GroupPlan]) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from agents.errors import NotFoundError, RefusedError, SpecError
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL, ClusterNode, is_up_to_date
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 
@@ -110,11 +111,12 @@ def find_skipped_nodes(
 
     `karpenter` names the groups that Karpenter manages.
     """
-    names: dict[tuple[str, str], list[str]] = {}
-    for node in nodes:
-        if (not node.group or node.group in selected) and (cause := _explain_skip(rollout, node, karpenter)):
-            names.setdefault(cause, []).append(node.name)
-    return tuple(SkippedNodes(nodes=tuple(found), reason=reason, fix=fix) for (reason, fix), found in names.items())
+    candidates = (node for node in nodes if not node.group or node.group in selected)
+    return tuple(
+        SkippedNodes(nodes=tuple(node.name for node in found), reason=cause[0], fix=cause[1])
+        for cause, found in group_by(candidates, lambda node: _explain_skip(rollout, node, karpenter)).items()
+        if cause is not None
+    )
 
 
 def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str]) -> tuple[str, str] | None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from nodeup.assets.catalog import AssetSource, parse_source
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.objects.task import SettingChange
 from nodeup.explain.leaves import DocumentLeaf, iter_leaves
 from nodeup.resources.asset_url import strip_url_query
@@ -46,10 +47,8 @@ class _Setting:
 
 def compare_settings(current: NodeSpec, candidate: NodeSpec, *, architecture: str) -> tuple[SettingChange, ...]:
     """Return the changed settings, sorted by path. Assets and images for other architectures are ignored."""
-    old, new = (_group_by_path(_iter_settings(spec, architecture)) for spec in (current, candidate))
     changes = []
-    for path in sorted(old.keys() | new.keys(), key=str.casefold):
-        before, after = old.get(path, []), new.get(path, [])
+    for path, before, after in _pair_settings(current, candidate, architecture):
         if [setting.value for setting in before] != [setting.value for setting in after]:
             old_text, new_text = _join_texts(before), _join_texts(after)
             if old_text == new_text:
@@ -67,9 +66,16 @@ def list_changed_settings(current: NodeSpec, candidate: NodeSpec, architecture: 
         values = (setting.value for setting in settings if setting.value != [])
         return [value.hash or value if isinstance(value, AssetSource) else value for value in values]
 
-    old, new = (_group_by_path(_iter_settings(spec, architecture)) for spec in (current, candidate))
-    paths = sorted(old.keys() | new.keys(), key=str.casefold)
-    return [path for path in paths if list_values(old.get(path, [])) != list_values(new.get(path, []))]
+    pairs = _pair_settings(current, candidate, architecture)
+    return [path for path, before, after in pairs if list_values(before) != list_values(after)]
+
+
+def _pair_settings(
+    current: NodeSpec, candidate: NodeSpec, architecture: str
+) -> list[tuple[str, list[_Setting], list[_Setting]]]:
+    """Return each path in order, with its settings in the current and in the candidate specification."""
+    old, new = (group_by(_iter_settings(spec, architecture), lambda item: item.path) for spec in (current, candidate))
+    return [(path, old[path], new[path]) for path in sorted(old.keys() | new.keys(), key=str.casefold)]
 
 
 def _iter_settings(spec: NodeSpec, architecture: str) -> Iterator[_Setting]:
@@ -120,13 +126,6 @@ def _format_value(value: object) -> str:
     if isinstance(value, str) and value:
         return _USER_AND_PASSWORD.sub(f"{_HIDDEN}@", _URL_QUERY.sub(rf"\1?{_HIDDEN}", value))
     return json.dumps(value, default=str)
-
-
-def _group_by_path(settings: Iterable[_Setting]) -> dict[str, list[_Setting]]:
-    groups: dict[str, list[_Setting]] = {}
-    for setting in settings:
-        groups.setdefault(setting.path, []).append(setting)
-    return groups
 
 
 def _join_texts(settings: Iterable[_Setting]) -> str:
