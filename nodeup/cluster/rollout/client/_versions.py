@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import reduce
 
 from agents.values.versions import Version
 from nodeup.cluster.rollout.client.groups import StoredGroup, parse_settings
@@ -12,6 +13,7 @@ from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.cluster.rollout.rehearsal.versions import KubernetesVersions, find_etcd_violation, find_skew_violations
 from nodeup.spec.boot import Role
+from nodeup.spec.section import Section
 
 _API_SERVER = "kube-apiserver"
 #: The section of the configuration that names each component's image.
@@ -123,9 +125,7 @@ def _read_component_versions(group: StoredGroup) -> dict[str, Version]:
     if group.target.role is not Role.NODE:
         versions[_API_SERVER] = group.kubernetes_version
     for name, path in _IMAGE_SECTIONS.items():
-        section = settings
-        for key in path:
-            section = section.section(key)
+        section = reduce(Section.section, path, settings)
         tag = section.text("image").partition("@")[0].rpartition("/")[2].partition(":")[2]
         version = Version.try_parse(tag)
         # A tag with another major version is a vendor's own numbering.

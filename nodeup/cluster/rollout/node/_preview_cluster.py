@@ -7,6 +7,7 @@ the kube-apiserver and kube-controller-manager references on kubernetes.io.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import reduce
 from ipaddress import ip_network
 
 from agents.values.etcd_quota import find_quota_problem
@@ -148,10 +149,7 @@ def _find_quota_reasons(change: NodeChange) -> Iterator[str]:
 
 def _read_setting(spec: NodeSpec, path: str) -> str:
     *parents, key = path.split(".")
-    section = spec.config
-    for name in parents:
-        section = section.section(name)
-    value = section.raw(key)
+    value = reduce(Section.section, parents, spec.config).raw(key)
     return ",".join(sorted(map(str, value))) if isinstance(value, list) else str(value or "")
 
 
