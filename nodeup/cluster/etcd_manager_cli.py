@@ -18,6 +18,7 @@ from agents.cli.json_output import CommandError, parse_command_error, parse_resu
 from agents.exit_codes import ExitCode
 from agents.host.protocol import Host
 from nodeup.paths import NODEUP_EXECUTABLE
+from nodeup.spec.section import Section
 
 _PROGRAM = "etcd-manager"
 #: The command that starts etcd-manager on a control-plane node.
@@ -41,6 +42,12 @@ class SubcommandOutput:
     #: Empty if the subcommand failed. A check that finds a problem still has a result.
     result: dict[str, Any]
     error: CommandError
+
+    def require_result(self) -> Section:
+        """Return the result, or raise the subcommand's error if there is none."""
+        if not self.result:
+            raise self.build_error()
+        return Section("", self.result)
 
     def build_error(self) -> errors.AgentError:
         """Return the subcommand's error, with the class that its exit code stands for."""

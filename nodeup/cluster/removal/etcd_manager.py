@@ -74,7 +74,4 @@ class EtcdManager:
                 f"cannot check the node's etcd members: {error}",
                 hint=f"{error.hint}, or run the command on another control-plane node",
             ) from error
-        for output in outputs:
-            if not output.result:
-                raise output.build_error()
-        return [Section("", output.result) for output in outputs]
+        return [output.require_result() for output in outputs]

@@ -14,9 +14,7 @@ def read_used_keys(etcds: Sequence[str], *, cluster: str, state: str) -> set[str
 
     def run(commands: Sequence[Sequence[str]]) -> list[Section]:
         outputs = run_for_operator([(*command, f"--name={cluster}", f"--state={state}") for command in commands])
-        if failed := next((output for output in outputs if not output.result), None):
-            raise failed.build_error()
-        return [Section("", output.result) for output in outputs]
+        return [output.require_result() for output in outputs]
 
     taken = run([("backup-now", etcd, "--label=encryption key rotation") for etcd in etcds])
     checks = [
