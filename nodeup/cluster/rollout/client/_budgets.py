@@ -13,6 +13,7 @@ from typing import Any
 from agents.kube.pods import get_controller, has_finished, is_bound_to_node, is_pod_ready, name_workload
 from agents.kube.selectors import matches_selector
 from agents.values.names import format_names
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.client._scheduling import NodeMarks, can_run
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 
@@ -63,20 +64,18 @@ def find_budget_problems(
     budgets: Iterable[Mapping[str, Any]], pods: Iterable[Mapping[str, Any]], drains: Drains, ignored: Collection[str]
 ) -> tuple[BudgetProblem, ...]:
     """Return at most one problem for each budget that is not `ignored`. `pods` is read once and is not kept."""
-    by_namespace: dict[str, dict[str, Mapping[str, Any]]] = {}
-    for budget in budgets:
-        namespace = budget["metadata"]["namespace"]
-        by_namespace.setdefault(namespace, {})[f"{namespace}/{budget['metadata']['name']}"] = budget
+    named = {f"{budget['metadata']['namespace']}/{budget['metadata']['name']}": budget for budget in budgets}
+    by_namespace = group_by(named.items(), lambda item: item[1]["metadata"]["namespace"])
     members: dict[str, list[_Pod]] = {}
     sizes: Counter[str] = Counter()
     for document in pods:
         if not has_finished(document) and "deletionTimestamp" not in document["metadata"]:
-            pod = _parse_pod(document, by_namespace.get(document["metadata"]["namespace"], {}), drains)
+            pod = _parse_pod(document, by_namespace[document["metadata"]["namespace"]], drains)
             sizes[pod.workload] += 1
             for name in pod.budgets:
                 members.setdefault(name, []).append(pod)
     problems = (
-        _check_budget(name, by_namespace[name.partition("/")[0]][name], found, drains, sizes)
+        _check_budget(name, named[name], found, drains, sizes)
         for name, found in sorted(members.items())
         if name not in ignored
     )
@@ -93,14 +92,14 @@ def find_owned_workloads(list_objects: Callable[[str], Iterable[Mapping[str, Any
     )
 
 
-def _parse_pod(pod: Mapping[str, Any], budgets: Mapping[str, Mapping[str, Any]], drains: Drains) -> _Pod:
+def _parse_pod(pod: Mapping[str, Any], budgets: Iterable[tuple[str, Mapping[str, Any]]], drains: Drains) -> _Pod:
     labels, node = pod["metadata"].get("labels") or {}, pod["spec"].get("nodeName", "")
     # The Eviction API deletes a pending pod without asking its budget.
     is_pending = (pod.get("status") or {}).get("phase") == "Pending"
     return _Pod(
         name=pod["metadata"]["name"],
         node=node,
-        budgets=tuple(name for name, item in budgets.items() if matches_selector(item["spec"].get("selector"), labels)),
+        budgets=tuple(name for name, item in budgets if matches_selector(item["spec"].get("selector"), labels)),
         is_ready=is_pod_ready(pod),
         is_evicted=node in drains.drained and not is_pending and not is_bound_to_node(pod),
         controller_kind=get_controller(pod).get("kind", ""),
