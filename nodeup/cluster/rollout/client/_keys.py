@@ -48,13 +48,12 @@ def find_key_violations(
     nothing else shows whether they change.
     """
     unknown = [node for node in nodes if _get_keys(node) is None]
-    workers = {node.name for node in nodes if _is_worker(node)}
     violations = []
     for change in _find_changes(stored, nodes, updated):
         if change.blockers:
             violations.append(f"{change.describe(_format_nodes(change.blockers))}: {_explain_fix(change)}")
         concerns_workers = not change.purpose.is_encryption and change.purpose.name in WORKER_KEYSETS
-        if silent := [node.name for node in unknown if concerns_workers or node.name not in workers]:
+        if silent := [node.name for node in unknown if concerns_workers or not _is_worker(node)]:
             violations.append(_describe_unknown(silent))
     previews = previews or {}
     if silent := [n.name for n in unknown if n.name in previews and _changes_keys(previews[n.name], stored[n.group])]:

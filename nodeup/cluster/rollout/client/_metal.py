@@ -28,11 +28,11 @@ from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.load import decode_node_config
 from nodeup.spec.boot import BootConfig, Role
+from nodeup.spec.node import CLUSTER_CA
 from nodeup.spec.section import Section
 
 log = logging.getLogger(__name__)
 
-_CA = "kubernetes-ca"
 _NAMESPACE_PATH = "/api/v1/namespaces/kube-system"
 _CONTROLLER_PATH = "/apis/apps/v1/namespaces/kube-system/daemonsets/kops-controller"
 
@@ -112,7 +112,7 @@ def _request_workers(cluster: MetalCluster, boots: Sequence[BootConfig], addons:
         )
     if not _has_current_pods(none_on_error(NotFoundError, lambda: cluster.api.get(_CONTROLLER_PATH)) or {}):
         raise _OutdatedControllerError("not all of its pods are up to date")
-    key = f"pki/private/{_CA}/keyset.yaml"
+    key = f"pki/private/{CLUSTER_CA}/keyset.yaml"
     ca = Keyset.parse(cluster.store.read(key), where=f"{cluster.store.url}/{key}")
     # Workers use the same address. kops requires an IP address here.
     address = cluster.spec.text("masterPublicName")
@@ -127,9 +127,9 @@ def _request_workers(cluster: MetalCluster, boots: Sequence[BootConfig], addons:
             cluster.api, cluster.clock, endpoint, boot.instance_group
         )
         # kops-controller reads the spec for every request, but it reads its CA only at startup.
-        if decode_node_config(boot, config).keypair_id(_CA) != ca.primary.id:
+        if decode_node_config(boot, config).keypair_id(CLUSTER_CA) != ca.primary.id:
             raise _OutdatedControllerError(
-                f"it does not use the primary key of {_CA}",
+                f"it does not use the primary key of {CLUSTER_CA}",
                 "roll out the control plane and delete the pods of kops-controller",
             )
     return configs

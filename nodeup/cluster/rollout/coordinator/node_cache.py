@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import Document, KubeApi
@@ -18,7 +19,7 @@ _NODES_PATH = "/api/v1/nodes"
 
 def list_nodes(api: KubeApi) -> tuple[ClusterNode, ...]:
     """Return all Nodes, sorted by name."""
-    nodes, _ = _list_nodes(api, _list_host_groups(api))
+    nodes, _ = list_summaries(api, _NODES_PATH, partial(parse_node, host_groups=_list_host_groups(api)))
     return tuple(nodes[name] for name in sorted(nodes))
 
 
@@ -30,7 +31,7 @@ class NodeCache(WatchCache[ClusterNode]):
 
     def _list(self) -> tuple[dict[str, ClusterNode], str]:
         self._host_groups = _list_host_groups(self._api)
-        return _list_nodes(self._api, self._host_groups)
+        return list_summaries(self._api, self._path, partial(parse_node, host_groups=self._host_groups))
 
     def _summarize_event(self, kind: str, document: Document) -> ClusterNode:
         if kind == "ADDED" and not parse_node(document, {}).group:
@@ -46,7 +47,3 @@ class NodeCache(WatchCache[ClusterNode]):
 def _list_host_groups(api: KubeApi) -> dict[str, str]:
     # Only clusters with bare-metal machines have this resource type.
     return parse_host_groups(none_on_error(NotFoundError, lambda: tuple(api.iter_objects(HOSTS_PATH))) or ())
-
-
-def _list_nodes(api: KubeApi, host_groups: dict[str, str]) -> tuple[dict[str, ClusterNode], str]:
-    return list_summaries(api, _NODES_PATH, lambda document: parse_node(document, host_groups))
