@@ -55,9 +55,13 @@ def list_secrets(config: NodeConfig) -> set[bytes]:
 
 def sanitize_message(text: str, secrets: Collection[bytes]) -> str:
     """Return a single line without secrets. A long message loses its middle, because both ends matter."""
-    line = " ".join(_redact(text, secrets).split())
-    tail = MAX_MESSAGE_LENGTH // 4
-    return line if len(line) <= MAX_MESSAGE_LENGTH else f"{line[: MAX_MESSAGE_LENGTH - tail - 1]}…{line[-tail:]}"
+    return shorten_middle(_redact(text, secrets), MAX_MESSAGE_LENGTH, tail=MAX_MESSAGE_LENGTH // 4)
+
+
+def shorten_middle(text: str, limit: int, *, tail: int) -> str:
+    """Return a single line of at most `limit` characters that keeps the last `tail` ones."""
+    line = " ".join(text.split())
+    return line if len(line) <= limit else f"{line[: limit - tail - 1]}…{line[-tail:]}"
 
 
 def sanitize_details(lines: Sequence[str], secrets: Collection[bytes]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from nodeup.assets.catalog import AssetSource, parse_source
 from nodeup.cluster.grouping import group_by
+from nodeup.cluster.rollout.node._messages import shorten_middle
 from nodeup.cluster.rollout.objects.task import SettingChange
 from nodeup.explain.leaves import DocumentLeaf, iter_leaves
 from nodeup.resources.asset_url import strip_url_query
@@ -134,6 +135,4 @@ def _join_texts(settings: Iterable[_Setting]) -> str:
 
 def _shorten(text: str) -> str:
     """Return one line of limited length. The middle is removed, because a URL has its version near the end."""
-    line = " ".join(text.split())
-    half = _MAX_TEXT_LENGTH // 2
-    return line if len(line) <= _MAX_TEXT_LENGTH else f"{line[: half - 1]}…{line[-half:]}"
+    return shorten_middle(text, _MAX_TEXT_LENGTH, tail=_MAX_TEXT_LENGTH // 2)
