@@ -118,6 +118,8 @@ def find_containerd_problems(context: PlanContext) -> Iterator[str]:
         yield from find_mirror_problems(containerd)
         yield from find_addition_problems(containerd, _build_render_options(context))
         return
+    for name in filter(containerd.has, ("configAdditions", "registryMirrors")):
+        yield f"containerdConfig.{name} is ignored, because configOverride is set"
     yield from find_override_problems(override, _find_newest_config_version(context))
     if context.spec.kubelet.text("cgroupDriver") == "systemd" and uses_cgroupfs_driver(override):
         yield (

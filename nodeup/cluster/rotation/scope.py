@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import partial
 
 from agents.errors import RefusedError
 from agents.values.names import format_names
@@ -24,8 +25,12 @@ _KEY_SETTINGS = {
 def restrict_to_keys(plan: RolloutPlan, selector: str) -> RolloutPlan:
     """Return a plan that lets no coordinator drain, reboot, label or taint a node, whatever it finds later."""
     refuse_other_changes((cohort for group in plan.groups for cohort in group.cohorts), selector)
-    groups = tuple(replace(group, may_drain=False, node_metadata=NodeMetadata()) for group in plan.rollout.groups)
-    return replace(plan, rollout=replace(plan.rollout, groups=groups))
+    restrict = partial(replace, may_drain=False, node_metadata=NodeMetadata())
+    return replace(
+        plan,
+        rollout=replace(plan.rollout, groups=tuple(map(restrict, plan.rollout.groups))),
+        groups=tuple(replace(group, target=restrict(group.target)) for group in plan.groups),
+    )
 
 
 def refuse_other_changes(cohorts: Iterable[CohortPreview], selector: str) -> None:

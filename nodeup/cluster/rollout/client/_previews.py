@@ -78,7 +78,7 @@ def _describe_keyless(draft: Rollout, cohort: Cohort, keyless: Sequence[ClusterN
     if draft.agents is None:
         return replace(outcome, failure=(cause, "upgrade agents of 0.4.0 or earlier with --agents URL"))
     note = f"changes, restarts and drains are unknown until you confirm, because {cause}"
-    return replace(outcome, preview=Preview(notes=(note,)))
+    return replace(outcome, preview=Preview(notes=(note,)), is_deferred=True)
 
 
 def _build_outcome(cohort: Cohort, node: ClusterNode) -> CohortPreview:

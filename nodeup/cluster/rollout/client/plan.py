@@ -64,6 +64,8 @@ class CohortPreview:
     addons: tuple[str, ...] | None = None
     #: Reasons for a drain that the preview does not know.
     other_drain_reasons: tuple[str, ...] = ()
+    #: True if the nodes are asked only after the confirmation. Until then, the preview has only notes.
+    is_deferred: bool = False
 
     @property
     def drain_reasons(self) -> tuple[str, ...]:

@@ -64,7 +64,7 @@ def _format_summary(groups: Sequence[GroupPlan]) -> list[str]:
 
 
 def _summarize_drain(group: GroupPlan) -> str:
-    if any(cohort.preview is None for cohort in group.cohorts):
+    if any(cohort.preview is None or cohort.is_deferred for cohort in group.cohorts):
         return "unknown"
     drains = {bool(cohort.drain_reasons) for cohort in group.cohorts}
     return "some" if len(drains) > 1 else "yes" if True in drains else "no"
@@ -86,8 +86,8 @@ def _describe_cohort(cohort: CohortPreview) -> Iterator[str]:
         return
     for change in preview.settings:
         yield f"{change.path}: {change.old or '(unset)'} -> {change.new or '(unset)'}"
-    if preview.replace_reasons:
-        yield "cannot be applied in place"
+    if preview.replace_reasons or cohort.is_deferred:
+        yield from preview.notes if cohort.is_deferred else ("cannot be applied in place",)
         return
     yield f"changes:  {format_names(preview.resources) or 'no file or unit'}"
     yield f"restarts: {', '.join(preview.restarts) or 'nothing'}"
@@ -116,9 +116,11 @@ def _explain_empty_plan(plan: RolloutPlan, *, is_partial: bool) -> str:
 
 def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     rollout = plan.rollout
-    if rollout.agents is not None:
-        for architecture, url in rollout.agents.urls.items():
-            yield f"The agents are replaced with {url} (SHA-256 {rollout.agents.digests[architecture]})."
+    if agents := rollout.agents:
+        yield from (
+            f"The agents are replaced with {url} (SHA-256 {agents.digests[architecture]})."
+            for architecture, url in agents.urls.items()
+        )
     if rollout.reboot:
         yield "Each node is rebooted."
     if rollout.needs_rehearsal:
@@ -126,6 +128,8 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
+    if any(group.may_drain for group in rollout.groups):
+        yield "Each node repeats the preview in its turn, and is also drained if its own pods or addons need that."
     if rollout.soak_time:
         yield f"The cluster must stay healthy for {format_age(rollout.soak_time)} after each canary and at the end."
     if rollout.ignored_budgets:

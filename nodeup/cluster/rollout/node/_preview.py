@@ -54,7 +54,7 @@ from nodeup.spec.node import CLUSTER_CA, NodeSpec
 _MAX_RESOURCES = 200
 _ETCD_VARIABLE = re.compile("ETCD_(?!MANAGER_)")
 #: The words with which a planner's warning reports an entry that has no effect.
-_DROPPED = re.compile(r"\b(skipped|ignored|ignores|removed in containerd)\b")
+_DROPPED = re.compile(r"\b(skipped|ignored|ignores|does not read|removed in containerd)\b")
 #: The parts of a warning that repeat a value, which may be secret.
 _VALUE = re.compile(r"(?<=found ).*(?=; )|(?<=found ).*|(?<=://)\S+|\S+:\S+@\S+")
 

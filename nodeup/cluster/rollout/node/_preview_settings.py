@@ -33,7 +33,7 @@ _HIDDEN_FIELDS = re.compile(
 #: Lists whose entries are compared by name, so that inserting one entry does not change all later ones.
 _NAMED_LISTS = ("Assets", "images", "FileAssets", "Hooks")
 _URL_QUERY = re.compile(r"(://[^\s?]*)\?[^\s,]*")
-_USER_AND_PASSWORD = re.compile(r"(?<=://)[^/\s]*@|^[^/\s:]+:[^/\s]*@(?!sha256:)")
+_USER_AND_PASSWORD = re.compile(r"(?<=://)\S*@(?!sha256:)|^[^/\s:]+:(?!//)\S*@(?!sha256:)")
 _VERSION_SUFFIX = re.compile(r"[-_]v?\d+\.\d+.*")
 
 

@@ -296,3 +296,14 @@ def test_setting_that_is_already_ignored_is_only_a_warning(site: Site, root: Pat
     assert hook.endswith("the hook is skipped")
     assert not ignored
     assert {field, hook} <= set(warnings)
+
+
+def test_mirror_under_an_override_is_reported_without_its_password(site: Site, root: Path) -> None:
+    config, mirrors = site.load(), {"images.example.com": ["https://user:hunter/2@mirror.example.com"]}
+    document = yaml.safe_load(config.content)
+    document["containerdConfig"] |= {"configOverride": "version = 2\n", "registryMirrors": mirrors}
+
+    preview = site.preview(root, replace(config, content=yaml.safe_dump(document).encode()))
+
+    assert preview.ignored_settings == ("containerdConfig.registryMirrors is ignored, because configOverride is set",)
+    assert ("@mirror.example.com" in repr(preview), "hunter" in repr(preview)) == (True, False)

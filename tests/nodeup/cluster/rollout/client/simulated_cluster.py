@@ -12,7 +12,7 @@ from pathlib import Path
 
 from agents.clock import SystemClock
 from agents.codec.documents import dump_yaml, load_yaml
-from agents.errors import NotFoundError
+from agents.errors import NotFoundError, TransientError
 from agents.kube import node_annotations as annotations
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import AppliedConfiguration, TaskPhase, TaskStatus, format_annotation
@@ -100,7 +100,7 @@ class SimulatedNodes:
         answered = {""}
         with self._api.clone() as watcher, self._api.clone() as api:
             while not stopping.is_set():
-                for kind, node in watcher.watch(NODES, timeout=timedelta(seconds=1)):
+                for kind, node in _watch_briefly(watcher):
                     task_id = annotations.get_annotation(node, annotations.TASK_ANNOTATION)
                     if kind in {"ADDED", "MODIFIED"} and task_id not in answered:
                         with suppress(NotFoundError):
@@ -153,3 +153,9 @@ def running_nodes(api: KubeApi, *, with_coordinator: threading.Event) -> Iterato
         stopping.set()
         for thread in threads:
             thread.join()
+
+
+def _watch_briefly(api: KubeApi) -> Iterator[tuple[str, Document]]:
+    """Yield one second of events. On a busy machine, the watch can time out."""
+    with suppress(TransientError):
+        yield from api.watch(NODES, timeout=timedelta(seconds=1))

@@ -201,7 +201,7 @@ def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluste
         code, plan, _ = cluster.run(*YES)
         assert (code, "--agents URL" in plan) == (ExitCode.REFUSED, True)
         code, plan, _ = cluster.run(*agents)
-        assert (code, "unencrypted" in plan) == (ExitCode.OK, True)
+        assert (code, "unencrypted" in plan, "pods keep running" in plan) == (ExitCode.OK, True, False)
     assert leaks == set()
 
     command = [sys.executable, "-c", Path(__file__).with_name("released_agents.py").read_text()]
