@@ -2856,6 +2856,7 @@ NAMES: dict[str, dict[str, str]] = {
         "ask": "renew_through_cluster",
         "may_ask": "can_request_renewal",
     },
+    "nodeup.cluster.rotation._pods": {"choose_eviction": "agents.compat.adapters.pod_restarts:choose_eviction"},
     "nodeup.commands.certs": {"look": "inspect_certificates", "stale_readers": "describe_stale_containers"},
     "nodeup.commands.legacy": {"is_legacy": "is_upstream_syntax", "to_verb": "translate_upstream_args"},
     "nodeup.commands.machine_conf": {

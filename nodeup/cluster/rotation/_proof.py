@@ -15,6 +15,7 @@ from agents.values.names import format_names
 from nodeup.cluster.rollout.client.plan import CohortPreview
 from nodeup.cluster.rollout.client.survey import Survey, preview_each_node
 from nodeup.cluster.rollout.client.text import join_lines
+from nodeup.cluster.rotation.keysets import ALL
 from nodeup.cluster.rotation.scope import refuse_other_changes
 
 log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ def prove_keysets(
         )
 
 
-def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, cluster: str, selector: str) -> None:
+def require_only_key_changes(api: KubeApi, clock: Clock, survey: Survey, *, cluster: str, selector: str = ALL) -> None:
     """Raise RefusedError if a rollout would also change settings that the plan of a rotation does not show."""
     cohorts = {
         (node.group, node.applied.revision): node
