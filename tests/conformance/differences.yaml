@@ -9,3 +9,22 @@
 - {kind: File, name: /etc/kubernetes/cloud.config, field: mode, reason: "not in this corpus: on OpenStack the file contains a password, and upstream leaves it world-readable"}
 - {kind: File, name: /etc/kubernetes/manifests/kops-channels.manifest, field: mode, reason: "the manifest may contain the state store's credentials, and upstream leaves it world-readable"}
 - {case: goldens/channels/whole/*, kind: File, name: /opt/cni/bin/*, reason: "this case lists the CNI plugins as assets without requesting their installation. kops generates such a configuration only up to 1.31, where it does mean that they are to be installed"}
+
+- &authentication-file
+  case: goldens/envvars/whole/*
+  kind: File
+  name: /srv/kubernetes/kube-apiserver/generated-authentication.yaml
+  reason: >-
+    This configuration lists no health check sidecar, like those of kops 1.38. nodeup therefore opens the health
+    endpoints with an authentication configuration. The corpus is from kops 1.37, whose probes would be rejected.
+- &authentication-flag
+  <<: *authentication-file
+  name: /etc/kubernetes/manifests/kube-apiserver.manifest
+  field: contents.spec.containers?0?.args
+- &authentication-order {<<: *authentication-flag, field: afterFiles}
+- {<<: *authentication-file, case: goldens/minimal/whole/*}
+- {<<: *authentication-flag, case: goldens/minimal/whole/*}
+- {<<: *authentication-order, case: goldens/minimal/whole/*}
+- {<<: *authentication-file, case: synthetic/encryption/*}
+- {<<: *authentication-flag, case: synthetic/encryption/*}
+- {<<: *authentication-order, case: synthetic/encryption/*}
