@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 class Finding:
     """The result of a check. It is a warning unless it has `left_out` or `refusal`."""
 
-    #: What the check found. If there is nothing, the check has passed and the other fields have no effect.
+    #: The problems that were found. If there are none, the check has passed and the other fields have no effect.
     items: Sequence[str]
-    #: The plan prints the items between these two.
+    #: The plan prints the items between the heading and the advice.
     heading: str
     advice: Sequence[str] = ()
-    #: What the operator asked for and will not get. The rollout goes ahead, but does not exit with 0.
+    #: The requested changes that will not be made. The rollout goes ahead, but does not exit with 0.
     left_out: Sequence[str] = ()
     #: The error that prevents the rollout. In the message, {first} is the first item.
     refusal: str = ""

@@ -1,4 +1,4 @@
-"""Warn if kops is newer than the release of the agents that a cluster uses."""
+"""Warn if kops does not match the release of the agents that a cluster uses."""
 
 from __future__ import annotations
 
