@@ -41,7 +41,7 @@ from nodeup.cluster.rollout.client.pending_addons import wait_for_addons
 from nodeup.cluster.rollout.client.plan import RolloutPlan, find_refusal, format_rollout_id
 from nodeup.cluster.rollout.client.plan_text import format_plan
 from nodeup.cluster.rollout.client.record import can_be_replaced, start_rollout
-from nodeup.cluster.rollout.client.selection import resolve_cluster_name
+from nodeup.cluster.rollout.client.selection import find_cohorts, resolve_cluster_name
 from nodeup.cluster.rollout.client.survey import DEFAULT_PREVIEW_TIMEOUT, Survey, label_nodes, make_plan, survey_cluster
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
@@ -171,7 +171,7 @@ def _make_proposal(
     )
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
     if agents is not None:
-        survey = _confirm_unsealed_groups(arguments, cluster, survey)
+        survey = _confirm_unsealed_groups(arguments, draft, survey)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
     if draft.keys_only:
@@ -183,9 +183,11 @@ def _make_proposal(
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
 
 
-def _confirm_unsealed_groups(arguments: argparse.Namespace, cluster: str, survey: Survey) -> Survey:
+def _confirm_unsealed_groups(arguments: argparse.Namespace, draft: Rollout, survey: Survey) -> Survey:
     """Warn about the groups that old agents need unencrypted, and allow that unless the command only plans."""
-    old = [node for node in survey.nodes if node.applied and not node.sealing_key]
+    updated = {node.name for cohort in find_cohorts(draft, survey.selected) for node in cohort.nodes}
+    readers = (node for node in survey.nodes if node.is_control_plane or node.name in updated)
+    old = [node for node in readers if node.applied and not node.sealing_key]
     names = [name for name in survey.groups if any(node.is_control_plane or node.group == name for node in old)]
     if not names:
         return survey
@@ -194,13 +196,13 @@ def _confirm_unsealed_groups(arguments: argparse.Namespace, cluster: str, survey
         f"confirming writes the secrets of {format_names(names)} to etcd unencrypted, and backups keep them; "
         "add no new secret now, and rotate the current ones after the upgrade"
     )
-    mode = get_confirmation_mode(arguments, cluster)
+    mode = get_confirmation_mode(arguments, draft.cluster)
     if mode is ConfirmationMode.PLAN:
         return replace(survey, warnings=(*survey.warnings, warning))
     sys.stderr.write(f"warning: {warning}\n")
     if mode is ConfirmationMode.ASK:
         # The previews already carry the secrets, so the confirmation of the plan would come too late.
-        prompt_for_confirmation(cluster)
+        prompt_for_confirmation(draft.cluster)
     return replace(
         survey, groups={name: replace(group, may_be_unsealed=name in names) for name, group in survey.groups.items()}
     )

@@ -253,18 +253,17 @@ def _plan_group(
         *(f"taint {text} evicts pods" for text in metadata.in_place.taints if text.endswith(":NoExecute")),
     )
     recorded = next((settings for settings in draft.machines if settings.group == group.target.name), None)
+    cohorts = [replace(item, other_drain_reasons=(*item.other_drain_reasons, *drain_reasons)) for item in cohorts]
     return GroupPlan(
         target=replace(
             group.target,
-            may_drain=may_drain(group),
+            may_drain=may_drain(group) and any(item.drain_reasons or item.is_deferred for item in cohorts),
             node_metadata=metadata.in_place,
             source_revisions=tuple(sorted({node.applied.revision for node in nodes if node.applied})),
         ),
         size=len(nodes),
         batch_size=_count_batch(group.target, len(nodes)),
-        cohorts=tuple(
-            replace(item, other_drain_reasons=(*item.other_drain_reasons, *drain_reasons)) for item in cohorts
-        ),
+        cohorts=tuple(cohorts),
         replace_reasons=tuple(dict.fromkeys(reason for preview, _ in answered for reason in preview.replace_reasons)),
         machine_differences=find_machine_differences(group.spec, nodes, recorded),
         label_reasons=tuple(dict.fromkeys((*metadata.needs_new_machines, *unknown))),

@@ -128,8 +128,6 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
-    if any(group.may_drain for group in rollout.groups):
-        yield "Each node repeats the preview in its turn, and is also drained if its own pods or addons need that."
     if rollout.soak_time:
         yield f"The cluster must stay healthy for {format_age(rollout.soak_time)} after each canary and at the end."
     if rollout.ignored_budgets:

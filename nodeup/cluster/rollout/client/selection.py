@@ -84,10 +84,11 @@ def select_nodes(requested: Collection[str], nodes: Sequence[ClusterNode]) -> tu
     return tuple(node for node in nodes if not requested or _guess_group(node) in {"", *requested})
 
 
-def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode]) -> tuple[Cohort, ...]:
+def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode], *, failed: str = "") -> tuple[Cohort, ...]:
     """Return the nodes that a rollout would update.
 
     A NotReady worker is a cohort of its own, because only its own preview shows whether it still performs tasks.
+    So is the node on which the last rollout `failed`, because it may differ from the one that was previewed for it.
     Each version of the agents has its own cohort, because it may ignore other settings.
     """
     groups = {group.name: group for group in rollout.groups}
@@ -95,7 +96,7 @@ def find_cohorts(rollout: Rollout, nodes: Sequence[ClusterNode]) -> tuple[Cohort
     for node in sorted(nodes, key=lambda node: (not node.is_ready, bool(node.task), node.is_cordoned, node.name)):
         group = groups.get(node.group)
         if group and node.applied and _is_available(node, group) and not is_up_to_date(node, group, rollout):
-            alone = "" if node.is_ready or node.is_control_plane else node.name
+            alone = "" if (node.is_ready or node.is_control_plane) and node.name != failed else node.name
             key = (node.group, node.applied.revision, node.applied.agents_version, node.needs_addon_update, alone)
             members.setdefault(key, []).append(node)
     return tuple(

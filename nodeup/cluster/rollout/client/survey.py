@@ -87,7 +87,8 @@ def make_plan(
 ) -> RolloutPlan:
     """Ask the nodes for previews, and return the plan. `timeout` is the time that a node has to respond."""
     karpenter = {name for name, group in survey.groups.items() if is_managed_by_karpenter(group)}
-    cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter])
+    failed = previous.failure.node if previous and previous.failure else ""
+    cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter], failed=failed)
     marked = {node.name for node in survey.selected if node.needs_addon_update and not draft.keys_only}
     previews = [
         _add_addons(api, preview, marked)

@@ -188,8 +188,7 @@ def _decide_after_prepare(
     if not (preview.drain_reasons or is_disruptive):
         return Advance(NodeStep.APPLYING)
     if not group.may_drain:
-        cause = "a rotation never drains" if rollout.keys_only else "its group sets drainAndTerminate to false"
-        return Fail(f"the node needs a drain, but {cause}", preview.drain_reasons)
+        return Fail("the node needs a drain that was not approved; plan it with nodeup rollout", preview.drain_reasons)
     return Advance(NodeStep.DRAINING)
 
 

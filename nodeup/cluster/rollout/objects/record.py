@@ -71,7 +71,7 @@ class GroupTarget:
     revision: str
     #: The value of rollingUpdate.maxUnavailable: a number of nodes, or a percentage such as "25%".
     max_unavailable: str = "1"
-    #: False if rollingUpdate.drainAndTerminate is false. A node that needs a drain then stops the rollout.
+    #: False if the plan showed no drain in this group. A node that needs one after all then stops the rollout.
     may_drain: bool = True
     #: Applied to each Node after its configuration.
     node_metadata: NodeMetadata = field(default_factory=NodeMetadata)

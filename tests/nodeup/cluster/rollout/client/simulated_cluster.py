@@ -72,6 +72,8 @@ class SimulatedNodes:
         self.tasks: list[tuple[TaskKind, str]] = []
         #: The response to every task. None stands for `PREVIEW`.
         self.preview: Preview | None = None
+        #: The responses of single nodes, by name.
+        self.previews: dict[str, Preview] = {}
         #: The node and kind of the tasks that get no answer, and of those that fail.
         self.ignored: set[tuple[TaskKind, str]] = set()
         self.failing: set[tuple[TaskKind, str]] = set()
@@ -113,7 +115,7 @@ class SimulatedNodes:
     def _answer(self, api: KubeApi, node: Document, task: Task) -> None:
         self.tasks.append((task.kind, task.node))
         status = TaskStatus(task=task.id, phase=TaskPhase.SUCCEEDED)
-        result = TaskResult(task=task.id, preview=self.preview or PREVIEW)
+        result = TaskResult(task=task.id, preview=self.previews.get(task.node) or self.preview or PREVIEW)
         reported = {}
         if (task.kind, task.node) in self.failing:
             phase = TaskPhase.ROLLED_BACK if task.kind is TaskKind.APPLY else TaskPhase.FAILED

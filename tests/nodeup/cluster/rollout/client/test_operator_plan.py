@@ -235,7 +235,7 @@ def test_group_that_must_not_be_drained_is_left_out_if_it_needs_a_drain(
 
     plan = make_plan(groups, [make_node("db-1"), make_node("web-1")], {"db": preview, "web": preview}, **options)
 
-    expected = {"web": True} | ({"db": False} if is_included else {})
+    expected = {"web": False, "db": False} if is_included else {"web": True}
     assert {group.name: group.may_drain for group in plan.rollout.groups} == expected
     assert bool(plan.rollout.left_out) is ("drainAndTerminate" in format_plan(plan, source="")) is not is_included
 

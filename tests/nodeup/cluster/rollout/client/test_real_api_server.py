@@ -192,6 +192,28 @@ def test_upgrade_of_a_worker_without_a_key_reveals_only_its_group(cluster: Clust
     assert leaks == {WORKERS}
 
 
+def test_upgrade_that_skips_a_worker_without_a_key_reveals_nothing(cluster: Cluster, tmp_path: Path) -> None:
+    set_sealing_key(cluster, "worker-1", "")
+    cluster.api.patch(f"{NODES}/worker-1/status", {"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
+    with finding_leaks(cluster) as leaks:
+        assert cluster.run(*YES, "--detach", *publish_agents(tmp_path))[0] == ExitCode.FINDING
+
+    assert leaks == set()
+
+
+def test_drain_that_the_plan_did_not_show_needs_another_approval(cluster: Cluster) -> None:
+    cluster.set_log_level(WORKERS, 4)
+    cluster.nodes.previews["worker-2"] = Preview(drain_reasons=("the node has too many pods",))
+    cluster.coordinator.set()
+
+    code, output, _ = cluster.run(*YES)
+    assert (code == ExitCode.OK, "a drain that was not approved" in output) == (False, True)
+    cluster.nodes.add("worker-0", WORKERS, parse_applied_configuration(cluster.api.get(f"{NODES}/worker-2")).revision)
+
+    code, output, _ = cluster.run(*YES)
+    assert (code, "drain:    the node has too many pods" in output) == (ExitCode.OK, True)
+
+
 def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluster, tmp_path: Path) -> None:
     agents, source = publish_agents(tmp_path), unpack_released(tmp_path / "source", RELEASES[3])
     for name in ("cp-1", "worker-1", "worker-2"):

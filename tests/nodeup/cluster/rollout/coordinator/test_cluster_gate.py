@@ -396,7 +396,7 @@ def test_group_that_must_not_be_drained_stops_the_rollout_before_any_eviction() 
     simulation.agents.preview = NEEDS_DRAIN
     change_groups(simulation, may_drain=False)
 
-    assert "drainAndTerminate" in simulation.run().failure.message
+    assert "not approved" in simulation.run().failure.message
     assert len(simulation.cluster.collections[PODS]) == 1
 
 
