@@ -306,17 +306,23 @@ def _with_adapted_hints(
     """Wrap a subcommand so that its hints fit this machine, and the commands in them select the same cluster."""
 
     def run_with_hints(arguments: argparse.Namespace) -> ExitCode | None:
-        from etcdmanager.commands.common.target import adapt_hint_for_node, format_selection, selects_non_kops_cluster
+        from etcdmanager.commands.common.target import (
+            adapt_hint_for_node,
+            apply_store_variable,
+            format_selection,
+            selects_non_kops_cluster,
+        )
         from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
         from etcdmanager.status.advice import hint_for_error, insert_cluster_name, insert_selection, strip_kops_hints
 
+        positionals = (vars(arguments).get("etcd"), *(vars(arguments).get("words") or ()))
+        etcd = next((str(argument) for argument in positionals if argument in ETCD_CLUSTER_NAMES), "main")
+        apply_store_variable(arguments, vars(arguments).get("etcd", etcd))
         complete = partial(insert_selection, options=format_selection(arguments))
         try:
             with nullcontext() if prints_stored_data else completing_commands(complete):
                 return run(arguments)
         except AgentError as error:
-            positionals = (vars(arguments).get("etcd"), *(vars(arguments).get("words") or ()))
-            etcd = next((str(argument) for argument in positionals if argument in ETCD_CLUSTER_NAMES), "main")
             error.hint = insert_cluster_name(
                 adapt_hint_for_node(arguments, hint_for_error(error.code, error.hint)), etcd
             )

@@ -252,7 +252,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         """,
         "diff": """
         # Show how a namespace differs from an hour ago
-        etcd-manager diff --namespace shop --at 1h --live -o yaml
+        etcd-manager diff --namespace shop --since 1h --live -o yaml
 
         # Show the keys that changed between two backups
         etcd-manager diff 2026-11-20T10 latest /registry/

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, SpecError, none_on_error
 from etcdmanager.backup_queries.open_backup import BackupAccess, is_file_source
 from etcdmanager.backups.storage.selection import LATEST_ALIASES
 from etcdmanager.object_history.timeline.model import TimelinePoint
-from etcdmanager.object_history.timeline.timeline import HistoryGap, Timeline
+from etcdmanager.object_history.timeline.timeline import HistoryGap, Timeline, parse_bound
 from etcdmanager.target.target import Target
 
 if TYPE_CHECKING:
@@ -50,13 +51,15 @@ def choose_source(backups: Sequence[str], *, at: str | None, revision: int) -> D
         return RecordedPoint(str(revision)) if revision else RecordedPoint()
     if revision:
         raise SpecError("cannot combine --at and --rev", code="usage", hint="--at also accepts a revision")
-    if backup is not None and backup not in LATEST_ALIASES:
-        raise SpecError(
-            f"cannot combine --at with the backup {backup}",
-            code="usage",
-            hint="omit the backup, because --at finds the right one; to read a revision inside a backup, use --rev",
-        )
-    return RecordedPoint(at)
+    if backup is None or backup in LATEST_ALIASES:
+        return RecordedPoint(at)
+    if isinstance(point := parse_bound(at, now=datetime.now(UTC)), int) and point:
+        return FullBackup(name=backup, revision=point)
+    raise SpecError(
+        f"cannot combine --at with the backup {backup}, unless its value is a revision",
+        code="usage",
+        hint="omit the backup, because --at finds the right one",
+    )
 
 
 def choose_diff_sources(backups: Sequence[str], *, at: str | None, to: str | None) -> tuple[DataSource, DataSource]:

@@ -13,18 +13,17 @@ from agents.values.durations import parse_human_duration
 from etcdmanager.backups.formats.key_sources import create_key_source
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.commands.common.etcd_connection import add_connection_options, resolve_connection
-from etcdmanager.config.flags import is_encryption_required_for_command
+from etcdmanager.commands.common.target import add_store_options, parse_selection
 from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL, DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
 from etcdmanager.config.variables import variable_for_flag
 from etcdmanager.recording.settings import RecorderSettings
+from etcdmanager.target.selection import STORE_VARIABLE
 
 #: The name, value and help of each option that also has a variable. The names are those of the manager's settings.
 _OPTIONS = (
-    ("backup-store", "URL", "write backups and deltas to this store, which no manager may use (required)"),
     ("backup-interval", "DURATION", "take a full backup this often (default 15m)"),
     ("hourly-backups-retention", "DURATION", "keep all changes and one backup per hour for this long (default 7d)"),
     ("daily-backups-retention", "DURATION", "keep one backup per day for this long (default 730d)"),
-    ("backup-encryption-key-file", "FILE", "encrypt with the keys in a file or aws-ssm://REGION/NAME"),
     ("backup-copy-store", "URL", "copy backups and deltas to this secondary store"),
     ("backup-copy-hourly-retention", "DURATION", "use another hourly retention in the secondary store"),
     ("backup-copy-daily-retention", "DURATION", "use another daily retention in the secondary store"),
@@ -37,14 +36,12 @@ _MAX_PORT = 65535
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
+    add_store_options(parser, store_help="write backups and deltas to this store, which no manager may use")
     group = parser.add_argument_group(
-        "recording", f"Each option also has a variable, such as {variable_for_flag('backup-store')}."
+        "recording", f"Each option also has a variable, such as {variable_for_flag('backup-interval')}."
     )
     for name, metavar, text in _OPTIONS:
         group.add_argument(f"--{name}", metavar=metavar, help=text)
-    group.add_argument(
-        "--require-encryption", action="store_true", help="refuse unencrypted backups and deltas, which may be forged"
-    )
     parser.add_argument(
         "--adopt-cluster",
         default="",
@@ -71,10 +68,12 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
     def parse_duration(name: str, default: timedelta) -> timedelta:
         return parse_human_duration(values[name], where=f"--{name}") if values[name] else default
 
-    store, copy, port = values["backup-store"], values["backup-copy-store"], values["etcd-manager-metrics-port"] or "0"
+    selection = parse_selection(arguments)
+    store = (selection.backup_store or os.environ.get(STORE_VARIABLE, "")).strip()
+    copy, port = values["backup-copy-store"], values["etcd-manager-metrics-port"] or "0"
     interval = parse_duration("backup-interval", DEFAULT_BACKUP_INTERVAL)
     if not store:
-        hint = f"pass --backup-store URL, or set {variable_for_flag('backup-store')}"
+        hint = f"pass --backup-store URL, or set {STORE_VARIABLE}"
         raise SpecError("no backup store is configured", code="usage", hint=hint)
     outer, inner = sorted(f"{url.rstrip('/')}/" for url in (store, copy))
     if copy and inner.startswith(outer):
@@ -83,10 +82,9 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
         raise SpecError(f"invalid --etcd-manager-metrics-port {port!r}: expected 0 to {_MAX_PORT}", code="usage")
     if interval < timedelta(seconds=1):
         raise SpecError("--backup-interval must be at least 1s", code="usage")
-    key_file = values["backup-encryption-key-file"]
-    is_strict = arguments.require_encryption or is_encryption_required_for_command(os.environ, {})
+    key_file, is_strict = selection.read_key_file(os.environ), selection.requires_encryption(os.environ, {})
     if is_strict and not key_file:
-        raise SpecError("--require-encryption requires --backup-encryption-key-file", code="usage")
+        raise SpecError("--require-encryption requires --key-file", code="usage")
     retention = RetentionPolicy(
         hourly=parse_duration("hourly-backups-retention", DEFAULT_HOURLY_RETENTION),
         daily=parse_duration("daily-backups-retention", DEFAULT_DAILY_RETENTION),

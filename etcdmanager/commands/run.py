@@ -89,12 +89,12 @@ def _format_flag_kind(flag: ManagerFlag) -> str:
 
 
 def _format_usage() -> str:
-    rows = [(f"--{flag.name}", _format_flag_kind(flag), flag.help) for flag in FLAGS]
+    rows = [(f"--{flag.name.removeprefix('backup-encryption-')}", _format_flag_kind(flag), flag.help) for flag in FLAGS]
     return (
         "usage: etcd-manager run --NAME=VALUE …   (Go-style flags, with one or two dashes)\n\n"
         f"{format_table(('FLAG', 'KIND', 'MEANING'), rows)}\n\n"
         "Each setting also has an environment variable, which can be set under env in the configuration file (with "
         "kops: etcdClusters[].manager.env).\n"
-        "--backup-interval is ETCD_MANAGER_BACKUP_INTERVAL, and --etcd-manager-metrics-port is "
-        "ETCD_MANAGER_METRICS_PORT."
+        "--backup-interval is ETCD_MANAGER_BACKUP_INTERVAL, --etcd-manager-metrics-port is "
+        "ETCD_MANAGER_METRICS_PORT, and --key-file is ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE."
     )

@@ -296,7 +296,9 @@ def parse_go_flags(argv: Sequence[str]) -> dict[str, tuple[str, ...]]:
     texts = {flag.name for flag in FLAGS if flag.kind not in _BOOLEANS}
     booleans = {flag.name for flag in FLAGS if flag.kind in _BOOLEANS}
     hint = "list the flags with `etcd-manager run --help`; other subcommands must come before their options"
-    values, positionals = split_command_line(argv, texts=texts, booleans=booleans, hint=hint)
+    values, positionals = split_command_line(argv, texts={*texts, "key-file"}, booleans=booleans, hint=hint)
+    if "key-file" in values:  # The option's name in every subcommand. Files and variables use the setting's name.
+        values["backup-encryption-key-file"] = values.pop("key-file")
     if positionals:
         raise SpecError(f"unexpected argument {positionals[0]!r}", hint="write flags as --name=value")
     return values

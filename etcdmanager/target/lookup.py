@@ -5,6 +5,7 @@
     --config FILE                       the store of the manager that this file configures
     none of these                       on a control-plane node: /etc/node-agents/etcd-manager-<etcd>.yaml
                                         beside a recorder: /etc/node-agents/record-<etcd>.env
+                                        elsewhere: ETCD_MANAGER_BACKUP_STORE (see `store_variable`)
 
 However they are selected, a node's own store and its secondary store are accessed with the credentials in that file,
 unless the process's environment provides credentials.
@@ -39,11 +40,9 @@ from etcdmanager.target.node_settings import (
     read_recorder_settings,
 )
 from etcdmanager.target.node_target import other_cluster_error
-from etcdmanager.target.selection import ClusterSelection
+from etcdmanager.target.selection import STORE_VARIABLE, ClusterSelection
 from etcdmanager.target.store_urls import INTERNAL_DNS_PREFIX, config_base_from_url, infer_kops_cluster, is_same_url
 from etcdmanager.target.target import Target
-
-_KEY_FILE_VARIABLE = "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE"
 
 
 def find_target(
@@ -66,7 +65,6 @@ def find_target(
     url = selection.backup_store
     cluster, cluster_source = selection.read_name(variables)
     kops_name = _to_kops_name(etcd) if url else lookup_kops_etcd_cluster(etcd).kops_name
-    key_file = selection.key_file or variables.get(_KEY_FILE_VARIABLE, "")
     in_state_store = None if url else select_in_state_store(selection, variables)
     config_path = selection.config_path
     local_flags, local_variables = read_local_settings(kops_name, config_path, needed=not url and not in_state_store)
@@ -110,7 +108,7 @@ def find_target(
         store=store,
         kops_cluster=cluster or kops_cluster_from_url(url),
         kops_config_base=in_state_store.config_base if in_state_store else _find_config_base(selection, url, variables),
-        key_file=key_file or local_flags.get("backup-encryption-key-file", ""),
+        key_file=selection.read_key_file(variables) or local_flags.get("backup-encryption-key-file", ""),
         require_encryption=selection.requires_encryption(variables, local_flags),
         wake_socket=wake_socket_path(manager_unit_name(configured or kops_name), local_flags.get("status-file", ""))
         if is_local and has_manager
@@ -274,6 +272,6 @@ def _no_target_error(etcd: str) -> AgentError:
         code="usage",
         hint=(
             "pass --backup-store URL, --config FILE, or --state URL and --name CLUSTER, "
-            "or run the command as root on a node with a manager or a recorder's unit"
+            f"set {STORE_VARIABLE}, or run the command as root on a node with a manager or a recorder's unit"
         ),
     )

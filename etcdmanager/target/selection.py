@@ -7,6 +7,10 @@ from dataclasses import dataclass
 
 from etcdmanager.target.store_urls import cluster_name_from_url
 
+#: The variables for --backup-store and --key-file. Managers and recorders read the same ones.
+STORE_VARIABLE = "ETCD_MANAGER_BACKUP_STORE"
+KEY_FILE_VARIABLE = "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSelection:
@@ -30,6 +34,10 @@ class ClusterSelection:
     def read_name(self, variables: Mapping[str, str]) -> tuple[str, str]:
         """Return the cluster name from --name or its variable, and the setting as the operator wrote it."""
         return _read_option_or_variable("name", self.name, "KOPS_CLUSTER_NAME", variables)
+
+    def read_key_file(self, variables: Mapping[str, str]) -> str:
+        """Return the location of the backup keys from --key-file or its variable."""
+        return (self.key_file or variables.get(KEY_FILE_VARIABLE, "")).strip()
 
     def requires_encryption(self, variables: Mapping[str, str], local_flags: Mapping[str, str]) -> bool:
         """Return whether the option, its variable or this node's manager refuses unencrypted backups and deltas."""

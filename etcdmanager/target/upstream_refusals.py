@@ -50,6 +50,6 @@ def build_unknown_deletion_error(upstream: UpstreamCluster) -> NotFoundError:
         code="deletion-not-found",
         hint=(
             "name the objects, and use --at TIME instead of --since, with the time of the last backup before the "
-            f"deletion (the newest are {times}); to see what changed since then: etcd-manager diff --at TIME --live"
+            f"deletion (the newest are {times}); to see what changed since then: etcd-manager diff --since TIME --live"
         ),
     )

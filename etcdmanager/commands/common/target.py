@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import shlex
 from collections.abc import Mapping
@@ -15,9 +16,12 @@ from etcdmanager.control.url_hints import DEFAULT_STORE_HINT
 from etcdmanager.target.lookup import find_target, select_in_state_store
 from etcdmanager.target.node_settings import manager_config_path
 from etcdmanager.target.node_target import find_node_target, require_local_cluster
-from etcdmanager.target.selection import ClusterSelection
+from etcdmanager.target.selection import KEY_FILE_VARIABLE, STORE_VARIABLE, ClusterSelection
 from etcdmanager.target.store_urls import infer_kops_cluster
+from etcdmanager.target.store_variable import read_store_variable
 from etcdmanager.target.target import STATUS_REQUEST_TIMEOUT, Target
+
+log = logging.getLogger(__name__)
 
 
 def add_target_options(parser: argparse.ArgumentParser) -> None:
@@ -30,23 +34,28 @@ def add_target_options(parser: argparse.ArgumentParser) -> None:
         "--name", metavar="CLUSTER", help="use this kops cluster (default: KOPS_CLUSTER_NAME, or kubectl's context)"
     )
     group.add_argument(
-        "--backup-store", metavar="URL", help="use this backup store directly, instead of --state and --name"
-    )
-    group.add_argument(
         "--config",
         default="",
         metavar="FILE",
         help=f"read a manager's configuration from FILE (default: {manager_config_path('ETCD')}, if it exists)",
     )
+    add_store_options(parser, store_help="use this backup store, instead of --state and --name")
+
+
+def add_store_options(parser: argparse.ArgumentParser, *, store_help: str) -> None:
+    """Add the options for the backup store and its keys, which every subcommand has."""
+    group = parser.add_argument_group("backup store")
+    group.add_argument("--backup-store", metavar="URL", help=f"{store_help} (default: {STORE_VARIABLE})")
     group.add_argument(
         "--key-file",
         metavar="FILE",
-        help="read the keys for encrypted backups from a file or aws-ssm://REGION/NAME (default: this node's keys)",
+        help=f"encrypt and decrypt with the keys in FILE or aws-ssm://REGION/NAME (default: {KEY_FILE_VARIABLE})",
     )
+    group.add_argument("--backup-encryption-key-file", dest="key_file", help=argparse.SUPPRESS)
     group.add_argument(
         "--require-encryption",
         action="store_true",
-        help="refuse unencrypted backups and deltas (default: ETCD_MANAGER_REQUIRE_ENCRYPTION, or this node's setting)",
+        help="refuse unencrypted backups and deltas (default: ETCD_MANAGER_REQUIRE_ENCRYPTION)",
     )
 
 
@@ -60,6 +69,17 @@ def add_cluster_arguments(parser: argparse.ArgumentParser) -> None:
         help="etcd cluster: main (the default), events, cilium or leases",
     )
     add_target_options(parser)
+
+
+def apply_store_variable(arguments: argparse.Namespace, etcd: str) -> None:
+    """Fill in --backup-store from its variable if nothing else selects a cluster (see `read_store_variable`)."""
+    # `record` has no other way to select a cluster. An empty --backup-store usually comes from an unset shell variable.
+    if "state" not in arguments or arguments.backup_store is not None:
+        return
+    if url := read_store_variable(parse_selection(arguments), etcd, os.environ):
+        arguments.backup_store = url
+        if not get_option(arguments, "json"):
+            log.info("using the backup store %s from %s", url, STORE_VARIABLE)
 
 
 def resolve_target(

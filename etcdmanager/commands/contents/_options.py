@@ -22,11 +22,16 @@ def add_optional_backup_argument(parser: argparse.ArgumentParser) -> None:
 
 def add_source_options(parser: argparse.ArgumentParser, *, at_help: str = "read the data as it was at") -> None:
     """Add --at, and the options that find the backup store and the binaries that decode objects."""
+    add_at_option(parser, at_help=at_help)
+    add_api_server_options(parser)
+    add_backup_reading_options(parser)
+
+
+def add_at_option(parser: argparse.ArgumentParser, *, at_help: str = "read the data as it was at") -> None:
+    """Add --at."""
     parser.add_argument(
         "--at", metavar="TIME|REVISION", help=f"{at_help} this point: 15m, 02:50, a date and time, or a revision"
     )
-    add_api_server_options(parser)
-    add_backup_reading_options(parser)
 
 
 def add_api_server_options(parser: argparse.ArgumentParser) -> None:

@@ -31,12 +31,12 @@ from etcdmanager.backups.formats.keyspace import format_key
 from etcdmanager.commands.contents._live_api import open_live_api
 from etcdmanager.commands.contents._notes import open_source_with_notes, print_note
 from etcdmanager.commands.contents._options import (
+    add_api_server_options,
     add_object_arguments,
-    add_source_options,
     parse_api_server_options,
     parse_namespace_options,
 )
-from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
+from etcdmanager.commands.contents.open_backup import add_backup_reading_options, parse_backup_reading_options
 from etcdmanager.object_history.objects.names import parse_object_key
 
 _OTHER_CLUSTER_NOTE = "is a different cluster: its kube-system namespace has another UID"
@@ -56,13 +56,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_object_arguments(parser)
     later = parser.add_mutually_exclusive_group()
-    later.add_argument("--to", metavar="TIME|REVISION", help="compare with this point instead of the backup AFTER")
+    for group, option, old_name, text in (
+        (parser, "--since", "at", "instead of the backup BEFORE, start at 15m, 02:50, a date and time, or a revision"),
+        (later, "--until", "to", "compare with this point instead of the backup AFTER"),
+    ):
+        group.add_argument(option, dest=old_name, metavar="TIME|REVISION", help=text)
+        group.add_argument(f"--{old_name}", metavar="TIME|REVISION", help=argparse.SUPPRESS)
     later.add_argument("--live", action="store_true", help="compare with the live cluster instead of the backup AFTER")
     parser.add_argument("-o", "--output", choices=("yaml",), type=str.lower, help="show each change as a YAML diff")
     parser.add_argument("--show-secrets", action="store_true", help="show the values of Secrets in YAML diffs")
     parser.add_argument("--show-managed-fields", action="store_true", help="keep managedFields in YAML diffs")
     add_kubeconfig_option(parser)
-    add_source_options(parser, at_help="instead of reading the backup BEFORE, start at")
+    add_api_server_options(parser)
+    add_backup_reading_options(parser)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
@@ -77,7 +83,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         before = stack.enter_context(open_source_with_notes(access, earlier, options, is_baseline=True))
         after = None
         if later is not None:
-            after = stack.enter_context(open_source_with_notes(access, later, options, point_option="--to"))
+            after = stack.enter_context(open_source_with_notes(access, later, options, point_option="--until"))
         selection = resolve_selection(namespaces, positionals, [before] if after is None else [before, after])
         if after is not None:
             comparison = compare_states(before, after, selection, keep_values=as_yaml)
@@ -132,7 +138,7 @@ def _parse_sides(
         raise SpecError(
             "no backup or point in time to compare with",
             code="usage",
-            hint="name a backup, or use --at, for example: etcd-manager diff --at 1h",
+            hint="name a backup, or use --since, for example: etcd-manager diff --since 1h",
         )
     return positionals, earlier, later
 

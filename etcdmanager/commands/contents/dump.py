@@ -8,14 +8,19 @@ from __future__ import annotations
 import argparse
 import sys
 from pathlib import Path
+from typing import cast
 
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.private_file import create_private_file
+from etcdmanager.backup_queries.data_source import choose_source
 from etcdmanager.backup_queries.key_escapes import parse_key
-from etcdmanager.backup_queries.open_backup import open_full_backup, require_keys_with_prefix
+from etcdmanager.backup_queries.open_backup import require_keys_with_prefix
+from etcdmanager.backups.formats.keyspace import Keyspace
+from etcdmanager.commands.contents._notes import open_source_with_notes
+from etcdmanager.commands.contents._options import add_at_option
 from etcdmanager.commands.contents.open_backup import (
     add_backup_reading_options,
     add_backup_source_argument,
@@ -38,6 +43,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="write a new tar.gz archive with one file per key, or text to stdout if FILE is - (the default)",
     )
+    add_at_option(parser, at_help="with the backup latest, read the data as it was at")
     add_revision_option(parser)
     add_backup_reading_options(parser)
 
@@ -55,7 +61,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"refusing to overwrite --out {out}: it already exists", hint="choose a file that does not exist yet"
         )
     prefix = parse_key(arguments.prefix)
-    with open_full_backup(parse_backup_reading_options(arguments), arguments.backup, revision=arguments.rev) as keys:
+    source = choose_source([arguments.backup], at=arguments.at, revision=arguments.rev)
+    with open_source_with_notes(
+        parse_backup_reading_options(arguments), source, get_common_options(arguments), is_baseline=True
+    ) as state:
+        keys = cast("Keyspace", state)  # The writers use only the methods that every state has.
         require_keys_with_prefix(keys, prefix)
         if to_stdout:
             write_text(keys, prefix, sys.stdout.buffer)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import tempfile
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 from etcdmanager.backup_queries.open_backup import BackupAccess, open_full_backup
 from etcdmanager.backups.formats.keyspace import Keyspace
 from etcdmanager.commands.common.option_values import parse_revision
-from etcdmanager.commands.common.target import add_target_options, format_selection, get_option, resolve_target
+from etcdmanager.commands.common.target import add_target_options, format_selection, parse_selection, resolve_target
 
 
 def add_backup_reading_options(parser: argparse.ArgumentParser) -> None:
@@ -29,7 +30,7 @@ def parse_backup_reading_options(arguments: argparse.Namespace) -> BackupAccess:
     return BackupAccess(
         find_target=lambda: resolve_target(arguments, arguments.etcd),
         scratch=Path(arguments.scratch),
-        key_file=get_option(arguments, "key_file"),
+        key_file=parse_selection(arguments).read_key_file(os.environ),
         format_selection=lambda: format_selection(arguments),
     )
 
@@ -51,11 +52,5 @@ def add_backup_source_argument(parser: argparse.ArgumentParser) -> None:
 
 
 def add_revision_option(parser: argparse.ArgumentParser) -> None:
-    """Add the --rev option."""
-    parser.add_argument(
-        "--rev",
-        type=parse_revision,
-        default=0,
-        metavar="REVISION",
-        help="read the data as of this revision (default: the newest revision in the backup)",
-    )
+    """Add --rev, the hidden older spelling of `BACKUP --at REVISION`."""
+    parser.add_argument("--rev", type=parse_revision, default=0, metavar="REVISION", help=argparse.SUPPRESS)

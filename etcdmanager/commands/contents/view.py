@@ -27,8 +27,8 @@ from agents.service.signals import interrupt_on_termination
 from agents.values.timestamps import format_second
 from etcdmanager.backup_queries.api_server_finder import ApiServerFinder
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
-from etcdmanager.commands.contents._options import add_api_server_options, parse_api_server_options
-from etcdmanager.commands.contents.open_backup import add_backup_reading_options, parse_backup_reading_options
+from etcdmanager.commands.contents._options import add_source_options, parse_api_server_options
+from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 
 if TYPE_CHECKING:
@@ -44,20 +44,13 @@ _SIGNAL_STATUS = 128
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     parser.add_argument(
-        "--at",
-        default="latest",
-        metavar="TIME|REVISION",
-        help="show the cluster as of this time, such as 15m or 02:50, or this revision (default: latest)",
-    )
-    parser.add_argument(
         "command_line",
         nargs="*",
         metavar="COMMAND",
         help="after --, run this command with KUBECONFIG set and exit with its status (default: serve until Ctrl-C)",
     )
-    add_api_server_options(parser)
-    add_backup_reading_options(parser)
-    parser.set_defaults(endless=True)
+    add_source_options(parser, at_help="instead of the latest recorded state, show the cluster as it was at")
+    parser.set_defaults(at="latest", endless=True)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
