@@ -16,8 +16,8 @@ from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.object_history.objects.writes import is_routine
 from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange
-from etcdmanager.object_history.undelete._selection import is_usually_generated
-from etcdmanager.object_history.undelete.model import VOLUMES, container_keys
+from etcdmanager.object_history.undelete._kinds import handler_for
+from etcdmanager.object_history.undelete.model import container_keys
 
 #: Other deletions within this time are reported, because they may be part of the same mistake.
 NEARBY = timedelta(minutes=1)
@@ -163,7 +163,8 @@ def find_nearby_deletions(deletions: Deletions, time: datetime, end: datetime | 
         key
         for key, found in deletions.items()
         if time - NEARBY <= (last := found[-1]).time <= (end or time) + NEARBY
-        and not (last.is_recreated or is_usually_generated(key) or is_routine(key) or key.qualified_resource == VOLUMES)
+        and not (last.is_recreated or handler_for(key).is_usually_generated or is_routine(key))
+        and handler_for(key).is_suggested
         and _include_containers(last, deletions) is last
     }
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete.model import Document, container_keys, get_field
+from etcdmanager.object_history.undelete._kinds import handler_for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,10 +23,10 @@ def find_cascade(roots: Iterable[ObjectKey], objects: Mapping[ObjectKey, Ownersh
     keys_by_uid = {ownership.uid: key for key, ownership in objects.items()}
     children: defaultdict[ObjectKey, list[ObjectKey]] = defaultdict(list)
     for key, ownership in objects.items():
-        parents = [*container_keys(key), *(keys_by_uid[uid] for uid in ownership.owner_uids if uid in keys_by_uid)]
-        if key.qualified_resource == "endpoints":
-            # The API server deletes a Service's Endpoints itself, without an owner reference.
-            parents.append(ObjectKey("services", "", key.namespace, key.name))
+        parents = [
+            *handler_for(key).list_parents(key),
+            *(keys_by_uid[uid] for uid in ownership.owner_uids if uid in keys_by_uid),
+        ]
         for parent in parents:
             children[parent].append(key)
     found: set[ObjectKey] = set()
@@ -38,9 +38,7 @@ def find_cascade(roots: Iterable[ObjectKey], objects: Mapping[ObjectKey, Ownersh
     return found
 
 
-def list_claim_prefixes(key: ObjectKey, document: Document) -> list[str]:
-    """Return the names of a StatefulSet's claims without their ordinals. By default, it does not own its claims."""
-    if key.qualified_resource != "statefulsets.apps":
-        return []
-    templates = get_field(document, "spec", "volumeClaimTemplates") or ()
-    return [f"{get_field(template, 'metadata', 'name')}-{key.name}" for template in templates]
+def strip_ordinal(key: ObjectKey) -> ObjectKey | None:
+    """Return a key without the suffix `-ORDINAL` of its name, or None if the name has no such suffix."""
+    prefix, _, ordinal = key.name.rpartition("-")
+    return replace(key, name=prefix) if ordinal.isdecimal() else None

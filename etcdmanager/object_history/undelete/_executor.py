@@ -11,36 +11,24 @@ from urllib.parse import urlencode
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError, TransientError
 from etcdmanager.object_history.objects.formatting import encode_like_server
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._custom_resources import list_dropped_fields
 from etcdmanager.object_history.undelete._differences import build_replacement, extract_content, list_differences
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._rewrite import (
     attach_owners,
-    build_account_patch,
     build_owner_patch,
     has_pending_owners,
-    hide_secret_text,
-    release_taken_address,
     remap_owners,
 )
-from etcdmanager.object_history.undelete._volumes import build_binding_patch
 from etcdmanager.object_history.undelete.client import FIELD_MANAGER, ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
-    DEFINITIONS,
     Action,
     Document,
     Plan,
     Step,
-    get_field,
     get_uid,
-    is_custom_resource,
-    volume_key,
 )
 
 _RETRY_DELAY = timedelta(seconds=2)
-#: A CRD is normally established at once, or after five seconds if the cluster has several API servers.
-_ESTABLISH_TIMEOUT = timedelta(seconds=30)
-#: A controller needs this long only if it is down or electing a leader.
-_CONTROLLER_TIMEOUT = timedelta(seconds=30)
 
 
 @dataclass(kw_only=True)
@@ -107,13 +95,7 @@ class Executor:
         if outcome.is_created and step.managed_fields:
             # The create request made this command the owner of all fields, which would make the next apply conflict.
             self._client.update(path, lambda _: {"metadata": {"managedFields": step.managed_fields}})
-        if step.volume:
-            self._bind_volume(step, path)
-        if step.key.qualified_resource == DEFINITIONS and not self._client.wait_until(
-            lambda: _is_established(self._client.find(path)), _ESTABLISH_TIMEOUT
-        ):
-            msg = "the CRD exists, but is not Established; see its conditions with kubectl describe"
-            raise TransientError(msg)
+        handler_for(step.key).make_usable(self._client, path, step)
         outcome.is_present = True
 
     def _require_others(self, step: Step) -> None:
@@ -131,13 +113,14 @@ class Executor:
         notes: list[str] = []
         while True:
             try:
-                created = self._client.call(lambda api: api.create(path, _encode(step.key, manifest), FIELD_MANAGER))  # noqa: B023
+                # Some fields, such as the immutable `data` of a ControllerRevision, are stored as the bytes that were
+                # sent. In any other encoding than the server's, every later patch would change them.
+                created = self._client.call(lambda api: api.create(path, encode_like_server(manifest), FIELD_MANAGER))  # noqa: B023
                 break
             except AgentError as error:
                 if isinstance(error, ConflictError) and "already exists" in str(error):
                     return
-                is_service = step.key.qualified_resource == "services"
-                if not is_service or (fallback := release_taken_address(manifest, str(error))) is None:
+                if (fallback := handler_for(step.key).amend_rejected(manifest, str(error))) is None:
                     raise
                 manifest = fallback[0]
                 notes.append(fallback[1])
@@ -145,41 +128,25 @@ class Executor:
         self._uids[step.old_uid] = get_uid(created)
         if is_pending:
             self._awaiting_owners.add(step.key)
-        if is_custom_resource(step.key):
-            content = {name: value for name, value in manifest.items() if name not in {"metadata", "status"}}
-            if dropped := list_dropped_fields(content, created):
-                outcome.losses.append(f"the fields {', '.join(dropped)}, which the API server dropped")
+        outcome.losses += handler_for(step.key).list_losses(manifest, created)
 
     def _restore_status(self, outcome: Outcome, status: Document, path: str) -> None:
         """Write the status. After an interruption, the operator may have written newer fields, which are kept."""
         step = outcome.step
-
-        def write(fields: Document) -> None:
-            self._client.call(lambda api: api.patch(f"{path}/status", {"status": fields}, query=FIELD_MANAGER))
-
-        def has_settled() -> bool:
-            # The first update of the StatefulSet controller can overwrite the status. Later ones preserve it.
-            current = self._client.call(lambda api: api.get(path)).get("status") or {}
-            if "observedGeneration" not in current or not status.items() <= current.items():
-                write(status)
-            return "observedGeneration" in current
-
         known: Document = {}
         if not outcome.is_created:
             current = self._client.call(lambda api: api.get(path))
             if not has_pending_owners(current) or get_uid(current) == step.old_uid:
                 return
             known = current.get("status") or {}
-        if is_custom_resource(step.key):
-            write({name: value for name, value in status.items() if name not in known})
-        elif not self._client.wait_until(has_settled, _CONTROLLER_TIMEOUT):
-            msg = "the StatefulSet controller has not responded, so the current revision may be lost"
-            raise TransientError(msg)
+        handler_for(step.key).restore_status(self._client, path, status, known)
 
     def _use_existing(self, outcome: Outcome, path: str) -> None:
         """Use the object that has this name in place of the deleted one."""
         step = outcome.step
-        current = self._client.update(path, lambda current: build_account_patch(step.manifest, current))
+        current = self._client.update(
+            path, lambda current: handler_for(step.key).build_settings_patch(step.manifest, current)
+        )
         if current["metadata"].get("deletionTimestamp"):
             msg = "an object with this name is being deleted"
             raise TransientError(msg)
@@ -203,19 +170,6 @@ class Executor:
         if fields := list_differences(step.key, step.manifest, stored):
             self.outcomes[step.key].losses = [f"its old {', '.join(fields)}, which the API server changed"]
 
-    def _bind_volume(self, step: Step, claim_path: str) -> None:
-        claim = self._client.call(lambda api: api.get(claim_path))
-        if get_field(claim, "spec", "volumeName") == step.volume:
-            volume = self._client.update(
-                object_path(volume_key(step.volume)),
-                lambda current: build_binding_patch(current, step.key, get_uid(claim)),
-            )
-            if get_field(volume, "spec", "claimRef", "uid") == get_uid(claim):
-                return
-        raise RefusedError(
-            f"volume {step.volume} was not bound, because another claim appeared after the plan was made"
-        )
-
     def _add_owners(self, outcome: Outcome) -> None:
         step = outcome.step
         owners = remap_owners(step.owners, self._uids)
@@ -233,9 +187,8 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
     except AgentError as error:
         text = str(error)
         cause = text.partition(" failed with ")[2] or text
-        outcome.error = hide_secret_text(cause, outcome.step.manifest)
-        if outcome.step.replaces:
-            outcome.error = hide_secret_text(outcome.error, outcome.step.replaces)
+        redact = handler_for(outcome.step.key).redact
+        outcome.error = redact(redact(cause, outcome.step.manifest), outcome.step.replaces or {})
         # Another API server may not have seen the new namespace or CRD yet, and a new quota has no usage at first.
         outcome.is_retryable = (
             isinstance(error, TransientError | NotFoundError | ConflictError) or "status unknown for quota" in text
@@ -243,13 +196,3 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
         return False
     outcome.error = ""
     return True
-
-
-def _encode(key: ObjectKey, manifest: Document) -> Document | bytes:
-    """The `data` of a revision is immutable and kept as bytes. In any other encoding, every patch would change it."""
-    return encode_like_server(manifest) if key.qualified_resource == "controllerrevisions.apps" else manifest
-
-
-def _is_established(definition: Document | None) -> bool:
-    conditions = get_field(definition, "status", "conditions") or ()
-    return any(each["type"] == "Established" and each["status"] == "True" for each in conditions)

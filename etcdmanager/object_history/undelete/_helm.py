@@ -13,6 +13,7 @@ from dataclasses import replace
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.timeline.model import TimedChange
 from etcdmanager.object_history.undelete._deletions import Deletion, Deletions
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import Document, get_field
 
 RELEASE_ANNOTATION = "meta.helm.sh/release-name"
@@ -21,7 +22,7 @@ _RECORD_NAME = re.compile(r"sh\.helm\.release\.v1\.(.+)\.v\d+")
 
 def parse_record_key(key: ObjectKey) -> str:
     """Return the name of the release that an object records, or "" if the object is not such a record."""
-    match = _RECORD_NAME.fullmatch(key.name) if key.qualified_resource in {"secrets", "configmaps"} else None
+    match = _RECORD_NAME.fullmatch(key.name) if handler_for(key).may_record_release else None
     return match[1] if match else ""
 
 

@@ -9,24 +9,21 @@ from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.api import ApiServerUnreachableError
 from agents.kube.resources import ApiDiscovery
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.undelete._custom_resources import choose_served_version
-from etcdmanager.object_history.undelete._leftovers import depends_on_live_pods, find_scale_target
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
     Candidate,
     Document,
     LiveObjects,
     container_keys,
-    find_counterpart,
     get_uid,
-    is_custom_resource,
     is_terminating,
 )
 
 
 def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -> LiveObjects:
     """Return the current state of the candidates and of the objects that they refer to."""
-    versions = {candidate.key: candidate.document["apiVersion"] for candidate in candidates}
+    versions: dict[ObjectKey, str] = {}
 
     def read(key: ObjectKey) -> tuple[ObjectKey, Document | None]:
         try:
@@ -37,23 +34,21 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
                 raise
             return key, None
 
-    containers = {container for key in versions for container in container_keys(key)}
+    containers = {container for each in candidates for container in container_keys(each.key)}
     found = {key: document for key, document in client.map(read, containers) if document}
     # The contents of a missing or terminating namespace or CRD are gone, or will be.
     usable = {key for key, document in found.items() if not is_terminating(document)}
+    versions |= {each.key: handler_for(each.key).choose_version(each, found) for each in candidates}
     wanted = {key for key in versions if usable.issuperset(container_keys(key))} - containers
-    wanted.update(filter(None, map(find_counterpart, candidates)))
-    for key in filter(None, map(find_scale_target, candidates)):
-        wanted.add(key)
-        versions[key] = "apps/v1"
-    for key in filter(is_custom_resource, wanted):
-        versions[key] = choose_served_version(versions[key], found[container_keys(key)[-1]])
+    wanted.update(filter(None, (handler_for(each.key).find_reference(each) for each in candidates)))
     found |= {key: document for key, document in client.map(read, wanted) if document}
     return LiveObjects(
         objects={key: document for key, document in found.items() if not is_terminating(document)},
         terminating={key: document for key, document in found.items() if is_terminating(document)},
         owner_uids=_read_owner_uids(client, candidates),
-        pods=_read_pods(client, {each.key.namespace for each in candidates if depends_on_live_pods(each)}),
+        pods=_read_pods(
+            client, {each.key.namespace for each in candidates if handler_for(each.key).needs_live_pods(each)}
+        ),
     )
 
 

@@ -2,31 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from etcdmanager.object_history.undelete._custom_resources import adapt_to_definitions
-from etcdmanager.object_history.undelete._differences import find_replacement_obstacle, is_comparable, list_differences
+from etcdmanager.object_history.undelete._differences import list_differences
+from etcdmanager.object_history.undelete._handler import Surroundings
 from etcdmanager.object_history.undelete._helm import is_uninstalled, parse_record_key
-from etcdmanager.object_history.undelete._leftovers import (
-    adapt_to_pods,
-    hold_destructive_autoscaler,
-    release_condemned_claim,
-)
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._ordering import order_steps
-from etcdmanager.object_history.undelete._rewrite import build_account_patch, build_manifest, has_pending_owners
-from etcdmanager.object_history.undelete._rollouts import find_rollout_state, plan_rollout
+from etcdmanager.object_history.undelete._rewrite import build_manifest, has_pending_owners
+from etcdmanager.object_history.undelete._rollouts import find_rollout_state
 from etcdmanager.object_history.undelete._selection import select_skipped
-from etcdmanager.object_history.undelete._tokens import plan_token
-from etcdmanager.object_history.undelete._volumes import (
-    describe_other_volume,
-    find_left_volume,
-    plan_claim,
-    plan_volume,
-)
 from etcdmanager.object_history.undelete.model import (
-    CLAIMS,
-    VOLUMES,
     Action,
     Candidate,
     Document,
@@ -36,7 +23,6 @@ from etcdmanager.object_history.undelete.model import (
     Skipped,
     SkipReason,
     Step,
-    find_counterpart,
     get_uid,
     is_terminating,
     sort_key,
@@ -47,27 +33,31 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     """Return the steps that bring the candidates back. After those steps have run, a new plan has no steps."""
     uids = {**live.owner_uids}
     uids |= {each.uid: get_uid(live.objects[each.key]) for each in candidates if each.key in live.objects}
-    candidates = adapt_to_definitions(candidates, live.objects)
-    candidates = [hold_destructive_autoscaler(release_condemned_claim(each), live.objects) for each in candidates]
-    candidates = adapt_to_pods(candidates, live.pods)
+    candidates = adapt_candidates(candidates, live)
     candidates = [each for each in candidates if live.is_known or each.role is not Role.PREREQUISITE]
     skipped = select_skipped(candidates, live)
     missing = [each for each in candidates if each.key not in skipped]
     created = {each.uid for each in missing}
     available = {*uids, *created}
-    steps = _plan_missing(missing, candidates, available, live)
-    # Volumes are created before claims, and a claim that has lost its volume is bound again.
-    with_volumes = _assume_volumes(live, steps)
-    outcomes: list[Step | Skipped | None] = [*steps]
+    rollout_state = find_rollout_state(candidates, live)
+    # A handler sees the objects of earlier stages, so that a claim finds a volume that comes back with it.
+    objects = dict(live.objects)
+    expected = replace(live, objects=objects)
+    outcomes: list[Step | Skipped | None] = []
+    for each in sorted(missing, key=lambda each: handler_for(each.key).stage):
+        step = replace(_build_step(each, Action.CREATE, available), requires=tuple(rollout_state.get(each.key, ())))
+        step = handler_for(each.key).plan(step, each, expected)
+        objects[each.key] = step.manifest
+        outcomes.append(step)
     outcomes += (
-        _plan_existing(each, skipped[each.key], available, with_volumes) if each.key in live.objects else verdict
+        _plan_existing(each, skipped[each.key], available, expected) if each.key in live.objects else verdict
         for each in candidates
         if (verdict := skipped.get(each.key))
     )
     left = (
-        find_left_volume(each, with_volumes)
+        handler_for(each.key).find_left_volume(each, expected)
         for each in sorted(candidates, key=lambda each: sort_key(each.key))
-        if each.key.qualified_resource == CLAIMS and each.key in skipped
+        if each.key in skipped
         # The ephemeral volume of a controller's Pod is disposable. That of a bare Pod is the user's.
         if skipped[each.key].reason is not SkipReason.CONTROLLER or any(o["uid"] in created for o in each.owners)
     )
@@ -79,31 +69,13 @@ def build_plan(candidates: Sequence[Candidate], live: LiveObjects) -> Plan:
     )
 
 
-def _plan_missing(
-    missing: Sequence[Candidate], candidates: Sequence[Candidate], available: Collection[str], live: LiveObjects
-) -> list[Step]:
-    volumes = {
-        each.key: plan_volume(_build_step(each, Action.CREATE, available), each, live)
-        for each in missing
-        if each.key.qualified_resource == VOLUMES
-    }
-    with_volumes = _assume_volumes(live, volumes.values())
-    rollout_state = find_rollout_state(candidates, live)
-    steps = list(volumes.values())
-    for candidate in (each for each in missing if each.key not in volumes):
-        step = _build_step(candidate, Action.CREATE, available)
-        if candidate.key.qualified_resource == CLAIMS:
-            steps.append(plan_claim(step, candidate, with_volumes))
-        elif account := find_counterpart(candidate):
-            steps.append(plan_token(step, candidate, account, live))
-        else:
-            steps.append(plan_rollout(step, candidate, rollout_state.get(candidate.key, ())))
-    return steps
-
-
-def _assume_volumes(live: LiveObjects, steps: Iterable[Step]) -> LiveObjects:
-    volumes = {step.key: step.manifest for step in steps if step.key.qualified_resource == VOLUMES}
-    return replace(live, objects={**live.objects, **volumes})
+def adapt_candidates(candidates: Sequence[Candidate], live: LiveObjects) -> list[Candidate]:
+    """Return the candidates as they apply to the live cluster."""
+    surroundings = Surroundings(candidates={each.key: each for each in candidates}, live=live)
+    adapted = [handler_for(each.key).adapt(each, surroundings) for each in candidates]
+    # The garbage collector cannot follow a reference to a version that is not served.
+    versions = {each.uid: {"apiVersion": each.document["apiVersion"]} for each in adapted}
+    return [each.with_owners([owner | versions.get(owner["uid"], {}) for owner in each.owners]) for each in adapted]
 
 
 def _plan_existing(
@@ -115,10 +87,7 @@ def _plan_existing(
         # A controller has made or adopted this object. It may have copied the mark from the object's owner.
         return skipped
     step = _build_step(candidate, Action.COMPLETE, available)
-    if candidate.key.qualified_resource == CLAIMS:
-        step = plan_claim(step, candidate, live)
-    elif has_pending_owners(current):
-        step = replace(step, status=plan_rollout(step, candidate, ()).status)
+    step = handler_for(step.key).plan_completion(step, candidate, live)
     if _is_unfinished(step, candidate, current, is_recreated=exists and get_uid(current) != candidate.uid):
         return step
     if not exists or is_terminating(candidate.document):
@@ -127,15 +96,15 @@ def _plan_existing(
 
 
 def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: LiveObjects) -> Step | Skipped:
-    key, current = candidate.key, live.objects[candidate.key]
-    if key.qualified_resource == CLAIMS and (detail := describe_other_volume(candidate, live)):
+    key, current, handler = candidate.key, live.objects[candidate.key], handler_for(candidate.key)
+    if detail := handler.describe_mismatch(candidate, live):
         return replace(skipped, detail=detail, is_loss=True)
-    if candidate.may_replace and candidate.role is Role.NAMED and not is_comparable(key, current):
+    if candidate.may_replace and candidate.role is Role.NAMED and not handler.is_comparable(current):
         return replace(skipped, detail="objects of this type are neither compared nor replaced", is_loss=True)
     if not (fields := list_differences(key, step.manifest, current)):
         return skipped
     detail = f"it differs in {', '.join(fields)}"
-    if obstacle := find_replacement_obstacle(candidate, current):
+    if obstacle := handler.find_replacement_obstacle(candidate, current) or candidate.obstacle:
         return replace(skipped, detail=f"{detail}, and cannot be replaced: {obstacle}", is_loss=True)
     # `helm uninstall --keep-history` marks the record instead of deleting it.
     if candidate.may_replace or (is_uninstalled(key, current) and get_uid(current) == candidate.uid):
@@ -146,7 +115,7 @@ def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: L
 def _is_unfinished(step: Step, candidate: Candidate, current: Document, *, is_recreated: bool) -> bool:
     if has_pending_owners(current) and (is_recreated or candidate.owners):
         return True
-    return is_recreated and bool(step.volume or build_account_patch(step.manifest, current))
+    return is_recreated and bool(step.volume or handler_for(step.key).build_settings_patch(step.manifest, current))
 
 
 def _list_record_losses(candidate: Candidate) -> tuple[str, ...]:

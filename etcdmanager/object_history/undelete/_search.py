@@ -26,27 +26,25 @@ from etcdmanager.object_history.undelete._deletions import (
     group_by_command,
 )
 from etcdmanager.object_history.undelete._history import HistoryReader, read_last_values
-from etcdmanager.object_history.undelete._selection import TRANSIENT_RESOURCES, is_usually_generated
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._snapshot import Snapshot, build_scope
 from etcdmanager.object_history.undelete._versions import LaterVersions
 from etcdmanager.object_history.undelete.model import (
-    CLAIMS,
-    NAMESPACES,
     Candidate,
     Document,
     Role,
     container_keys,
-    find_counterpart,
     format_time,
     get_uid,
     is_terminating,
+    namespace_key,
 )
 from etcdmanager.object_history.undelete.scope import Scope
 
 #: Most deletions are recent, so the search reads older deltas only if it has to. None is the whole history.
 _SEARCH_PERIODS = (timedelta(hours=1), timedelta(days=1), None)
 #: The UID of this namespace identifies a cluster, because the API server refuses to delete it.
-CLUSTER_IDENTITY = ObjectKey(NAMESPACES, "", "", "kube-system")
+CLUSTER_IDENTITY = namespace_key("kube-system")
 
 
 @dataclass(kw_only=True)
@@ -244,7 +242,7 @@ class HistorySearch:
         documents, errors = snapshot.read(roles)
         result.unreadable |= _describe_unreadable(roles, errors)
         candidates = self._reader.add_later_versions(documents, versions, result.gaps)
-        claims = {key: find_counterpart(each) for key, each in candidates.items() if key.qualified_resource == CLAIMS}
+        claims = {key: handler_for(key).find_volume(each.last_intact) for key, each in candidates.items()}
         volumes = self._reader.add_later_versions(
             snapshot.read(filter(None, claims.values()))[0], versions, result.gaps
         )
@@ -307,9 +305,9 @@ def _widen_scope(is_in_scope: Callable[[bytes], bool]) -> Callable[[bytes], bool
     """Add the keys that can be nearby deletions. A GitOps tool deletes objects in any namespace."""
 
     def is_selected(etcd_key: bytes) -> bool:
-        if (key := parse_object_key(etcd_key)) is None or key.qualified_resource in TRANSIENT_RESOURCES:
+        if (key := parse_object_key(etcd_key)) is None or handler_for(key).is_transient:
             return False
-        return not is_usually_generated(key) or is_in_scope(etcd_key)
+        return not handler_for(key).is_usually_generated or is_in_scope(etcd_key)
 
     return is_selected
 

@@ -10,9 +10,15 @@ from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, ObjectKey, parse_object_key
 from etcdmanager.object_history.timeline.model import KeyState
 from etcdmanager.object_history.undelete._decoding import DecodedValues
-from etcdmanager.object_history.undelete._dependents import Ownership, find_cascade, list_claim_prefixes
-from etcdmanager.object_history.undelete._selection import TRANSIENT_RESOURCES
-from etcdmanager.object_history.undelete.model import CLAIMS, NAMESPACES, Document, Role, container_keys, get_uid
+from etcdmanager.object_history.undelete._dependents import Ownership, find_cascade, strip_ordinal
+from etcdmanager.object_history.undelete._kinds import handler_for
+from etcdmanager.object_history.undelete.model import (
+    Document,
+    Role,
+    container_keys,
+    get_uid,
+    scope_namespace,
+)
 
 
 class Snapshot:
@@ -52,20 +58,17 @@ class Snapshot:
             owners = document["metadata"].get("ownerReferences") or ()
             ownership[key] = Ownership(uid=get_uid(document), owner_uids=tuple(owner["uid"] for owner in owners))
         cascade = find_cascade(roots, ownership)
-        claims = self._find_claims(cascade, filter(was_deleted, ownership))
-        roles = {key: roots.get(key, Role.DEPENDENT) for key in (*cascade, *claims)}
+        numbered = self._find_numbered(cascade, filter(was_deleted, ownership))
+        roles = {key: roots.get(key, Role.DEPENDENT) for key in (*cascade, *numbered)}
         # A deleted CRD does not bring back the namespaces of its objects, but a named object needs its namespace.
-        needed = {each for key in roles for each in container_keys(key) if key in roots or each.resource != NAMESPACES}
+        needed = {each for key in roles for each in container_keys(key) if key in roots or not scope_namespace(each)}
         return {key: Role.PREREQUISITE for key in needed if key in self} | roles
 
-    def _find_claims(self, selected: Iterable[ObjectKey], deleted: Iterable[ObjectKey]) -> list[ObjectKey]:
-        """Return the deleted claims of the selected StatefulSets, which would otherwise start with empty volumes."""
-        sets, _ = self.read(key for key in selected if key.qualified_resource == "statefulsets.apps")
-        prefixes = {(key.namespace, prefix) for key, each in sets.items() for prefix in list_claim_prefixes(key, each)}
-        claims = ((key, *key.name.rpartition("-")) for key in deleted if key.qualified_resource == CLAIMS)
-        return [
-            key for key, prefix, _, ordinal in claims if ordinal.isdecimal() and (key.namespace, prefix) in prefixes
-        ]
+    def _find_numbered(self, selected: Iterable[ObjectKey], deleted: Iterable[ObjectKey]) -> list[ObjectKey]:
+        """Return the deleted objects that belong to the selected ones by name, such as the claims of a StatefulSet."""
+        owners, _ = self.read(key for key in selected if handler_for(key).has_numbered_dependents)
+        prefixes = {each for key in owners for each in handler_for(key).list_numbered_dependents(key, owners[key])}
+        return [key for key in deleted if strip_ordinal(key) in prefixes] if prefixes else []
 
     def _get(self, key: ObjectKey) -> StoredValue:
         return self._newer_values.get(key) or self._state.get(key.etcd_key)
@@ -73,11 +76,11 @@ class Snapshot:
 
 def build_scope(roots: Collection[ObjectKey]) -> Callable[[bytes], bool]:
     """Return a filter for the keys that the roots can own or contain. Owner references do not cross namespaces."""
-    namespaces = {key.name if key.qualified_resource == NAMESPACES else key.namespace for key in roots}
+    namespaces = set(map(scope_namespace, roots))
 
     def is_in_scope(etcd_key: bytes) -> bool:
         key = parse_object_key(etcd_key)
-        if key is None or key.qualified_resource in TRANSIENT_RESOURCES:
+        if key is None or handler_for(key).is_transient:
             return False
         return not key.namespace or key.namespace in namespaces or "" in namespaces
 

@@ -16,15 +16,12 @@ from agents.kube.api import KubeApi
 from agents.kube.resources import ApiResource
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._endangered import retain_volumes
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
-    CLAIMS,
-    DEFINITIONS,
-    NAMESPACES,
     Document,
-    get_field,
     get_uid,
-    volume_key,
+    scope_namespace,
 )
 
 log = logging.getLogger(__name__)
@@ -52,40 +49,21 @@ class StuckDeletion:
             for key, document in {**self.remaining, self.key: self.document}.items()
             if key != self.key or document["metadata"].get("finalizers")
         ]
-        conditions = get_field(self.document, "status", "conditions") or ()
-        causes += (
-            condition.get("message", condition["type"])
-            for condition in (conditions if self.key.qualified_resource == NAMESPACES else ())
-            if condition["status"] == "True" and condition["type"].endswith("Failure")
-        )
-        causes += (f"{self.key} has the finalizer {name}" for name in self._foreign_finalizers)
+        causes += handler_for(self.key).list_deletion_blockers(self.key, self.document)
         return tuple(causes) or ("no controller has finished the deletion yet",)
 
     @property
     def claimed_volumes(self) -> tuple[ObjectKey, ...]:
         """The volumes that the remaining claims still hold."""
-        claims = (document for key, document in self.remaining.items() if key.qualified_resource == CLAIMS)
-        return tuple(volume_key(name) for claim in claims if (name := get_field(claim, "spec", "volumeName")))
-
-    @property
-    def _foreign_finalizers(self) -> list[str]:
-        listed = get_field(self.document, "spec", "finalizers") if self.key.qualified_resource == NAMESPACES else ()
-        return [name for name in listed or () if name != "kubernetes"]
+        return tuple(filter(None, (handler_for(key).find_volume(each) for key, each in self.remaining.items())))
 
 
 def inspect_deletion(client: ParallelClient, key: ObjectKey, document: Document) -> StuckDeletion:
     """List what remains of a terminating object."""
-    if key.qualified_resource == NAMESPACES:
-        resources, namespace = [each for each in _discover(client) if each.is_namespaced], key.name
-    elif key.qualified_resource == DEFINITIONS:
-        spec = document["spec"]
-        bases = [f"/apis/{spec['group']}/{version['name']}" for version in spec["versions"] if version["served"]]
-        resources = [ApiResource(base=base, plural=spec["names"]["plural"], is_namespaced=False) for base in bases[:1]]
-        namespace = ""
-    else:
+    if (resources := handler_for(key).list_content_types(document, lambda: _discover(client))) is None:
         return StuckDeletion(key=key, document=document, remaining={key: document})
 
-    listed = client.map(lambda resource: _list_objects(client, resource, namespace), resources)
+    listed = client.map(lambda resource: _list_objects(client, resource, scope_namespace(key)), resources)
     remaining = {each: item for found in listed for each, item in found.items()}
     return StuckDeletion(key=key, document=document, remaining=remaining)
 
@@ -170,8 +148,8 @@ def _finalize(client: ParallelClient, stuck: StuckDeletion) -> None:
     path, uid = object_path(stuck.key), get_uid(stuck.document)
     with suppress(NotFoundError):
         current = _remove_finalizers(client, path, uid)
-        if stuck.key.qualified_resource == NAMESPACES and get_uid(current) == uid:
-            client.call(lambda api: api.replace(f"{path}/finalize", {**current, "spec": {"finalizers": []}}))
+        if get_uid(current) == uid:
+            handler_for(stuck.key).finalize(client, path, current)
 
 
 def _list_objects(client: ParallelClient, resource: ApiResource, namespace: str) -> dict[ObjectKey, Document]:

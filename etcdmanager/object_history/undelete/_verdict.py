@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from agents.errors import RefusedError
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector
 from etcdmanager.object_history.undelete._differences import extract_content
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._search import SearchResult
-from etcdmanager.object_history.undelete._selection import TRANSIENT_RESOURCES, is_usually_generated
 from etcdmanager.object_history.undelete._terminating import StuckDeletion
 from etcdmanager.object_history.undelete.model import Document, Plan, Role, SkipReason, sort_key
 from etcdmanager.object_history.undelete.report import count_objects
@@ -81,5 +81,5 @@ def require_same_replacements(confirmed: Plan, plan: Plan) -> None:
 
 
 def _is_disposable(key: ObjectKey, document: Document) -> bool:
-    is_generated = is_usually_generated(key) and document["metadata"].get("ownerReferences")
-    return bool(is_generated) or key.qualified_resource in TRANSIENT_RESOURCES
+    is_generated = handler_for(key).is_usually_generated and document["metadata"].get("ownerReferences")
+    return bool(is_generated) or handler_for(key).is_transient

@@ -11,7 +11,7 @@ from etcdmanager.backups.formats.keyspace import StoredValue
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
 from etcdmanager.object_history.timeline.model import HistoryGap, TimedChange, TimelinePoint
-from etcdmanager.object_history.undelete.model import CLAIMS, VOLUMES, is_custom_resource
+from etcdmanager.object_history.undelete._kinds import handler_for
 
 
 @dataclass(slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class LaterVersions:
         point = self._point
         for change in changes:
             is_later = change.revision > point.revision if change.chain == point.chain else change.time > point.time
-            if is_later and (key := parse_object_key(change.key)) and _is_tracked(key):
+            if is_later and (key := parse_object_key(change.key)) and handler_for(key).needs_later_versions:
                 _record(self._lives[key], change)
             yield change
 
@@ -70,10 +70,6 @@ def build_stored_value(key: ObjectKey, value: bytes, revision: int) -> StoredVal
     return StoredValue(
         key=key.etcd_key, value=value, create_revision=revision, mod_revision=revision, version=1, lease=0
     )
-
-
-def _is_tracked(key: ObjectKey) -> bool:
-    return key.qualified_resource in {"jobs.batch", "pods", CLAIMS, VOLUMES} or is_custom_resource(key)
 
 
 def _record(lives: list[_Life], change: TimedChange) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import Enum
 from typing import Any
@@ -54,6 +54,8 @@ class Candidate:
     has_live_pods: bool = False
     #: True for a custom resource whose status cannot be set by the request that creates it.
     has_status_subresource: bool = False
+    #: For a custom resource, its entry in the `versions` of its CRD. None if there is no such entry.
+    definition: Document | None = None
     #: True if the operator consents to one-time work being done again.
     may_rerun: bool = False
     #: True if the operator consents to a live object of this name being overwritten.
@@ -82,6 +84,11 @@ class Candidate:
     def owners(self) -> tuple[Document, ...]:
         """The object's owner references."""
         return tuple(self.document["metadata"].get("ownerReferences") or ())
+
+    def with_owners(self, owners: list[Document]) -> Candidate:
+        """Return the candidate with other owner references."""
+        metadata = {**self.document["metadata"], "ownerReferences": owners}
+        return self if tuple(owners) == self.owners else replace(self, document={**self.document, "metadata": metadata})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,9 +209,29 @@ def is_terminating(document: Document) -> bool:
     return bool(document["metadata"].get("deletionTimestamp"))
 
 
+def list_conditions(document: Document | None, status: str = "True") -> set[str]:
+    """Return the types of an object's conditions that have a status, in lower case."""
+    conditions = get_field(document, "status", "conditions")
+    return {
+        str(get_field(each, "type")).lower()
+        for each in (conditions if isinstance(conditions, list) else ())
+        if get_field(each, "status") == status
+    }
+
+
+def namespace_key(name: str) -> ObjectKey:
+    """Return the key of a namespace."""
+    return ObjectKey(NAMESPACES, "", "", name)
+
+
+def scope_namespace(key: ObjectKey) -> str:
+    """Return the namespace of the objects that an object can own or contain, or "" if they can be anywhere."""
+    return key.name if key.qualified_resource == NAMESPACES else key.namespace
+
+
 def container_keys(key: ObjectKey) -> tuple[ObjectKey, ...]:
     """Return the objects whose deletion deletes this object without an owner reference: its namespace and its CRD."""
-    namespace = (ObjectKey(NAMESPACES, "", "", key.namespace),) if key.namespace else ()
+    namespace = (namespace_key(key.namespace),) if key.namespace else ()
     # Except for these two groups, only the keys of custom resources start with their group.
     if key.group in {"apiextensions.k8s.io", "apiregistration.k8s.io"}:
         return namespace
@@ -221,19 +248,6 @@ def is_custom_resource(key: ObjectKey) -> bool:
 def volume_key(name: str) -> ObjectKey:
     """Return the key of a PersistentVolume."""
     return ObjectKey(VOLUMES, "", "", name)
-
-
-def find_counterpart(candidate: Candidate) -> ObjectKey | None:
-    """Return the volume of a claim, the claim of a volume, or the service account of a token. Otherwise return None."""
-    key, document = candidate.key, candidate.last_intact
-    if key.qualified_resource == CLAIMS and (name := get_field(document, "spec", "volumeName")):
-        return volume_key(name)
-    if key.qualified_resource == VOLUMES and (claim := get_field(document, "spec", "claimRef")):
-        return ObjectKey(CLAIMS, "", claim["namespace"], claim["name"])
-    if key.qualified_resource == "secrets" and document.get("type") == TOKEN_SECRET:
-        name = get_field(document, "metadata", "annotations", "kubernetes.io/service-account.name")
-        return ObjectKey("serviceaccounts", "", key.namespace, name) if name else None
-    return None
 
 
 def sort_key(key: ObjectKey) -> tuple[str, str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from agents.cli.tables import format_table
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._executor import Outcome
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._report_existing import (
     describe_left_volume,
     format_command,
@@ -233,9 +234,8 @@ def _list_undo_commands(outcomes: Collection[Outcome], revision: int) -> list[st
 
 
 def _is_recreated(outcome: Outcome) -> bool:
-    # The `default` service account is normally created by its controller, and then receives its old settings.
     key = outcome.step.key
-    is_ours = outcome.is_created or outcome.step.action is Action.COMPLETE or str(key) == "serviceaccount/default"
+    is_ours = outcome.is_created or outcome.step.action is Action.COMPLETE or handler_for(key).is_created_blank(key)
     return is_ours and outcome.is_present and not outcome.error and not _is_replaced(outcome)
 
 

@@ -12,7 +12,7 @@ from etcdmanager.backups.contents.kubernetes_value import is_encrypted
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector
 from etcdmanager.object_history.objects.writes import is_routine
 from etcdmanager.object_history.undelete._helm import RELEASE_ANNOTATION, find_release, parse_record_key
-from etcdmanager.object_history.undelete._selection import TRANSIENT_RESOURCES
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import Document, Role, container_keys
 
 _REQUIREMENT = re.compile(
@@ -21,8 +21,6 @@ _REQUIREMENT = re.compile(
     )? )\s*""",
     re.VERBOSE | re.ASCII,
 )
-#: Controllers churn objects of these types, but users also create them directly.
-_ALSO_HANDWRITTEN = frozenset({"pods", "jobs.batch", "replicasets.apps", "endpointslices.discovery.k8s.io"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +45,7 @@ class Scope:
             return False
         if self.selectors:
             return any(selector.matches(key.etcd_key) for selector in self.selectors)
-        if key.qualified_resource in TRANSIENT_RESOURCES:
+        if handler_for(key).is_transient:
             return False
         return bool(self.release) or ObjectSelector(namespace=self.namespace).matches(key.etcd_key)
 
@@ -59,7 +57,7 @@ class Scope:
             is_named = any(each.name and each.matches(key.etcd_key) for each in self.selectors)
             return Role.NAMED if is_named else Role.MATCHED
         has_owner = document["metadata"].get("ownerReferences")
-        may_be_handwritten = key.qualified_resource in _ALSO_HANDWRITTEN
+        may_be_handwritten = handler_for(key).may_be_handwritten
         if is_routine(key) and (has_owner or not may_be_handwritten):
             return None
         # If everything is selected, an object still depends on its owner, and a finished Job is not missed.

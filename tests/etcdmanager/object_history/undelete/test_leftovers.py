@@ -76,14 +76,13 @@ def test_claim_of_a_scaled_down_pod_comes_back_but_an_ephemeral_one_does_not() -
     assert [step.owners for step in plan.steps if step.key.name == "data-db-1"] == [()]
 
 
-@pytest.mark.parametrize(("kind", "is_loss"), [("Backup", True), ("DataVolume", True), ("CertificateRequest", False)])
-def test_owned_work_that_stays_deleted_is_a_loss_if_it_stands_for_data(kind: str, is_loss: bool) -> None:
-    work, definition = custom(kind, status={"phase": "Succeeded"})
+@pytest.mark.parametrize(("group", "is_loss"), [("example.com", True), ("cert-manager.io", False)])
+def test_owned_work_that_stays_deleted_is_a_loss_unless_it_is_known_to_hold_no_data(group: str, is_loss: bool) -> None:
+    document = custom("CertificateRequest", status={"phase": "Succeeded"})[0].document
     owner = named("Widget", "owner")
+    work = deleted({**document, "apiVersion": f"{group}/v1"}, owner)
 
-    plan = plan_for(definition, owner, deleted(work.document, owner))
-
-    assert [each.is_loss for each in plan.skipped if each.key == work.key] == [is_loss]
+    assert [each.is_loss for each in plan_for(owner, work).skipped if each.key == work.key] == [is_loss]
 
 
 def test_endpoint_slice_is_selected_only_if_it_has_no_owner() -> None:

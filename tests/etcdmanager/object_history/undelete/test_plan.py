@@ -11,13 +11,13 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._kinds._secret import Secret
+from etcdmanager.object_history.undelete._kinds._service import Service
+from etcdmanager.object_history.undelete._kinds._service_account import ServiceAccount
 from etcdmanager.object_history.undelete._plan import build_plan
 from etcdmanager.object_history.undelete._rewrite import (
     attach_owners,
-    build_account_patch,
     build_owner_patch,
-    hide_secret_text,
-    release_taken_address,
     remap_owners,
 )
 from etcdmanager.object_history.undelete._survivors import assume_detached, find_survivors
@@ -246,9 +246,9 @@ def test_default_account_gets_its_settings_only_while_it_is_blank() -> None:
     blank = manifest("ServiceAccount", "default", "shop")
     old = {**blank, "automountServiceAccountToken": False}
 
-    assert build_account_patch(old, blank) == {"automountServiceAccountToken": False}
-    assert build_account_patch(old, {**blank, "imagePullSecrets": [{"name": "new"}]}) is None
-    assert build_account_patch(blank, blank) is None
+    assert ServiceAccount().build_settings_patch(old, blank) == {"automountServiceAccountToken": False}
+    assert ServiceAccount().build_settings_patch(old, {**blank, "imagePullSecrets": [{"name": "new"}]}) is None
+    assert ServiceAccount().build_settings_patch(blank, blank) is None
 
 
 def test_owner_references_are_added_only_to_marked_objects_and_keep_a_new_controller() -> None:
@@ -264,7 +264,7 @@ def test_owner_references_are_added_only_to_marked_objects_and_keep_a_new_contro
 def test_service_gives_up_only_the_node_port_that_is_taken() -> None:
     service = {"spec": {"clusterIP": "100.64.0.9", "ports": [{"nodePort": 30001}, {"nodePort": 30002}]}}
 
-    fallback = release_taken_address(
+    fallback = Service().amend_rejected(
         service, "spec.ports[1].nodePort: Invalid value: 30002: provided port is already allocated"
     )
 
@@ -272,13 +272,13 @@ def test_service_gives_up_only_the_node_port_that_is_taken() -> None:
         {"spec": {"clusterIP": "100.64.0.9", "ports": [{"nodePort": 30001}, {}]}},
         "has a new node port, because 30002 is not available",
     )
-    assert release_taken_address(service, "exceeded quota") is None
+    assert Service().amend_rejected(service, "exceeded quota") is None
 
 
 def test_secret_values_are_removed_from_error_messages() -> None:
     secret = samples.secret("db", "shop")
 
-    assert hide_secret_text(f"denied {samples.PASSWORD} ({secret['data']['password']})", secret) == "denied *** (***)"
+    assert Secret().redact(f"denied {samples.PASSWORD} ({secret['data']['password']})", secret) == "denied *** (***)"
 
 
 @st.composite

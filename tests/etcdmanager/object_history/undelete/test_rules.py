@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from etcdmanager.object_history.undelete._custom_resources import list_dropped_fields
 from etcdmanager.object_history.undelete._differences import build_replacement
+from etcdmanager.object_history.undelete._kinds._custom_resource import list_dropped_fields
 from etcdmanager.object_history.undelete._report_existing import format_diff
 from etcdmanager.object_history.undelete._selection import hold_possible_owners
 from etcdmanager.object_history.undelete.model import Action, Candidate, Plan, Role, SkipReason
@@ -75,8 +75,8 @@ def test_pod_that_the_deletion_stopped_does_not_count_as_finished() -> None:
         ("DataLoad", True, {"status": COMPLETE}, False),
         ("Restore", True, {"status": {"phase": "InProgress"}}, False),
         ("VolumeSnapshot", True, {"status": {"readyToUse": True}}, False),
-        ("Workflow", False, {"status": {"phase": "Running"}}, False),
-        ("Workflow", False, {"status": {"phase": "Failed"}}, True),
+        ("Workflow", False, {"status": {"startedAt": "2026-11-20T00:00:00Z", "phase": "Running"}}, False),
+        ("Workflow", False, {"status": {"startedAt": "2026-11-20T00:00:00Z", "phase": "Failed"}}, True),
         ("Database", True, {"status": {"phase": "Failed"}}, True),
         ("Database", True, {"status": COMPLETE, "spec": {"replicas": 1}}, True),
         ("ScheduledBackup", True, {}, True),
@@ -169,7 +169,7 @@ def test_claim_is_bound_to_a_volume_that_comes_back_with_it() -> None:
 
 
 def test_claim_with_retained_data_comes_back_without_the_restore_that_owned_it() -> None:
-    (restore, definition), (volume, _) = custom("Restore"), bound_volume("Retain")
+    (restore, definition), (volume, _) = custom("Restore", spec={"backupName": "march"}), bound_volume("Retain")
     claim = named("PersistentVolumeClaim", "data", restore, spec={"volumeName": "disk"})
 
     _, step = plan_for(restore, claim, live={each.key: each.document for each in (volume, definition)}).steps
@@ -214,7 +214,7 @@ SCALING = {"replicas": 1, "persistentVolumeClaimRetentionPolicy": {"whenScaled":
         (named("StatefulSet", "db", spec=SCALING), {"spec": {"replicas": 3}}),
         (named("ConfigMap", "fixed"), {"immutable": True}),
         (deleted(samples.definition("Gadget")), {"spec": {}}),
-        (custom("Restore")[0], {"spec": {"from": "april"}}),
+        (custom("Restore", spec={"backupName": "march"})[0], {"spec": {"from": "april"}}),
         (deleted(JOB, role=Role.NAMED), {"spec": {}}),
     ],
 )

@@ -1,0 +1,22 @@
+"""Endpoints belong to the Service of the same name, although they have no owner reference."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._handler import Handler
+from etcdmanager.object_history.undelete.model import Candidate, container_keys, get_field
+
+
+class Endpoints(Handler):
+    resources = ("endpoints",)
+    is_usually_generated = True
+
+    def list_parents(self, key: ObjectKey) -> tuple[ObjectKey, ...]:
+        return (*container_keys(key), replace(key, resource="services"))
+
+    def is_recreated_by_controller(self, candidate: Candidate, candidates: Mapping[ObjectKey, Candidate]) -> bool:
+        service = candidates.get(replace(candidate.key, resource="services"))
+        return bool(service and get_field(service.document, "spec", "selector"))

@@ -1,0 +1,69 @@
+"""A PersistentVolume comes back retained and reserved for its last claim, unless its disk may have been erased."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import replace
+
+from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._handler import Handler, Stage, Surroundings
+from etcdmanager.object_history.undelete._rewrite import remove_keys
+from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained
+from etcdmanager.object_history.undelete.model import (
+    CLAIMS,
+    VOLUMES,
+    Candidate,
+    Document,
+    LiveObjects,
+    Step,
+    get_field,
+    get_uid,
+)
+
+
+class Volume(Handler):
+    resources = (VOLUMES,)
+    stage = Stage.REFERENCED
+    needs_later_versions = True
+    is_suggested = False
+
+    def find_reference(self, candidate: Candidate) -> ObjectKey | None:
+        claim = get_field(candidate.last_intact, "spec", "claimRef")
+        return ObjectKey(CLAIMS, "", claim["namespace"], claim["name"]) if claim else None
+
+    def adapt(self, candidate: Candidate, surroundings: Surroundings) -> Candidate:
+        if self.may_be_erased(candidate, surroundings.live):
+            return replace(candidate, obstacle="its reclaim policy let Kubernetes erase its disk")
+        return candidate
+
+    def plan(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
+        manifest = copy.deepcopy(step.manifest)
+        step, spec = replace(step, manifest=manifest), manifest["spec"]
+        # Without a UID, the reference reserves the volume for the next claim of that name.
+        remove_keys(spec, "claimRef", ("uid", "resourceVersion"))
+        if key := self.find_reference(candidate):
+            spec["claimRef"] = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+            spec["claimRef"] |= {"namespace": key.namespace, "name": key.name}
+        if claim := self._find_live_claim(candidate, live):
+            # A claim that was bound before is Lost until its volume has the claim's UID.
+            spec["claimRef"]["uid"] = get_uid(claim)
+        if is_retained(manifest):
+            return step
+        spec |= RETAIN_PATCH["spec"]
+        return replace(step, notes=(*step.notes, "comes back with the reclaim policy Retain"))
+
+    def is_comparable(self, document: Document) -> bool:
+        return False
+
+    def may_be_erased(self, volume: Candidate, live: LiveObjects) -> bool:
+        """Return False only if Kubernetes cannot have erased the disk, which it does after a release."""
+        if is_retained(volume.last):
+            return False
+        claim = self._find_live_claim(volume, live)
+        if claim and get_uid(claim) == get_field(volume.last, "spec", "claimRef", "uid"):
+            return False
+        return not volume.is_last_known or get_field(volume.last, "status", "phase") in {"Released", "Failed"}
+
+    def _find_live_claim(self, volume: Candidate, live: LiveObjects) -> Document | None:
+        claim = live.objects.get(key) if (key := self.find_reference(volume)) else None
+        return claim if get_field(claim, "spec", "volumeName") == volume.key.name else None
