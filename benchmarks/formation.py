@@ -28,7 +28,7 @@ import psutil
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.tables import format_table
-from etcdmanager.control.store import CONTROL, LOCK_KEY
+from agents.values.backup_layout import CONTROL, LOCK_KEY
 from etcdmanager.election.lock import decode_lock_record
 from etcdmanager.election.lock_record import PEER_LEASE_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group

@@ -27,8 +27,8 @@ from agents.cli.tables import format_table
 from agents.kube.renewals import RenewalRequest
 from agents.pki.reading import CertificateFacts
 from agents.stores.local import LocalStore
+from agents.values.backup_layout import META, SNAPSHOT
 from etcdmanager.backups.formats.bolt import read_contents
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.audit_log import AuditEvent, AuditLog

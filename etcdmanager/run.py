@@ -38,6 +38,7 @@ from agents.service.daemon import Daemon, run_daemon
 from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL
 from etcdmanager.backups.formats.encryption_keys import KeySource
 from etcdmanager.backups.formats.key_sources import create_key_source
 from etcdmanager.backups.storage.retention import RetentionPolicy
@@ -47,7 +48,7 @@ from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, ma
 from etcdmanager.config.wake_socket import wake_socket_path
 from etcdmanager.control.audit_log import AuditLog
 from etcdmanager.control.backup_store import open_backup_store
-from etcdmanager.control.store import CONTROL, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.election.lease_exchange import LeaseExchange
 from etcdmanager.election.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate

@@ -9,11 +9,12 @@ from datetime import datetime
 from functools import partial
 
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
+from agents.values.backup_layout import CONTROL, LOCK_KEY
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.progress import ProgressCallback
 from etcdmanager.backups.storage.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
-from etcdmanager.control.store import CONTROL, LOCK_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.control.url_hints import hint_for_empty_store
 from etcdmanager.deltas.base_backups import iter_base_backups
 from etcdmanager.deltas.chain import backup_belongs_to_chain

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import AccessError, AgentError, BusyError, SpecError, VerificationError
+from agents.values.backup_layout import CONTROL
 from etcdmanager.backup_operations.drill_directory import drill_work_directory
 from etcdmanager.backups.formats.manifest import VerificationRecord
 from etcdmanager.backups.formats.restorable import find_version_refusal
@@ -24,7 +25,6 @@ from etcdmanager.backups.storage.details import read_data_version
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.verify import VerifiedBackup, estimate_db_size, verify_light
 from etcdmanager.control.drills import DrillFile, DrillResult
-from etcdmanager.control.store import CONTROL
 from etcdmanager.control.url_hints import has_cluster
 from etcdmanager.peering.work import WorkKind, find_exclusion
 from etcdmanager.programs.etcd_for_backup import EtcdSearch, prepare_etcd_for_backup, require_etcd_for_backup

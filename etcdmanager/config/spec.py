@@ -13,6 +13,7 @@ from enum import Enum
 from types import MappingProxyType
 
 from agents.errors import SpecError
+from agents.values.backup_layout import KOPS_STORES
 from agents.values.versions import Version
 
 
@@ -279,7 +280,7 @@ class ManagerConfig:
     def state_directory(self) -> str:
         """The cluster's directory in the kops state store, or "" if it is unknown."""
         is_default = bool(kops_cluster_from_url(self.backup_store))
-        return self.config_base or (self.backup_store.rpartition("/backups/etcd/")[0] if is_default else "")
+        return self.config_base or (self.backup_store.rpartition(f"/{KOPS_STORES}/")[0] if is_default else "")
 
     @property
     def secondary_store_environment(self) -> Mapping[str, str]:

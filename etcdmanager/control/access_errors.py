@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from agents.errors import AccessError, NotFoundError
 from agents.stores.protocol import STORE_ARCHIVED, Store, generate_probe_name
+from agents.values.backup_layout import CONTROL, LOCK_KEY, SPEC_KEY
 
 #: Small objects that exist in every cluster's store, and are read to test whether the store denies all reads. The
 #: leader rewrites the lock every few seconds, so the lock is never archived.
-_CANARIES = ("control/_lock.json", "control/etcd-cluster-spec")
+_CANARIES = (f"{CONTROL}/{LOCK_KEY}", f"{CONTROL}/{SPEC_KEY}")
 
 
 def raise_if_reads_are_denied(store: Store, error: AccessError) -> None:

@@ -22,12 +22,13 @@ from agents.codec.encode import encode
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, SpecError
 from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, HISTORY_DIR
 from etcdmanager.control.access_errors import raise_if_deletes_are_denied, raise_if_reads_are_denied
 from etcdmanager.control.protojson import parse_mapping
 
 log = logging.getLogger(__name__)
 
-_DIRECTORY = "control/_history"
+_DIRECTORY = f"{CONTROL}/{HISTORY_DIR}"
 _SUFFIX = ".jsonl"
 #: Retention period for each day's document.
 AUDIT_LOG_RETENTION = timedelta(days=90)

@@ -9,13 +9,12 @@ Source: the documented layout of upstream etcd-manager's backup store.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from agents.errors import SpecError
+from agents.values.backup_layout import BACKUP_NAME
 
-_NAME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?)Z(?:-(.*))?", re.DOTALL)
 #: The counter in the suffix has six digits and wraps around.
 _COUNTER_MODULUS = 1_000_000
 #: Backups whose date comes from a wrong clock are reported as a problem for only this long, because they are harmless
@@ -36,7 +35,7 @@ class BackupName:
     @staticmethod
     def parse(text: str) -> BackupName | None:
         """Parse a name, or return None if it does not match the pattern. The suffix may be missing or empty."""
-        match = _NAME.fullmatch(text)
+        match = BACKUP_NAME.fullmatch(text)
         if match is None or "/" in text:
             return None
         try:

@@ -12,15 +12,13 @@ from datetime import timedelta
 from agents.stores.generations import GenerationLayout, GenerationStore
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
 from agents.stores.url import emulate_conditional_writes, open_store
-
-#: The files in a backup's directory that change after the backup was taken: its manifest and its pin.
-_MUTABLE_BACKUP_FILES = ("/_etcd_backup.ext.json", "/_keep.json")
+from agents.values.backup_layout import CONTROL, RETENTION_KEY, is_mutable, is_restore_command
 
 _LAYOUT = GenerationLayout(
-    marker="control/_retention-policy",
-    is_document=lambda key: key.startswith("control/") or key.endswith(_MUTABLE_BACKUP_FILES),
+    marker=f"{CONTROL}/{RETENTION_KEY}",
+    is_document=is_mutable,
     # After a downgrade, upstream's manager would run a finished restore command again if it could see the command.
-    is_hidden=lambda key: key.endswith("/_command.json"),
+    is_hidden=is_restore_command,
 )
 
 

@@ -14,10 +14,9 @@ import secrets
 
 from agents.errors import AccessError, AgentError, NotFoundError
 from agents.stores.protocol import Store
+from agents.values.backup_layout import DOORBELL_KEY
 
 log = logging.getLogger(__name__)
-
-DOORBELL_KEY = "_doorbell"
 
 
 def ring_doorbell(control: Store) -> None:

@@ -11,9 +11,8 @@ from datetime import datetime, timedelta
 from agents.codec.fields import Int64, Seconds
 from agents.errors import NotFoundError, none_on_error
 from agents.stores.protocol import Store
+from agents.values.backup_layout import DRILL_KEY
 from etcdmanager.control.protojson import parse_protojson, render_protojson
-
-DRILL_KEY = "_drill.json"
 
 #: Clock skew to tolerate between machines without NTP. A drill result that is dated further in the future is ignored,
 #: because it would look recent and prevent all scheduled drills until that date.

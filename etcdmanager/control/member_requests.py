@@ -22,12 +22,10 @@ from enum import Enum
 from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
+from agents.values.backup_layout import MEMBER_REQUESTS_DIR, RESPONSE_SUFFIX
 from etcdmanager.control.backup_name import require_valid_name
 from etcdmanager.control.doorbell import ring_doorbell
 from etcdmanager.control.protojson import parse_protojson, render_protojson
-
-MEMBER_REQUESTS_DIR = "_member_requests"
-_RESPONSE_SUFFIX = ".done.json"
 
 
 class MemberOperation(Enum):
@@ -82,21 +80,21 @@ class MemberRequestStore:
     def write_response(self, answer: MemberResponse) -> None:
         """Store the response to a request, and delete the request so that losing the response cannot reopen it."""
         stem = f"{MEMBER_REQUESTS_DIR}/{require_valid_name(answer.id)}"
-        self._store.write(f"{stem}{_RESPONSE_SUFFIX}", render_protojson(answer))
+        self._store.write(f"{stem}{RESPONSE_SUFFIX}", render_protojson(answer))
         with suppress(AgentError):  # The response has closed the request, and the leader's cleanup deletes both.
             delete_with_versions(self._store, f"{stem}.json")
 
     def read_response(self, request_id: str) -> MemberResponse | None:
         """Return the response to a request, or None if there is no response yet."""
-        key = f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request_id)}{_RESPONSE_SUFFIX}"
+        key = f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request_id)}{RESPONSE_SUFFIX}"
         content = none_on_error(NotFoundError, lambda: self._store.read(key))
         return None if content is None else parse_protojson(MemberResponse, content, where=f"{self._store.url}/{key}")
 
 
 def find_open_requests(keys: Collection[str], directory: str = MEMBER_REQUESTS_DIR) -> tuple[str, ...]:
     """Given all keys in a control store, return the keys of the requests in `directory` that have no response."""
-    request_keys = (key for key in keys if key.startswith(f"{directory}/") and not key.endswith(_RESPONSE_SUFFIX))
-    return tuple(sorted(key for key in request_keys if key.removesuffix(".json") + _RESPONSE_SUFFIX not in keys))
+    request_keys = (key for key in keys if key.startswith(f"{directory}/") and not key.endswith(RESPONSE_SUFFIX))
+    return tuple(sorted(key for key in request_keys if key.removesuffix(".json") + RESPONSE_SUFFIX not in keys))
 
 
 def parse_member_request(content: bytes, *, where: str) -> MemberRequest:

@@ -15,10 +15,10 @@ from agents.codec.decode import decode
 from agents.errors import NotFoundError, SpecError, none_on_error
 from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import Store
+from agents.values.backup_layout import PAUSE_KEY
 from etcdmanager.control.doorbell import ring_doorbell
 from etcdmanager.control.protojson import parse_mapping, render_protojson
 
-PAUSE_KEY = "_pause.json"
 #: Maximum duration of a pause, because a forgotten pause would keep the leader from repairing the cluster.
 MAX_PAUSE = timedelta(days=7)
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from agents.errors import AccessError, RefusedError, none_on_error
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, MANAGER_MARKERS, RECORDER_KEY
 
-RECORDER_KEY = "_recorder.json"
 #: The `agent` field of a status document that a recorder wrote.
 RECORDER_AGENT = "etcd-manager-record"
 RESTORE_INSTEAD = (
@@ -34,13 +34,13 @@ def is_recorder_store(store: Store) -> bool:
 
     A store that cannot be read, or that a manager has taken over, does not count.
     """
-    control = store.child("control")
+    control = store.child(CONTROL)
     return bool(none_on_error(AccessError, lambda: control.exists(RECORDER_KEY) and not has_manager_files(store)))
 
 
 def has_manager_files(store: Store) -> bool:
     """Return whether a manager, of this project or upstream, uses this backup store or is configured to."""
-    return any(map(store.child("control").exists, ("etcd-cluster-spec", "etcd-cluster-created", "_leader.json")))
+    return any(map(store.child(CONTROL).exists, MANAGER_MARKERS))
 
 
 def require_managed_store(store: Store, *, instead: str = "use the tool that runs etcd, or etcdctl") -> None:

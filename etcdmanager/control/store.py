@@ -1,7 +1,7 @@
 """Access to the control store, the `control/` directory in the backup store that holds operators' requests.
 
 This module reads tolerantly and writes strictly. It never waits, retries or makes decisions. Each document is defined
-in its own module (`etcdmanager.control` lists them). Like those of a Store, the methods block, so call them through
+in its own module. Like those of a Store, the methods block, so call them through
 asyncio.to_thread from an event loop. Every method that changes what the leader should do also rings the doorbell.
 """
 
@@ -16,6 +16,26 @@ from typing import Generic, TypeVar
 from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, VerificationError, none_on_error
 from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import PROBE_PREFIX, STORE_ARCHIVED, Store, StoreEntry
+from agents.values.backup_layout import (
+    BACKUP_REQUESTS_DIR,
+    CLAIM_FILE,
+    COMMAND_FILE,
+    FAILED_FILE,
+    FORMATION_KEY,
+    INCARNATIONS_DIR,
+    PAUSE_KEY,
+    PROGRESS_FILE,
+    RECEIPT_FILE,
+    REQUEST_FILE,
+    RESPONSE_SUFFIX,
+    UNHEALTHY_KEY,
+)
+from agents.values.backup_layout import CONTROL as CONTROL  # noqa: PLC0414 - a released name
+from agents.values.backup_layout import CREATED_KEY as CREATED_KEY  # noqa: PLC0414 - a released name
+from agents.values.backup_layout import LEADER_KEY as LEADER_KEY  # noqa: PLC0414 - a released name
+from agents.values.backup_layout import LOCK_KEY as LOCK_KEY  # noqa: PLC0414 - a released name
+from agents.values.backup_layout import SPEC_KEY as SPEC_KEY  # noqa: PLC0414 - a released name
+from agents.values.backup_layout import STATUS_KEY as STATUS_KEY  # noqa: PLC0414 - a released name
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
 from etcdmanager.control.backup_name import require_valid_name
@@ -26,7 +46,7 @@ from etcdmanager.control.doorbell import read_doorbell, ring_doorbell
 from etcdmanager.control.formation import ClusterFormation
 from etcdmanager.control.leader_report import LeaderReport
 from etcdmanager.control.member_requests import MemberRequest, MemberRequestStore, find_open_requests
-from etcdmanager.control.pause import MAX_PAUSE, PAUSE_KEY, LeaderPause, parse_pause
+from etcdmanager.control.pause import MAX_PAUSE, LeaderPause, parse_pause
 from etcdmanager.control.progress import RestoreProgressReport
 from etcdmanager.control.protojson import DocumentParser, parse_protojson, render_protojson
 from etcdmanager.control.receipt import RestoreFailure, RestoreReceipt
@@ -37,28 +57,13 @@ from etcdmanager.control.restore_command import (
     parse_restore_command,
     render_restore_command,
 )
-from etcdmanager.control.unhealthy import UNHEALTHY_KEY, UnhealthyMembers
+from etcdmanager.control.unhealthy import UnhealthyMembers
 
 log = logging.getLogger(__name__)
 
-CONTROL = "control"
-SPEC_KEY = "etcd-cluster-spec"
-CREATED_KEY = "etcd-cluster-created"
-COMMAND_FILE = "_command.json"
-#: The key of the leader lock (`leadership.lock`). Upstream also lists this directory, but reads only the names that it
-#: knows.
-LOCK_KEY = "_lock.json"
-#: The key of the leader's status document (`status.publish`).
-STATUS_KEY = "_status.json"
-LEADER_KEY = "_leader.json"
-PROGRESS_FILE = "_progress.json"
-_REQUEST, _CLAIM, _RECEIPT, _FAILED = "_request.json", "_claim.json", "_receipt.json", "_failed.json"
-_FORMATION = "_formation.json"
-_REQUESTS = "_requests"
-_INCARNATIONS, _REPLACED = "_incarnations", ".replaced"
-_RESPONSE_SUFFIX = ".done.json"
+_REPLACED = ".replaced"
 #: The documents that exist at most once per cluster.
-_SINGLETON_KEYS = frozenset({SPEC_KEY, CREATED_KEY, _FORMATION})
+_SINGLETON_KEYS = frozenset({SPEC_KEY, CREATED_KEY, FORMATION_KEY})
 #: Maximum number of restore commands that can be queued in the same second. A command is named after its time plus a
 #: numeric suffix. Upstream always uses the first suffix, so it overwrites a command that was queued in the same second.
 _MAX_COMMANDS_PER_SECOND = 100
@@ -218,10 +223,12 @@ class ControlStore:
             # A restore's status files (`_claim.json`, `_receipt.json`, `_failed.json`) are stored under the command's
             # name. Skip a name that is already in use, so that the new command does not inherit these files from an
             # earlier command queued in the same second.
-            if any(self._store.exists(f"{name}/{file}") for file in (COMMAND_FILE, _RECEIPT, _FAILED, _CLAIM)):
+            if any(
+                self._store.exists(f"{name}/{file}") for file in (COMMAND_FILE, RECEIPT_FILE, FAILED_FILE, CLAIM_FILE)
+            ):
                 continue
             if request is not None:
-                self._store.write(f"{name}/{_REQUEST}", render_protojson(request))
+                self._store.write(f"{name}/{REQUEST_FILE}", render_protojson(request))
             try:
                 self._store.create(f"{name}/{COMMAND_FILE}", render_restore_command(command))
             except ConflictError:
@@ -251,7 +258,9 @@ class ControlStore:
             if entry.key.endswith(f"/{COMMAND_FILE}")
             and (command := self._read_queued_command(entry, keys, bad)) is not None
         ]
-        requests = [self._read_or_skip(key, BackupRequest, bad) for key in find_open_requests(keys, _REQUESTS)]
+        requests = [
+            self._read_or_skip(key, BackupRequest, bad) for key in find_open_requests(keys, BACKUP_REQUESTS_DIR)
+        ]
         member_requests = [self._read_or_skip(key, MemberRequest, bad) for key in find_open_requests(keys)]
         pause = next((self._read_pause(entry, bad) for entry in entries if entry.key == PAUSE_KEY), None)
         return ControlStoreView(
@@ -266,7 +275,9 @@ class ControlStore:
             bad=tuple(bad),
             incarnations=_tokens_from_keys(keys),
             replaced=_replaced_tokens_from_keys(keys),
-            restored_at=max((entry.modified for entry in entries if entry.key.endswith(f"/{_RECEIPT}")), default=None),
+            restored_at=max(
+                (entry.modified for entry in entries if entry.key.endswith(f"/{RECEIPT_FILE}")), default=None
+            ),
             written_at=next((entry.modified for entry in entries if entry.key == LOCK_KEY), None),
             single=tuple(entry for entry in entries if entry.key in _SINGLETON_KEYS),
         )
@@ -295,21 +306,21 @@ class ControlStore:
         )
         if stored is None:
             return None
-        claim_key = f"{name}/{_CLAIM}"
+        claim_key = f"{name}/{CLAIM_FILE}"
         claim = self._read_or_skip(claim_key, RestoreClaim, bad) if claim_key in keys else None
         if claim is None and claim_key in keys and self._store.exists(claim_key):
             return None  # Skip the command. With an unreadable claim file, the restore may already have started.
         # Read `_request.json` even if the listing, which may be slightly stale, does not show it. A command without
         # that file is treated as coming from an upstream tool, and such a restore discards newer data without asking.
-        request = self._read_or_skip(f"{name}/{_REQUEST}", RestoreRequest, bad)
-        if request is None and claim is None and self._store.exists(f"{name}/{_REQUEST}"):
+        request = self._read_or_skip(f"{name}/{REQUEST_FILE}", RestoreRequest, bad)
+        if request is None and claim is None and self._store.exists(f"{name}/{REQUEST_FILE}"):
             return None  # Skip the command. An unreadable request file must not be treated as a missing one.
         return QueuedCommand(
             command=stored.document,
             request=request.document if request is not None else None,
             claim=claim,
-            receipt=f"{name}/{_RECEIPT}" in keys,
-            failed=f"{name}/{_FAILED}" in keys,
+            receipt=f"{name}/{RECEIPT_FILE}" in keys,
+            failed=f"{name}/{FAILED_FILE}" in keys,
         )
 
     # --- restore lifecycle
@@ -323,7 +334,7 @@ class ControlStore:
 
     def read_restore_request(self, name: str) -> RestoreRequest | None:
         """Return the request for a restore, or None if an upstream tool queued the restore."""
-        return self._read_optional(f"{require_valid_name(name)}/{_REQUEST}", RestoreRequest)
+        return self._read_optional(f"{require_valid_name(name)}/{REQUEST_FILE}", RestoreRequest)
 
     def create_claim(self, claim: RestoreClaim) -> VersionedDocument[RestoreClaim]:
         """Record that a leader has taken ownership of a restore command.
@@ -331,12 +342,12 @@ class ControlStore:
         Raises:
             ConflictError: If the command already has a claim file.
         """
-        version = self._store.create(f"{require_valid_name(claim.command)}/{_CLAIM}", render_protojson(claim))
+        version = self._store.create(f"{require_valid_name(claim.command)}/{CLAIM_FILE}", render_protojson(claim))
         return VersionedDocument(document=claim, version=version)
 
     def read_claim(self, name: str) -> VersionedDocument[RestoreClaim] | None:
         """Return the record of which leader executes a restore command, or None if no leader has claimed it."""
-        return self._read_versioned(f"{require_valid_name(name)}/{_CLAIM}", RestoreClaim)
+        return self._read_versioned(f"{require_valid_name(name)}/{CLAIM_FILE}", RestoreClaim)
 
     def find_restore_claim_by_cluster_token(self, token: str) -> RestoreClaim | None:
         """Return the claim record of the restore that created a cluster token, or None if no restore created it.
@@ -347,14 +358,14 @@ class ControlStore:
         stored = (
             self._read_or_skip(entry.key, RestoreClaim, bad)
             for entry in reversed(self._store.list())
-            if entry.key.endswith(f"/{_CLAIM}")
+            if entry.key.endswith(f"/{CLAIM_FILE}")
         )
         return next((item.document for item in stored if item is not None and item.document.token == token), None)
 
     def update_claim(self, claim: RestoreClaim, version: str) -> VersionedDocument[RestoreClaim]:
         """Replace a restore's claim record if it is still at `version`. Raise ConflictError if it has changed."""
         changed = self._store.replace_if_unchanged(
-            f"{require_valid_name(claim.command)}/{_CLAIM}", render_protojson(claim), version
+            f"{require_valid_name(claim.command)}/{CLAIM_FILE}", render_protojson(claim), version
         )
         return VersionedDocument(document=claim, version=changed)
 
@@ -368,12 +379,12 @@ class ControlStore:
 
     def finish_restore(self, receipt: RestoreReceipt) -> None:
         """Record that a restore succeeded, then remove its command from the queue. This is idempotent."""
-        self._store.write(f"{require_valid_name(receipt.command)}/{_RECEIPT}", render_protojson(receipt))
+        self._store.write(f"{require_valid_name(receipt.command)}/{RECEIPT_FILE}", render_protojson(receipt))
         self.delete_command(receipt.command)
 
     def read_receipt(self, name: str) -> RestoreReceipt | None:
         """Return the record of a restore's success, or None if the restore has not completed."""
-        return self._read_optional(f"{require_valid_name(name)}/{_RECEIPT}", RestoreReceipt)
+        return self._read_optional(f"{require_valid_name(name)}/{RECEIPT_FILE}", RestoreReceipt)
 
     def reject_restore(self, failure: RestoreFailure, *, by: str, epoch: int = 0) -> None:
         """Abort a restore that has not started, because a leader rejects it or an operator cancels it.
@@ -404,12 +415,12 @@ class ControlStore:
 
     def fail_restore(self, failure: RestoreFailure) -> None:
         """Record why a restore was aborted, then remove its command from the queue. This is idempotent."""
-        self._store.write(f"{require_valid_name(failure.command)}/{_FAILED}", render_protojson(failure))
+        self._store.write(f"{require_valid_name(failure.command)}/{FAILED_FILE}", render_protojson(failure))
         self.delete_command(failure.command)
 
     def read_failure(self, name: str) -> RestoreFailure | None:
         """Return a restore's failure record, or None if the restore was not aborted."""
-        return self._read_optional(f"{require_valid_name(name)}/{_FAILED}", RestoreFailure)
+        return self._read_optional(f"{require_valid_name(name)}/{FAILED_FILE}", RestoreFailure)
 
     def list_receipts(self) -> tuple[RestoreReceipt, ...]:
         """Return the records of all completed restores, oldest first. Invalid records are skipped."""
@@ -417,7 +428,7 @@ class ControlStore:
         stored = (
             self._read_or_skip(entry.key, RestoreReceipt, bad)
             for entry in self._store.list()
-            if entry.key.endswith(f"/{_RECEIPT}")
+            if entry.key.endswith(f"/{RECEIPT_FILE}")
         )
         return tuple(
             sorted((item.document for item in stored if item is not None), key=lambda receipt: receipt.finished_at)
@@ -427,7 +438,7 @@ class ControlStore:
 
     def read_replaced_tokens(self) -> frozenset[str]:
         """Return the cluster tokens that restores have replaced."""
-        return _replaced_tokens_from_keys(entry.key for entry in self._store.list(_INCARNATIONS))
+        return _replaced_tokens_from_keys(entry.key for entry in self._store.list(INCARNATIONS_DIR))
 
     def read_outdated_tokens(self) -> frozenset[str]:
         """Return the cluster tokens whose members must no longer serve clients.
@@ -441,7 +452,7 @@ class ControlStore:
 
     def record_cluster_token(self, token: str) -> None:
         """Record that a cluster token is in use. Repeated and late writes are harmless."""
-        self._store.write(f"{_INCARNATIONS}/{require_valid_name(token)}", b"")
+        self._store.write(f"{INCARNATIONS_DIR}/{require_valid_name(token)}", b"")
 
     def record_replaced_tokens(self, tokens: Iterable[str]) -> None:
         """Record that a restore replaced these cluster tokens.
@@ -449,28 +460,28 @@ class ControlStore:
         A replaced token is never used again, so the record is correct no matter which leader writes it, or how late.
         """
         for token in tokens:
-            self._store.write(f"{_INCARNATIONS}/{require_valid_name(token)}{_REPLACED}", b"")
+            self._store.write(f"{INCARNATIONS_DIR}/{require_valid_name(token)}{_REPLACED}", b"")
 
     # --- cluster formation
 
     def read_formation(self) -> VersionedDocument[ClusterFormation] | None:
         """Return the decision to form a cluster, or None if there is none or the cluster is already formed."""
-        return self._read_versioned(_FORMATION, ClusterFormation)
+        return self._read_versioned(FORMATION_KEY, ClusterFormation)
 
     def create_formation(self, formation: ClusterFormation) -> VersionedDocument[ClusterFormation]:
         """Record the decision to form a cluster. Raise ConflictError if a decision already exists."""
         return VersionedDocument(
-            document=formation, version=self._store.create(_FORMATION, render_protojson(formation))
+            document=formation, version=self._store.create(FORMATION_KEY, render_protojson(formation))
         )
 
     def update_formation(self, formation: ClusterFormation, version: str) -> VersionedDocument[ClusterFormation]:
         """Replace `_formation.json` if it is still at `version`. Raise ConflictError if it has changed."""
-        changed = self._store.replace_if_unchanged(_FORMATION, render_protojson(formation), version)
+        changed = self._store.replace_if_unchanged(FORMATION_KEY, render_protojson(formation), version)
         return VersionedDocument(document=formation, version=changed)
 
     def delete_formation(self) -> None:
         """Delete `_formation.json`. Call this after the cluster-created marker has been written."""
-        delete_with_versions(self._store, _FORMATION)
+        delete_with_versions(self._store, FORMATION_KEY)
 
     # --- the leader's report ----------------------------------------------------------------------------------------
 
@@ -509,16 +520,20 @@ class ControlStore:
 
     def request_backup(self, request: BackupRequest) -> None:
         """Store a backup request. Raise ConflictError if its ID has been used before."""
-        self._store.create(f"{_REQUESTS}/{require_valid_name(request.id)}.json", render_protojson(request))
+        self._store.create(f"{BACKUP_REQUESTS_DIR}/{require_valid_name(request.id)}.json", render_protojson(request))
         self.ring_doorbell()
 
     def write_backup_response(self, answer: BackupResponse) -> None:
         """Store the response to a backup request, which closes the request."""
-        self._store.write(f"{_REQUESTS}/{require_valid_name(answer.id)}{_RESPONSE_SUFFIX}", render_protojson(answer))
+        self._store.write(
+            f"{BACKUP_REQUESTS_DIR}/{require_valid_name(answer.id)}{RESPONSE_SUFFIX}", render_protojson(answer)
+        )
 
     def read_backup_response(self, request_id: str) -> BackupResponse | None:
         """Return the response to a backup request, or None if there is no response yet."""
-        return self._read_optional(f"{_REQUESTS}/{require_valid_name(request_id)}{_RESPONSE_SUFFIX}", BackupResponse)
+        return self._read_optional(
+            f"{BACKUP_REQUESTS_DIR}/{require_valid_name(request_id)}{RESPONSE_SUFFIX}", BackupResponse
+        )
 
     def delete_old_requests(self, *, answered_before: datetime) -> None:
         """Delete the requests that were answered before the given time, together with their responses.
@@ -528,8 +543,8 @@ class ControlStore:
         for entry in self._store.list():
             if entry.key.startswith(PROBE_PREFIX) and entry.modified < answered_before:
                 self._store.delete(entry.key)
-            elif entry.key.endswith(_RESPONSE_SUFFIX) and entry.modified < answered_before:
-                delete_with_versions(self._store, entry.key.removesuffix(_RESPONSE_SUFFIX) + ".json")
+            elif entry.key.endswith(RESPONSE_SUFFIX) and entry.modified < answered_before:
+                delete_with_versions(self._store, entry.key.removesuffix(RESPONSE_SUFFIX) + ".json")
                 delete_with_versions(self._store, entry.key)
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -572,9 +587,9 @@ class ControlStore:
 def _tokens_from_keys(keys: Iterable[str]) -> frozenset[str]:
     """Return the cluster tokens recorded in a listing's keys, which needs no further requests."""
     return frozenset(
-        key.removeprefix(f"{_INCARNATIONS}/").removesuffix(_REPLACED)
+        key.removeprefix(f"{INCARNATIONS_DIR}/").removesuffix(_REPLACED)
         for key in keys
-        if key.startswith(f"{_INCARNATIONS}/")
+        if key.startswith(f"{INCARNATIONS_DIR}/")
     )
 
 

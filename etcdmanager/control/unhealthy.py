@@ -20,8 +20,6 @@ from agents.errors import SpecError
 from agents.values.timestamps import format_timestamp, parse_timestamp
 from etcdmanager.control.protojson import make_parse_and_render
 
-UNHEALTHY_KEY = "_unhealthy.json"
-
 
 def _encode_since(since: Iterable[tuple[int, datetime]]) -> dict[str, str]:
     return {f"{member_id:x}": format_timestamp(moment) for member_id, moment in since}

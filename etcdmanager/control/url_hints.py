@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, PRIMARY_MARKERS, SPEC_KEY
 from etcdmanager.config.spec import KOPS_NAMES
 from etcdmanager.control.backup_name import BackupName
-from etcdmanager.control.recorder import RECORDER_KEY
 
-CONTROL = "control"
 #: The default hint for a store URL that the user typed.
 DEFAULT_STORE_HINT = "check --state and --name, or --backup-store"
 
@@ -15,7 +14,7 @@ DEFAULT_STORE_HINT = "check --state and --name, or --backup-store"
 def has_cluster(store: Store) -> bool:
     """Return whether an etcd cluster has ever been configured, created or recorded in this backup store."""
     control = store.child(CONTROL)
-    return any(map(control.exists, ("etcd-cluster-created", "etcd-cluster-spec", RECORDER_KEY)))
+    return any(map(control.exists, (*PRIMARY_MARKERS, SPEC_KEY)))
 
 
 def hint_for_empty_store(store: Store) -> str:

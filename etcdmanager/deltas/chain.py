@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from agents.errors import NotFoundError
-
-_START_TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+from agents.values.backup_layout import CHAIN_TIME_FORMAT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -30,7 +29,7 @@ class DeltaChainId:
     cluster_id: int
 
     def __str__(self) -> str:
-        return f"{self.cluster_id:016x}-{self.started_at.astimezone(UTC):{_START_TIME_FORMAT}}"
+        return f"{self.cluster_id:016x}-{self.started_at.astimezone(UTC):{CHAIN_TIME_FORMAT}}"
 
     @staticmethod
     def parse(text: str) -> DeltaChainId | None:
@@ -39,7 +38,7 @@ class DeltaChainId:
         try:
             return DeltaChainId(
                 cluster_id=int(cluster, 16),
-                started_at=datetime.strptime(started, _START_TIME_FORMAT).replace(tzinfo=UTC),
+                started_at=datetime.strptime(started, CHAIN_TIME_FORMAT).replace(tzinfo=UTC),
             )
         except ValueError:
             return None

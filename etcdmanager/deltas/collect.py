@@ -27,11 +27,11 @@ from typing import TYPE_CHECKING
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, TransientError, VerificationError
 from agents.service.ticks import seconds_until_tick, sleep_until_tick
+from agents.values.backup_layout import CONTROL
 from etcdmanager.backups.formats.manifest import BackupManifest
 from etcdmanager.backups.storage.listing import correct_timestamp
 from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import BackupStore
-from etcdmanager.control.store import CONTROL
 from etcdmanager.deltas._change_clock import ChangeClock
 from etcdmanager.deltas._forks import differs_from_backup, differs_from_changes, read_last_changes, read_last_manifests
 from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base

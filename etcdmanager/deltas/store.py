@@ -6,7 +6,6 @@ Upstream tools ignore this directory. All methods block, like those of `Store`.
 from __future__ import annotations
 
 import logging
-import re
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -16,6 +15,7 @@ from datetime import datetime
 from agents.errors import AccessError, ConflictError, NotFoundError, VerificationError
 from agents.stores.old_versions import expire_deleted
 from agents.stores.protocol import ImmutableObjectError, Store
+from agents.values.backup_layout import DELTA_KEY, DELTAS, format_delta_key
 from etcdmanager.backups.formats.encryption import decrypt_stream, encrypt_stream
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.backups.formats.key_sources import require_key_for_writing, require_key_source
@@ -24,9 +24,6 @@ from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan, find_covering_s
 from etcdmanager.deltas.segment import DeltaSegment, KeyFilter, decode_segment, encode_segment, join_segments
 
 log = logging.getLogger(__name__)
-
-_DIRECTORY = "deltas"
-_NAME = re.compile(r"([^/]+)/(\d{20})-(\d{20})\.delta")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +40,7 @@ class DeltaStore:
 
     def __init__(self, backup_store: Store, keys: KeySource = no_keys) -> None:
         self._backup_store = backup_store
-        self._store = backup_store.child(_DIRECTORY)
+        self._store = backup_store.child(DELTAS)
         self._keys = require_key_source(keys)
 
     @property
@@ -55,7 +52,7 @@ class DeltaStore:
         """Return the stored deltas of each chain, sorted by revision. This makes one list request."""
         by_chain: dict[DeltaChainId, list[ListedDelta]] = defaultdict(list)
         for entry in self._store.list():
-            match = _NAME.fullmatch(entry.key)
+            match = DELTA_KEY.fullmatch(entry.key)
             lineage = DeltaChainId.parse(match.group(1)) if match else None
             if match is not None and lineage is not None:
                 span = RevisionSpan(first=int(match.group(2)), last=int(match.group(3)))
@@ -202,4 +199,4 @@ class DeltaStore:
 
 
 def _object_key(lineage: DeltaChainId, span: RevisionSpan) -> str:
-    return f"{lineage}/{span.first:020d}-{span.last:020d}.delta"
+    return format_delta_key(str(lineage), span.first, span.last)

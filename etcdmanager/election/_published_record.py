@@ -12,7 +12,7 @@ from datetime import timedelta
 
 from agents.errors import AgentError
 from agents.stores.protocol import ImmutableObjectError
-from etcdmanager.control.store import LOCK_KEY
+from agents.values.backup_layout import LOCK_KEY
 from etcdmanager.election._voter import Voter
 from etcdmanager.election.elector import ElectionSetup
 from etcdmanager.election.lock import encode_lock_record, observe_lock

@@ -26,7 +26,7 @@ from agents.codec.documents import load_json
 from agents.codec.encode import encode as to_document
 from agents.errors import ConflictError, NotFoundError, SpecError
 from agents.stores.protocol import Store
-from etcdmanager.control.store import LOCK_KEY
+from agents.values.backup_layout import LOCK_KEY
 from etcdmanager.election._tenure import LockWrite, RenewalPlan, Tenure, compute_lease_expiry, plan_renewal
 from etcdmanager.election._witness import LockWitness
 from etcdmanager.election.elector import Elector, PeerGroup

@@ -22,6 +22,7 @@ from datetime import timedelta
 
 from agents.errors import AgentError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, unwrap_store
+from agents.values.backup_layout import MAJORITY_KEY
 from etcdmanager.election._majority import MajorityElection
 from etcdmanager.election.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.election.lock import LeaderLock
@@ -30,8 +31,6 @@ from etcdmanager.peering.leases import LeaseKind, LeaseRequest, LeaseResponse
 
 log = logging.getLogger(__name__)
 
-#: The marker in the control store. Only its existence matters.
-MAJORITY_KEY = "_majority.json"
 _MARKER_CONTENT = b'{"election": "majority"}\n'
 #: Time without a leader, while the store responds, after which the store is checked again. A bucket can lose its
 #: conditional writes, for example when versioning is turned on at Hetzner.

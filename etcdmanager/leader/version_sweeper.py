@@ -14,9 +14,11 @@ from datetime import timedelta
 from agents.errors import AgentError, TransientError
 from agents.stores.old_versions import create_version_sweep
 from agents.stores.protocol import PROBE_PREFIX, Store
-from etcdmanager.control.doorbell import DOORBELL_KEY
-from etcdmanager.control.store import LEADER_KEY, LOCK_KEY, PROGRESS_FILE, STATUS_KEY
-from etcdmanager.control.unhealthy import UNHEALTHY_KEY
+from agents.values.backup_layout import (
+    HISTORY_DIR,
+    ControlRole,
+    get_control_role,
+)
 
 log = logging.getLogger(__name__)
 
@@ -27,8 +29,6 @@ _INITIAL_DELAY = timedelta(minutes=5)
 _PAGE_INTERVAL = timedelta(seconds=30)
 #: Delay between passes. A pass over a clean directory is one listing.
 _PASS_INTERVAL = timedelta(hours=1)
-#: The files that describe only the present, so that each write makes the earlier versions worthless.
-_REWRITTEN_FILES = frozenset({LOCK_KEY, STATUS_KEY, LEADER_KEY, DOORBELL_KEY, UNHEALTHY_KEY, PROGRESS_FILE})
 
 
 def is_manager_document(key: str) -> bool:
@@ -36,8 +36,7 @@ def is_manager_document(key: str) -> bool:
 
     All other documents keep their versions. Most of them record that something has happened and must not happen again.
     """
-    name = key.rpartition("/")[2]
-    return name in _REWRITTEN_FILES or name.startswith(PROBE_PREFIX)
+    return get_control_role(key) is ControlRole.REPORT or key.rpartition("/")[2].startswith(PROBE_PREFIX)
 
 
 def is_superseded_by_overwrite(key: str) -> bool:
@@ -45,7 +44,7 @@ def is_superseded_by_overwrite(key: str) -> bool:
 
     This includes the history, because an append keeps all lines of the version that it replaces.
     """
-    return is_manager_document(key) or key.startswith("_history/")
+    return is_manager_document(key) or key.startswith(f"{HISTORY_DIR}/")
 
 
 async def sweep_old_versions(control: Store, *, is_leader: Callable[[], bool]) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import timedelta
 
 from agents.errors import AccessError, SpecError
+from agents.values.backup_layout import CONTROL
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.control.pause import LeaderPause, PauseFile
 from etcdmanager.control.recorder import require_managed_store
-from etcdmanager.control.store import CONTROL
 from etcdmanager.status.read import require_cluster
 from etcdmanager.target.target import Target, current_user
 from etcdmanager.target.upstream_refusals import require_native_leader

@@ -13,7 +13,7 @@ from datetime import timedelta
 from agents.clock import Clock
 from agents.errors import ConflictError, NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
-from etcdmanager.control.store import LOCK_KEY
+from agents.values.backup_layout import LOCK_KEY
 from etcdmanager.election.lock import decode_lock_record, encode_lock_record
 from etcdmanager.election.lock_record import (
     LockCandidate,

@@ -16,10 +16,10 @@ from dataclasses import dataclass, replace
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError, SpecError, none_on_error
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
+from agents.values.backup_layout import CONTROL, COPY_OF, RECORDER_KEY, SPEC_KEY, STATUS_KEY
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.protojson import parse_protojson, render_protojson
-from etcdmanager.control.recorder import RECORDER_AGENT, RECORDER_KEY, RecordedCluster, has_manager_files
-from etcdmanager.control.store import CONTROL, SPEC_KEY, STATUS_KEY
+from etcdmanager.control.recorder import RECORDER_AGENT, RecordedCluster, has_manager_files
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.object_history.objects.metadata import read_metadata
@@ -68,7 +68,7 @@ def require_no_manager(store: Store) -> None:
     """Raise RefusedError if a manager, of this project or upstream, uses the store."""
     if has_manager_files(store):
         raise _build_store_refusal(store.url, "it is the backup store of an etcd-manager", beside=store.url)
-    if store.exists("_copy_of.json"):
+    if store.exists(COPY_OF):
         raise _build_store_refusal(store.url, "it is the secondary store of a cluster", beside=store.url)
 
 

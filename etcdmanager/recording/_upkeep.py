@@ -8,12 +8,13 @@ from pathlib import Path
 from agents.codec.documents import dump_json
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
+from agents.values.backup_layout import STATUS_KEY
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.config.spec import with_secondary_store_overrides
 from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.protojson import parse_mapping
-from etcdmanager.control.store import STATUS_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.deltas.compaction import compact_deltas
 from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.recording.connection import EtcdConnection

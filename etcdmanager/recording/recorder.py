@@ -25,11 +25,11 @@ from agents.service.daemon import Daemon, run_daemon
 from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
+from agents.values.backup_layout import CONTROL
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_store import open_backup_store
 from etcdmanager.control.drills import DrillFile
 from etcdmanager.control.recorder import RECORDER_AGENT
-from etcdmanager.control.store import CONTROL
 from etcdmanager.deltas.collect import DeltaCollectorStatus
 from etcdmanager.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
 from etcdmanager.recording import _ownership, _upkeep

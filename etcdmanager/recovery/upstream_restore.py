@@ -15,14 +15,14 @@ from datetime import datetime, timedelta
 from enum import Enum
 
 from agents.errors import ConflictError, DeadlineError, NotFoundError, SpecError, none_on_error
+from agents.values.backup_layout import META, SNAPSHOT, SPEC_KEY
 from agents.values.durations import format_go_duration
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.backups.restoring.safety_rules import RestoreRefusal
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.restore_command import RestoreCommand
-from etcdmanager.control.store import SPEC_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.etcd.features import get_major_minor
 from etcdmanager.status.upstream import CANCEL_WARNING, RESTART_STEP, describe_missing_backup
 from etcdmanager.target.leader_requests import poll_for_response

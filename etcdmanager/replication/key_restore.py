@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from agents.codec.documents import as_list, as_mapping, dump_kubectl_yaml
 from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError
+from agents.values.backup_layout import KOPS_STORES
 from etcdmanager.replication.key_copies import KeyCopy, KeyCopyStore
 from etcdmanager.replication.kops_files import SPEC_FILE, STORE_FIELDS, ClusterDirectory, KopsFiles, is_within
 
@@ -142,8 +143,8 @@ def _relocate(state: KopsFiles, url: str) -> tuple[KopsFiles, list[str]]:
         if not (store := str(backups.get("backupStore") or "")):
             continue
         if is_within(store, old.rpartition("/")[0]):
-            etcd["backups"] = backups | {"backupStore": f"{url}/backups/etcd/{etcd['name']}"}
-            notes.append(f"The backupStore of etcd {etcd['name']} moves to {url}/backups/etcd/{etcd['name']}.")
+            etcd["backups"] = backups | {"backupStore": f"{url}/{KOPS_STORES}/{etcd['name']}"}
+            notes.append(f"The backupStore of etcd {etcd['name']} moves to {url}/{KOPS_STORES}/{etcd['name']}.")
         else:
             notes.append(f"The backupStore of etcd {etcd['name']} stays {store}. No other cluster may use it.")
     spec["etcdClusters"] = etcds

@@ -19,12 +19,11 @@ from datetime import datetime, timedelta
 
 from agents.clock import Clock
 from agents.errors import AccessError, AgentError, ConflictError, NotFoundError, RefusedError, VerificationError
+from agents.values.backup_layout import CONTROL, COPY_OF, PRIMARY_MARKERS
 from etcdmanager.backups.formats.encryption import NOT_ENCRYPTED
 from etcdmanager.backups.storage.copying import copy_backup, find_missing_backups
 from etcdmanager.backups.storage.retention import RetentionPolicy, find_expired_backups
 from etcdmanager.backups.storage.store import BackupStore, ListedBackup
-from etcdmanager.control.recorder import RECORDER_KEY
-from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.deltas.chain import DeltaChainId, RevisionSpan
 from etcdmanager.deltas.compaction import compact_deltas
 from etcdmanager.deltas.copying import copy_deltas
@@ -33,9 +32,6 @@ from etcdmanager.replication.damaged_deltas import discard_damaged_deltas
 
 log = logging.getLogger(__name__)
 
-#: A file in the secondary store that names the primary store. It keeps two clusters that are misconfigured with the
-#: same secondary store from deleting each other's backups.
-COPY_OF = "_copy_of.json"
 #: Limits on the number of files copied per replication round. Without them, large backups would delay the deltas, and
 #: the initial copy of all backups would delay the newest backup.
 BACKUPS_PER_ROUND = 2
@@ -179,7 +175,7 @@ class SecondaryStore:
         if self._is_claimed:
             return
         # Retention would delete the backups of that cluster.
-        markers = (f"{CONTROL}/{CREATED_KEY}", f"{CONTROL}/{RECORDER_KEY}")
+        markers = (f"{CONTROL}/{key}" for key in PRIMARY_MARKERS)
         if not self._target.store.exists(COPY_OF) and (found := next(filter(self._target.store.exists, markers), "")):
             raise RefusedError(
                 f"cannot copy backups to {self.url}: it is the primary backup store of a cluster",

@@ -22,10 +22,10 @@ from typing import assert_never
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError, VerificationError
 from agents.stores.url import open_store
+from agents.values.backup_layout import CONTROL, CREATED_KEY, META
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.backups.formats.key_sources import allow_unencrypted
 from etcdmanager.backups.formats.manifest import BackupManifest
-from etcdmanager.backups.formats.meta import META
 from etcdmanager.backups.storage.copying import copy_backup
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_name import require_valid_name
@@ -126,7 +126,7 @@ POLL_INTERVAL = timedelta(seconds=30)
 #: Number of checks of an available store per backup interval. Each check is a billed request from every manager.
 _CHECKS_PER_BACKUP_INTERVAL = 5
 #: The key that is requested to check whether the store is reachable. It does not have to exist.
-_PROBE_KEY = "control/etcd-cluster-created"
+_PROBE_KEY = f"{CONTROL}/{CREATED_KEY}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,6 +31,7 @@ from agents.errors import (
     TransientError,
 )
 from agents.host.protocol import CommandResult, Host
+from agents.values.backup_layout import CONTROL, CREATED_KEY, META
 from protokube.marker import MARKER_FILE_NAME as MARKER_NAME
 from protokube.marker import VolumeMarker, dump_marker
 from protokube.spec import DesiredVolume
@@ -251,11 +252,11 @@ class VolumeStepExecutor:
         try:
             store = open_store(url, environment=self.environment)
             # A backup's metadata file is written last, so a backup exists once that file does.
-            if store.exists("control/etcd-cluster-created"):
+            if store.exists(f"{CONTROL}/{CREATED_KEY}"):
                 return BackupStoreResponse(
                     held=StoreHasData.YES, detail=f"{url}/control/etcd-cluster-created exists", asked=now
                 )
-            backups = [entry.key for entry in store.list() if entry.key.endswith("/_etcd_backup.meta")]
+            backups = [entry.key for entry in store.list() if entry.key.endswith(f"/{META}")]
         except (TransientError, AccessError, DeadlineError, NotFoundError, SpecError) as error:
             return BackupStoreResponse(held=StoreHasData.UNKNOWN, detail=str(error), asked=now)
         if backups:

@@ -27,7 +27,7 @@ import psutil
 
 from agents.errors import AgentError
 from agents.stores.protocol import PROBE_PREFIX
-from etcdmanager.backups.formats.meta import META
+from agents.values.backup_layout import META
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.backup_request import BackupRequest
 from tests.crashes.forked import fork_server

@@ -19,8 +19,9 @@ from typing import Any
 import pytest
 
 from agents.stores.local import LocalStore
+from agents.values.backup_layout import META
 from agents.values.timestamps import format_timestamp
-from etcdmanager.backups.formats.meta import META, render_meta
+from etcdmanager.backups.formats.meta import render_meta
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.survey import read_settings
 from etcdmanager.cli import run_command_line

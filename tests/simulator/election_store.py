@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, ConflictError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, VersionedBlob
-from etcdmanager.election.method import MAJORITY_KEY
+from agents.values.backup_layout import MAJORITY_KEY
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import SimulatedCluster

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from etcdmanager.backups.formats.meta import META
+from agents.values.backup_layout import META
 from etcdmanager.control.claim import RestoreClaim
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.leader import actions as a

@@ -24,8 +24,9 @@ from agents.errors import (
     TransientError,
 )
 from agents.host.protocol import Host
+from agents.values.backup_layout import META, SNAPSHOT
 from etcdmanager.backups.formats.manifest import BackupManifest, VerificationRecord
-from etcdmanager.backups.formats.meta import META, SNAPSHOT, BackupMeta
+from etcdmanager.backups.formats.meta import BackupMeta
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.control.backup_name import BackupName
 from etcdmanager.etcd.quorum import quorum_size

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, TransientError
+from agents.values.backup_layout import CONTROL
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.config.spec import ClusterSpec
@@ -14,7 +15,7 @@ from etcdmanager.control.member_requests import MemberOperation, MemberRequest
 from etcdmanager.control.pause import LeaderPause, PauseFile
 from etcdmanager.control.receipt import RestoreFailure
 from etcdmanager.control.restore_command import BackupPosition, RestoreRequest
-from etcdmanager.control.store import CONTROL, ControlStore
+from etcdmanager.control.store import ControlStore
 from tests.simulator.simulated_store import SimulatedStore
 
 if TYPE_CHECKING:

@@ -16,9 +16,10 @@ from typing import IO
 from agents.errors import NotFoundError, RefusedError
 from agents.host.os_errors import translate_os_errors
 from agents.stores.protocol import Store
+from agents.values.backup_layout import META
 from etcdmanager.backup_operations.exporting.snapshot import CHUNK_BYTES, ExportedSnapshot, ExportJob, write_snapshot
 from etcdmanager.backups.formats.compression import create_deflater
-from etcdmanager.backups.formats.meta import META, BackupMeta, render_meta
+from etcdmanager.backups.formats.meta import BackupMeta, render_meta
 from etcdmanager.backups.storage.store import BackupStore, HashingStream, verify_stored_snapshot
 from etcdmanager.config.spec import ClusterSpec, kops_cluster_from_url
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX

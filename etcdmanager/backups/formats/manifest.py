@@ -12,7 +12,6 @@ from datetime import datetime
 from agents.codec.fields import Int64, Seconds
 from etcdmanager.control.protojson import parse_protojson, render_protojson
 
-MANIFEST = "_etcd_backup.ext.json"
 _VERSION = 1
 #: The `reason` of a backup that was built from deltas for a point in time.
 POINT_IN_TIME = "point-in-time"

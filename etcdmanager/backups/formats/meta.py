@@ -19,10 +19,6 @@ from agents.errors import VerificationError
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.protojson import parse_protojson, render_protojson
 
-META = "_etcd_backup.meta"
-SNAPSHOT = "etcd.backup.gz"
-KEEP = "_keep.json"
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupMeta:

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from enum import Enum
 
 from agents.errors import AgentError, SpecError, VerificationError
+from agents.values.backup_layout import META, SNAPSHOT
 from etcdmanager.backups.formats.encryption import MAGIC
 from etcdmanager.backups.importing import _lzw as lzw
 
@@ -153,7 +154,7 @@ _UNUSABLE_NAMES = (
         "a raft snapshot, which holds the membership and v2 keys but no v3 keys",
         "use the whole data directory, or its member/snap/db",
     ),
-    (r"(^|/)_etcd_backup\.meta$", "the metadata of a backup without its data", "use the etcd.backup.gz of that backup"),
+    (rf"(^|/){re.escape(META)}$", "the metadata of a backup without its data", f"use the {SNAPSHOT} of that backup"),
 )
 
 

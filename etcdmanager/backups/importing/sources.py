@@ -26,11 +26,11 @@ from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from agents.values.backup_layout import CONTROL, SNAPSHOT, SPEC_KEY
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.formats.bolt import is_etcd_database, read_contents
 from etcdmanager.backups.formats.data_directory import DataDirectory, replace_path_in_error
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
-from etcdmanager.backups.formats.meta import SNAPSHOT
 from etcdmanager.backups.formats.wal import read_log_member_id
 from etcdmanager.backups.importing import _unpacking as unpacking
 from etcdmanager.backups.importing._file_formats import (
@@ -225,7 +225,7 @@ class _SourceFinder:
             return self._load_data_directory(path.parent)
         if (path / SNAPSHOT).is_file():
             return self.find(path / SNAPSHOT)
-        if (path / "control/etcd-cluster-spec").is_file():
+        if (path / f"{CONTROL}/{SPEC_KEY}").is_file():
             raise SpecError(
                 f"{name} is a backup store, but a single backup was expected",
                 hint=f"to read from a store, use --backup-store {name} latest",

@@ -14,9 +14,8 @@ from functools import partial
 
 from agents.errors import AccessError, NotFoundError, VerificationError
 from agents.stores.protocol import ImmutableObjectError
+from agents.values.backup_layout import MANIFEST, META, SNAPSHOT
 from etcdmanager.backups.formats.compression import inflate
-from etcdmanager.backups.formats.manifest import MANIFEST
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.backups.storage.store import BackupStore, HashingStream, ListedBackup, verify_stored_snapshot
 from etcdmanager.control.backup_name import require_valid_name

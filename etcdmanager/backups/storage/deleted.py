@@ -10,8 +10,8 @@ from datetime import datetime
 from agents.errors import AgentError
 from agents.stores.history import VersionQuery, open_history
 from agents.stores.protocol import Store
+from agents.values.backup_layout import KOPS_STORES, META
 from agents.values.object_versions import Availability, ObjectVersion
-from etcdmanager.backups.formats.meta import META
 from etcdmanager.backups.storage.listing import ListedBackup
 from etcdmanager.config.spec import kops_cluster_from_url
 from etcdmanager.control.backup_name import BackupName
@@ -57,7 +57,7 @@ def count_deleted_backups(store: Store, listed: Sequence[ListedBackup]) -> int:
 def format_recovery_hint(store_url: str) -> str:
     """Return the hint for a backup store whose backups or cluster were deleted."""
     name = kops_cluster_from_url(store_url)
-    state = store_url.rpartition(f"/{name}/backups/etcd/")[0]
+    state = store_url.rpartition(f"/{name}/{KOPS_STORES}/")[0]
     options = ("--state", state, "--name", name) if name else ("--backup-store", store_url)
     return f"to see what can be brought back, run: etcd-manager recover-state {shlex.join(options)}"
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from agents.stores.protocol import StoreEntry
-from etcdmanager.backups.formats.manifest import MANIFEST, BackupManifest
-from etcdmanager.backups.formats.meta import KEEP, META, SNAPSHOT
+from agents.values.backup_layout import CHAIN_TIME_FORMAT, DELTAS, KEEP, MANIFEST, META, SNAPSHOT
+from etcdmanager.backups.formats.manifest import BackupManifest
 from etcdmanager.control.backup_name import BackupName
 
 #: A timestamp from a machine is treated as wrong if it is ahead of the backup store's clock by more than this.
@@ -75,10 +75,10 @@ def group_by_directory(entries: Iterable[StoreEntry]) -> dict[str, dict[str, Sto
 def iter_chain_start_times(entries: Iterable[StoreEntry]) -> Iterator[datetime]:
     """Yield the start time of each delta chain, parsed from `deltas/<cluster>-<time>/` (see `etcdmanager.deltas`)."""
     for chain_name in {
-        parts[1] for entry in entries if len(parts := entry.key.split("/", 2)) == 3 and parts[0] == "deltas"
+        parts[1] for entry in entries if len(parts := entry.key.split("/", 2)) == 3 and parts[0] == DELTAS
     }:
         with suppress(ValueError):
-            yield datetime.strptime(chain_name.partition("-")[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
+            yield datetime.strptime(chain_name.partition("-")[2], CHAIN_TIME_FORMAT).replace(tzinfo=UTC)
 
 
 def build_listed_backup(text: str, files: dict[str, StoreEntry]) -> ListedBackup:

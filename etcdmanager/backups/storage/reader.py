@@ -17,11 +17,12 @@ from agents.errors import (
     VerificationError,
 )
 from agents.stores.protocol import Store, StoreEntry, require_readable
+from agents.values.backup_layout import CONTROL, LOCK_KEY, MANIFEST, META, SNAPSHOT, STATUS_KEY
 from etcdmanager.backups.formats.encryption import decrypt_stream, require_encrypted
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.backups.formats.key_sources import is_encryption_required, require_key_source
-from etcdmanager.backups.formats.manifest import MANIFEST, BackupManifest, parse_manifest
-from etcdmanager.backups.formats.meta import META, SNAPSHOT, BackupMeta, parse_meta
+from etcdmanager.backups.formats.manifest import BackupManifest, parse_manifest
+from etcdmanager.backups.formats.meta import BackupMeta, parse_meta
 from etcdmanager.backups.storage.listing import (
     ListedBackup,
     build_listed_backup,
@@ -39,7 +40,6 @@ from etcdmanager.backups.storage.selection import (
 )
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX, require_valid_name
-from etcdmanager.control.store import CONTROL, LOCK_KEY, STATUS_KEY
 from etcdmanager.control.url_hints import hint_for_empty_store
 
 log = logging.getLogger(__name__)

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from agents.errors import (
     NotFoundError,
 )
+from agents.values.backup_layout import SNAPSHOT
 from etcdmanager.backups.formats.manifest import BackupManifest
-from etcdmanager.backups.formats.meta import SNAPSHOT
 from etcdmanager.backups.storage.listing import (
     ListedBackup,
 )

@@ -24,10 +24,11 @@ from agents.errors import (
 )
 from agents.stores.old_versions import delete_with_versions, expire_deleted, find_undoable_deletion
 from agents.stores.protocol import ImmutableObjectError, Store
+from agents.values.backup_layout import KEEP, MANIFEST, META, SNAPSHOT
 from etcdmanager.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.backups.formats.key_sources import require_key_for_writing
-from etcdmanager.backups.formats.manifest import MANIFEST, BackupManifest, render_manifest
-from etcdmanager.backups.formats.meta import KEEP, META, SNAPSHOT, BackupMeta, parse_pin, render_meta, render_pin
+from etcdmanager.backups.formats.manifest import BackupManifest, render_manifest
+from etcdmanager.backups.formats.meta import BackupMeta, parse_pin, render_meta, render_pin
 from etcdmanager.backups.storage.listing import MAX_CLOCK_SKEW, group_by_directory
 from etcdmanager.backups.storage.listing import ListedBackup as ListedBackup  # noqa: PLC0414 - the result type of `list`
 from etcdmanager.backups.storage.reader import BackupReader

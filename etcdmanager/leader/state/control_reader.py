@@ -15,10 +15,11 @@ from datetime import datetime, timedelta
 
 from agents.errors import AccessError, SpecError, TransientError, VerificationError
 from agents.stores.protocol import StoreEntry
+from agents.values.backup_layout import CREATED_KEY
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
 from etcdmanager.control.formation import ClusterFormation
-from etcdmanager.control.store import CREATED_KEY, ControlStoreView, InvalidControlObject
+from etcdmanager.control.store import ControlStoreView, InvalidControlObject
 from etcdmanager.control.unhealthy import UnhealthyMembers
 from etcdmanager.leader.dependencies import LeaderDependencies
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from posixpath import dirname
 
+from agents.values.backup_layout import META
 from agents.values.object_versions import ObjectVersion
-from etcdmanager.backups.formats.meta import META
 from etcdmanager.backups.storage.deleted import find_deletions_of_newest_backup
 from etcdmanager.recovery.deleted_state._layout import (
     ADDONS,

@@ -11,8 +11,16 @@ import re
 from collections.abc import Iterable
 from posixpath import dirname
 
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
-from etcdmanager.control.store import CREATED_KEY, SPEC_KEY
+from agents.values.backup_layout import (
+    CONTROL,
+    CREATED_KEY,
+    KOPS_STORES,
+    META,
+    SNAPSHOT,
+    SPEC_KEY,
+    ControlRole,
+    get_control_role,
+)
 
 CONFIG = "config"
 COMPLETED_SPEC = "cluster-completed.spec"
@@ -29,23 +37,18 @@ KOPS_ANCHORS = frozenset({CONFIG, COMPLETED_SPEC, _CHANNEL, SERVICE_ACCOUNT_KEY,
 _DELETED_FIRST = re.compile(
     r"addons/.*|secrets/(admin|kube|kube-proxy|kubelet|system:.*)|pki/private/(apiserver-aggregator-ca|etcd-.*)/.*"
 )
-_CONTROL = re.compile(r"backups/etcd/[^/]+/control/(.*?)(\.gen-\d+)?")
-#: The control documents that record the past. All others would make a manager act or wait, or describe old machines.
-_RECORDS = re.compile(
-    rf"{SPEC_KEY}|{CREATED_KEY}|_retention-policy|_drill\.json|_(incarnations|history)/.*"
-    r"|.*/_(receipt|failed)\.json|.*\.done\.json"
-)
+_CONTROL = re.compile(rf"{KOPS_STORES}/[^/]+/{CONTROL}/(.*?)(\.gen-\d+)?")
 
 
 def is_never_recovered(key: str) -> bool:
     """Return whether an object is a command, request, lock, pause or status report."""
     control = _CONTROL.fullmatch(key)
-    return control is not None and not _RECORDS.fullmatch(control[1])
+    return control is not None and get_control_role(control[1]) is not ControlRole.RECORD
 
 
 def is_control_anchor(key: str) -> bool:
     """Return whether an object is the spec or the creation marker of an etcd cluster."""
-    return key.endswith((f"/control/{SPEC_KEY}", f"/control/{CREATED_KEY}"))
+    return key.endswith((f"/{CONTROL}/{SPEC_KEY}", f"/{CONTROL}/{CREATED_KEY}"))
 
 
 def is_deleted_first(key: str) -> bool:

@@ -10,8 +10,8 @@ from fnmatch import fnmatchcase
 from posixpath import dirname
 from typing import Any
 
+from agents.values.backup_layout import DELTA_KEY, META, SNAPSHOT
 from agents.values.object_versions import Availability, ObjectVersion
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
 from etcdmanager.recovery.deleted_state._deletions import Deletion, History
 from etcdmanager.recovery.deleted_state._layout import (
     BACKUPS,
@@ -24,7 +24,6 @@ from etcdmanager.recovery.deleted_state._layout import (
 
 #: An operator is told about the objects that were deleted this shortly before the cluster.
 _SHORTLY = timedelta(minutes=10)
-_DELTA = re.compile(r"(.*/)(\d{20})-(\d{20})\.delta")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +59,7 @@ def select_versions(
         elif any(other.includes(last) for other in (deletion, *deletions)):
             wanted.append(removed[-1])
     present = {*(version.key for version in wanted), *(key for key in history if history[key][-1].is_current)}
-    spans = [match for key in present if (match := _DELTA.fullmatch(key))]
+    spans = [match for key in present if (match := DELTA_KEY.fullmatch(key))]
     lost = tuple(key for key in gone if not _is_merged(key, spans))
     return Selection(wanted=tuple(wanted), lost=lost, rewritten=tuple(rewritten), just_before=tuple(just_before))
 
@@ -69,14 +68,14 @@ def find_deleted_backup_files(
     history: History, keys: Collection[str], excluded: Collection[str]
 ) -> tuple[ObjectVersion, ...]:
     """Return the backup files and deltas that could be brought back, but whose data is not among `keys`."""
-    spans = [match for key in keys if (match := _DELTA.fullmatch(key))]
+    spans = [match for key in keys if (match := DELTA_KEY.fullmatch(key))]
     backups = find_backup_directories(key for key in history if key not in keys)
     last = (versions[-1] for key, versions in history.items() if key not in keys and not _is_excluded(key, excluded))
     return tuple(
         version
         for version in last
         if version.is_deleted and version.availability is not Availability.GONE
-        if dirname(version.key) in backups or (_DELTA.fullmatch(version.key) and not _is_merged(version.key, spans))
+        if dirname(version.key) in backups or (DELTA_KEY.fullmatch(version.key) and not _is_merged(version.key, spans))
     )
 
 
@@ -113,5 +112,5 @@ def _is_excluded(key: str, patterns: Collection[str]) -> bool:
 
 def _is_merged(key: str, spans: Sequence[re.Match[str]]) -> bool:
     """Return whether another delta covers this one. A leader deletes merged deltas together with their versions."""
-    delta = _DELTA.fullmatch(key)
+    delta = DELTA_KEY.fullmatch(key)
     return delta is not None and any(s[1] == delta[1] and s[2] <= delta[2] and delta[3] <= s[3] for s in spans)

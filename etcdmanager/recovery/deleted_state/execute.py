@@ -10,8 +10,8 @@ from itertools import groupby
 
 from agents.errors import AgentError, TransientError
 from agents.stores.protocol import STORE_ARCHIVED
+from agents.values.backup_layout import META
 from agents.values.object_versions import ObjectVersion
-from etcdmanager.backups.formats.meta import META
 from etcdmanager.recovery.deleted_state._layout import BACKUPS, CONFIG, get_stage
 from etcdmanager.recovery.deleted_state.plan import StatePlan, StateRequest, format_keys, plan_state_recovery
 

@@ -9,10 +9,9 @@ from typing import Any
 
 from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, CREATED_KEY, META, SNAPSHOT
 from agents.values.object_versions import Availability, ObjectVersion
 from agents.values.timestamps import format_timestamp
-from etcdmanager.backups.formats.meta import META, SNAPSHOT
-from etcdmanager.control.store import CONTROL, CREATED_KEY
 from etcdmanager.recovery.deleted_state._deletions import (
     NEVER,
     Deletion,

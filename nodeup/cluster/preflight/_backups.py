@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -11,6 +10,17 @@ from datetime import datetime, timedelta
 from agents.errors import AgentError, SpecError, none_on_error
 from agents.stores.bucket_features import BucketFeatures, LifecycleRule
 from agents.stores.protocol import StoreEntry
+from agents.values.backup_layout import (
+    BACKUP_NAME,
+    CONTROL,
+    CREATED_KEY,
+    LOCK_KEY,
+    MAJORITY_KEY,
+    META,
+    SNAPSHOT,
+    SPEC_KEY,
+    is_restore_command,
+)
 from agents.values.durations import format_age
 from agents.values.timestamps import parse_timestamp
 from nodeup.cluster.preflight.report import BucketReport, EtcdReport, Finding, MonthlyCost, Severity, build_unknown
@@ -21,9 +31,6 @@ REQUEST_DOLLARS = (1.50, 3.62)
 _DOLLARS_PER_GIB_MONTH = 0.023
 #: Upstream takes a backup every 15 minutes by default.
 _STALE_AFTER = timedelta(days=1)
-_BACKUP = re.compile(r"([^/]+)/_etcd_backup\.meta")
-_DATA = re.compile(r"([^/]+)/etcd\.backup\.[^/]+")
-_COMMAND = re.compile(r"control/[^/]+/_command\.json")
 _STORES_PAGE = "docs/reference/stores.md"
 _FEATURE_TEXT = {True: "yes", False: "no"}
 
@@ -57,9 +64,9 @@ def describe_backups(store: BackupStore) -> EtcdReport:
     """Summarize the complete backups of a store."""
     if isinstance(store.entries, AgentError):
         return EtcdReport(name=store.etcd, version=store.version, backup_store=store.url, backups=None)
-    with_data = {match[1] for entry in store.entries if entry.size_bytes and (match := _DATA.fullmatch(entry.key))}
-    metas = ((match[1], entry) for entry in store.entries if (match := _BACKUP.fullmatch(entry.key)))
-    times = [_get_backup_time(name, entry) for name, entry in metas if name in with_data]
+    sizes = {entry.key: entry.size_bytes for entry in store.entries}
+    metas = {entry.key.partition("/")[0]: entry for entry in store.entries if entry.key.partition("/")[2] == META}
+    times = [_get_backup_time(name, entry) for name, entry in metas.items() if sizes.get(f"{name}/{SNAPSHOT}")]
     return EtcdReport(
         name=store.etcd,
         version=store.version,
@@ -75,7 +82,7 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
     for store in stores:
         if isinstance(store.entries, AgentError):
             yield build_unknown("backups", "the backups", store.entries)
-        elif queued := [entry.modified for entry in store.entries if _COMMAND.fullmatch(entry.key)]:
+        elif queued := [entry.modified for entry in store.entries if is_restore_command(entry.key)]:
             # Upstream reads commands only when a manager becomes the leader, so one can be forgotten for months.
             yield Finding(
                 severity=Severity.BLOCKER,
@@ -86,7 +93,7 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
                 ),
                 fix=f"unless you want that, run: etcd-manager cancel-restore --backup-store={shlex.quote(store.url)}",
             )
-        elif not store.has("control/etcd-cluster-spec") and store.has("control/etcd-cluster-created"):
+        elif not store.has(f"{CONTROL}/{SPEC_KEY}") and store.has(f"{CONTROL}/{CREATED_KEY}"):
             yield Finding(
                 severity=Severity.WARNING,
                 check="backups",
@@ -152,7 +159,7 @@ def estimate_cost(reports: Sequence[EtcdReport]) -> MonthlyCost:
 
 def _check_lifecycle(rules: Sequence[LifecycleRule], stores: Sequence[BackupStore]) -> Iterator[Finding]:
     bucket = stores[0].bucket
-    controls = [f"{store.prefix}/control/" for store in stores]
+    controls = [f"{store.prefix}/{CONTROL}/" for store in stores]
     for rule in rules:
         if rule.removes_objects and any(
             path.startswith(rule.prefix) or rule.prefix.startswith(path) for path in controls
@@ -175,11 +182,12 @@ def _check_lifecycle(rules: Sequence[LifecycleRule], stores: Sequence[BackupStor
 
 def _has_conditions(features: BucketFeatures, stores: Sequence[BackupStore]) -> bool | None:
     """Return whether conditional writes work. If managers already use the store, their own test decides."""
-    if any(store.has("control/_majority.json") for store in stores):
+    if any(store.has(f"{CONTROL}/{MAJORITY_KEY}") for store in stores):
         return False
-    return any(store.has("control/_lock.json") for store in stores) or features.has_conditional_writes
+    return any(store.has(f"{CONTROL}/{LOCK_KEY}") for store in stores) or features.has_conditional_writes
 
 
 def _get_backup_time(name: str, meta: StoreEntry) -> datetime:
     """Return the time in a backup's name, which unlike a file's time survives copying."""
-    return none_on_error(SpecError, lambda: parse_timestamp(f"{name.partition('Z')[0]}Z", where=name)) or meta.modified
+    match = BACKUP_NAME.fullmatch(name)
+    return (match and none_on_error(SpecError, lambda: parse_timestamp(f"{match[1]}Z", where=name))) or meta.modified

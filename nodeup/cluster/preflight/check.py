@@ -11,6 +11,7 @@ from agents.errors import AgentError, NotFoundError, SpecError, VerificationErro
 from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
+from agents.values.backup_layout import KOPS_STORES
 from nodeup.cluster.grouping import group_by
 from nodeup.cluster.kops_base_url import STALE_URL_FIX, check_base_url
 from nodeup.cluster.preflight import _backups, _cluster_checks
@@ -198,7 +199,7 @@ def _read_cluster(reader: ClusterReader, name: str) -> StoredCluster:
 
 def _list_backups(reader: ClusterReader, cluster: StoredCluster, etcd: Section) -> BackupStore:
     name = etcd.text("name")
-    url = reader.resolve(etcd.section("backups").text("backupStore") or f"{cluster.base}/backups/etcd/{name}")
+    url = reader.resolve(etcd.section("backups").text("backupStore") or f"{cluster.base}/{KOPS_STORES}/{name}")
     store = BackupStore(etcd=name, version=etcd.text("version"), url=url, entries=())
     # See `nodeup.planners.etcd_static`.
     if cluster.cloud is CloudProvider.METAL and len(etcd.sections("etcdMembers")) < 2:

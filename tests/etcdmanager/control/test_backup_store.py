@@ -14,8 +14,7 @@ from agents.errors import ConflictError, NotFoundError, TransientError, none_on_
 from agents.host.local import LocalHost
 from agents.stores.protocol import ImmutableObjectError, Store
 from agents.stores.url import open_store
-from etcdmanager.backups.formats.manifest import MANIFEST
-from etcdmanager.backups.formats.meta import KEEP, META
+from agents.values.backup_layout import KEEP, MANIFEST, META
 from etcdmanager.backups.storage.copying import copy_backup
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.config.spec import ClusterSpec

@@ -23,12 +23,12 @@ from agents.errors import DeadlineError, NotFoundError, VerificationError
 from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import StoreEntry
+from agents.values.backup_layout import LOCK_KEY
 from etcdmanager.backups.formats.keyspace import open_keyspace
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.taking.take import BackupParameters, BackupTaker
 from etcdmanager.backups.verifying.verify import download_and_verify
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.deltas import chain
 from etcdmanager.deltas._forks import differs_from_changes, read_last_changes
 from etcdmanager.deltas.chain import BaseBackup, DeltaChainId

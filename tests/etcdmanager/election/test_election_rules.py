@@ -9,6 +9,7 @@ from itertools import pairwise
 import pytest
 
 from agents.stores.memory import MemoryStore
+from agents.values.backup_layout import MAJORITY_KEY
 from etcdmanager.election._majority import MajorityElection
 from etcdmanager.election._tenure import LockWrite, Tenure, plan_renewal
 from etcdmanager.election._voter import Voter
@@ -22,7 +23,7 @@ from etcdmanager.election.lock_record import (
     LockCandidate,
     build_acquired_record,
 )
-from etcdmanager.election.method import MAJORITY_KEY, Election
+from etcdmanager.election.method import Election
 from etcdmanager.peering.leases import LeaseKind, LeaseRequest
 from tests.fakes.store_faults import Fault, FaultyStore
 

@@ -8,7 +8,7 @@ import pytest
 
 from agents.errors import TransientError
 from agents.stores.memory import MemoryStore
-from etcdmanager.control.store import LOCK_KEY
+from agents.values.backup_layout import LOCK_KEY
 from etcdmanager.election.lock import LeaderLock, decode_lock_record, encode_lock_record
 from etcdmanager.election.lock_record import (
     LOCK_REQUEST_TIMEOUT,

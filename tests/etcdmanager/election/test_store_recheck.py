@@ -10,9 +10,10 @@ import pytest
 from agents.errors import AgentError, ConflictError, SpecError, TransientError
 from agents.host.local import LocalHost
 from agents.stores.memory import MemoryStore
+from agents.values.backup_layout import MAJORITY_KEY
 from etcdmanager.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.election.lock_record import LockCandidate
-from etcdmanager.election.method import MAJORITY_KEY, Election
+from etcdmanager.election.method import Election
 from etcdmanager.election.store_check import ConditionalWriteCheck
 
 

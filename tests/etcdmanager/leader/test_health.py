@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 
 from agents.errors import SpecError
 from agents.stores.memory import MemoryStore
+from agents.values.backup_layout import UNHEALTHY_KEY
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
-from etcdmanager.control.unhealthy import UNHEALTHY_KEY, UnhealthyMembers, parse_unhealthy, render_unhealthy
+from etcdmanager.control.unhealthy import UnhealthyMembers, parse_unhealthy, render_unhealthy
 from etcdmanager.election.lock_record import LockRecord
 from etcdmanager.leader.rules.membership import REPLACE_AFTER, REPLACE_DEAD_AFTER
 from etcdmanager.leader.state.health import HEALTH_WRITE_INTERVAL, build_health_record, compute_inherited_downtime

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from agents.values.backup_layout import CONTROL, LOCK_KEY, MAJORITY_KEY
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.control.store import CONTROL, LOCK_KEY
 from etcdmanager.election.lock import decode_lock_record
 from etcdmanager.election.lock_record import LONG_TTL, MINORITY_DELAY, LockRecord
-from etcdmanager.election.method import MAJORITY_KEY
 from etcdmanager.member.departed_peers import FORGET_AFTER
 from etcdmanager.status.liveness import read_live_report
 from protokube.peers import DiscoveredPeer, dump_peers

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.backups.formats.manifest import MANIFEST
+from agents.values.backup_layout import MANIFEST
 from etcdmanager.backups.storage.copying import copy_backup
 from etcdmanager.cli import run_command_line
 from tests.etcdmanager.scenarios.helpers import (

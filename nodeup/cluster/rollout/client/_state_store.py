@@ -13,6 +13,7 @@ from agents.kube.api import KubeApi
 from agents.kube.node_annotations import KeyUse
 from agents.stores.kops_state import ClusterState
 from agents.stores.url import open_blob, open_store
+from agents.values.backup_layout import CONTROL, SPEC_KEY
 from agents.values.versions import Version
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.client._documents import read_object
@@ -220,7 +221,7 @@ def _read_etcd_version(manifest: EtcdManifest, environment: Mapping[str, str]) -
     """
     if manifest.static is not None:
         return Version.parse(manifest.static.etcd_version) if manifest.static.etcd_version else None
-    url = f"{manifest.flag('backup-store').rstrip('/')}/control/etcd-cluster-spec"
+    url = f"{manifest.flag('backup-store').rstrip('/')}/{CONTROL}/{SPEC_KEY}"
     try:
         version = read_object(url, environment).text("etcdVersion")
         return Version.parse(version) if version else None

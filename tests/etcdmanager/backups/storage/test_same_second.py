@@ -12,8 +12,7 @@ import pytest
 
 from agents.errors import TransientError
 from agents.stores.local import LocalStore
-from etcdmanager.backups.formats.manifest import MANIFEST
-from etcdmanager.backups.formats.meta import META
+from agents.values.backup_layout import MANIFEST, META
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_name import BackupName

@@ -15,9 +15,8 @@ import pytest
 from agents.errors import AccessError, RefusedError
 from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
+from agents.values.backup_layout import KEEP, MANIFEST, META, SNAPSHOT
 from etcdmanager.backups.formats.encryption_keys import parse_keys
-from etcdmanager.backups.formats.manifest import MANIFEST
-from etcdmanager.backups.formats.meta import KEEP, META, SNAPSHOT
 from etcdmanager.backups.storage.details import read_backup_details
 from etcdmanager.backups.storage.retention import RetentionPolicy
 from etcdmanager.backups.storage.store import BackupStore

@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from agents.errors import AgentError, NotFoundError, RefusedError
+from agents.values.backup_layout import CONTROL, MEMBER_REQUESTS_DIR
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.control.member_requests import MEMBER_REQUESTS_DIR
-from etcdmanager.control.store import CONTROL
 from nodeup.cluster.removal._etcd_member_rules import MemberAction, MemberEvidence, find_node_member
 from nodeup.cluster.removal.etcd_manager import EtcdManager
 from nodeup.cluster.removal.plan import MemberChange
