@@ -111,9 +111,17 @@ class InvariantError(AgentError):
     code = "invariant"
 
 
-def none_on_error(error: type[AgentError], get: Callable[[], Value]) -> Value | None:
+def none_on_error(error: type[Exception], get: Callable[[], Value]) -> Value | None:
     """Return the result of `get()`, or None if it raises an exception of type `error`."""
     try:
         return get()
     except error:
         return None
+
+
+def capture_error(get: Callable[[], Value]) -> Value | AgentError:
+    """Return the result of `get()`, or the AgentError that it raises."""
+    try:
+        return get()
+    except AgentError as error:
+        return error

@@ -1,12 +1,7 @@
 """Exponential backoff, as a single delay or as an iterator of delays with full jitter.
 
-This module never sleeps or catches errors.
-
-    for delay in backoff(first=timedelta(seconds=1), cap=timedelta(seconds=30), random=rng.random):
-        try: return attempt()
-        except TransientError: clock.sleep(delay)
-
-The iterator is infinite, so the calling loop must enforce its own deadline.
+This module never sleeps or catches errors: `agents.waiting` has the loops. The iterator is infinite, so the caller
+must enforce its own deadline.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from agents.clock import Clock
 from agents.errors import DeadlineError, SpecError, TransientError
 from agents.host.distribution import Distribution
 from agents.host.protocol import Host
+from agents.waiting import delays_within, retry
 from nodeup.render.systemd_unit import quote_environment_value
 
 log = logging.getLogger(__name__)
@@ -196,15 +197,13 @@ def retry_install(attempt: Callable[[], None], clock: Clock) -> None:
 
     User data runs only once, so nothing else would retry the installation.
     """
-    deadline = clock.monotonic() + _RETRY_TIMEOUT.total_seconds()
-    while True:
-        try:
-            return attempt()
-        except (TransientError, DeadlineError) as error:
-            if clock.monotonic() >= deadline:
-                raise
-            log.warning("cannot install %s, retrying: %s", UNIT, error)
-            clock.sleep(_RETRY_DELAY)
+    retry(
+        attempt,
+        on=(TransientError, DeadlineError),
+        delays=delays_within(clock, _RETRY_TIMEOUT, _RETRY_DELAY),
+        sleep=clock.sleep,
+        on_wait=lambda error: log.warning("cannot install %s, retrying: %s", UNIT, error),
+    )
 
 
 def _make_path_absolute(arg: str, previous_arg: str) -> str:

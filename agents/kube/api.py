@@ -16,7 +16,7 @@ import socket
 import ssl
 import time
 from collections.abc import Generator, Iterator, Mapping
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import Any, Self
 
@@ -34,6 +34,7 @@ from agents.kube._connection import Connector, enable_keepalive, is_closed_by_pe
 from agents.kube._credentials import CredentialSource, SharedCredentials
 from agents.kube.access import KubeAccess
 from agents.net.http import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
+from agents.values.retry_after import parse_requested_delay
 
 #: A Kubernetes API object or list, as parsed JSON.
 Document = dict[str, Any]
@@ -276,8 +277,8 @@ class KubeApi:
             return AccessError(f"cannot log in to {self.server} (HTTP 401): {cause}", code="kube-access")
         message = f"{call} to {self.server} failed with HTTP {response.status}: {_extract_error_message(content)}"
         if response.status == 429:
-            seconds = response.getheader("Retry-After") or ""
-            return ThrottledError(message, retry_after=timedelta(seconds=int(seconds) if seconds.isdecimal() else 1))
+            delay = parse_requested_delay(response.getheader("Retry-After"), datetime.now(UTC))
+            return ThrottledError(message, retry_after=timedelta(seconds=1) if delay is None else delay)
         return _make_http_error(response.status, message)
 
     def _make_connection_error(self, call: str, error: Exception) -> AgentError:

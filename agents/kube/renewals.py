@@ -22,7 +22,7 @@ CSR_API_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 SIGNER = "node-agents.kops.k8s.io/renewal"
 #: Annotation that holds the certificate to be renewed, as base64-encoded PEM.
 CERTIFICATE_ANNOTATION = "node-agents.kops.k8s.io/certificate"
-_NODE_USER = "system:node:"
+NODE_USER_PREFIX = "system:node:"
 _NODE_GROUP = "system:nodes"
 
 
@@ -112,13 +112,13 @@ def parse_renewal_request(document: Document) -> RenewalRequest:
     """Parse a CertificateSigningRequest object. Raise SpecError if its content is invalid."""
     metadata, spec, status = document["metadata"], document["spec"], document.get("status") or {}
     user = str(spec.get("username", ""))
-    is_node = user.startswith(_NODE_USER) and _NODE_GROUP in (spec.get("groups") or ())
+    is_node = user.startswith(NODE_USER_PREFIX) and _NODE_GROUP in (spec.get("groups") or ())
     conditions = {condition["type"]: condition for condition in status.get("conditions") or ()}
     approved = conditions.get("Approved")
     return RenewalRequest(
         name=str(metadata["name"]),
         version=str(metadata["resourceVersion"]),
-        node=user.removeprefix(_NODE_USER) if is_node else "",
+        node=user.removeprefix(NODE_USER_PREFIX) if is_node else "",
         certificate=_decode_base64((metadata.get("annotations") or {}).get(CERTIFICATE_ANNOTATION, "")),
         request=_decode_base64(spec["request"]),
         approved=None if approved is None else parse_timestamp(approved["lastUpdateTime"], where=str(metadata["name"])),

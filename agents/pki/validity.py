@@ -16,7 +16,7 @@ from datetime import datetime
 
 from agents.errors import VerificationError
 
-_PEM = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
+PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
 _SEQUENCE, _VERSION, _UTC_TIME, _GENERALIZED_TIME = 0x30, 0xA0, 0x17, 0x18
 
 
@@ -51,7 +51,7 @@ def read_certificate_lifetime(certificate_pem: bytes) -> CertificateLifetime:
 
 
 def _iter_lifetimes(certificate_pem: bytes) -> Iterator[CertificateLifetime]:
-    blocks = _PEM.findall(certificate_pem)
+    blocks = PEM_CERTIFICATE.findall(certificate_pem)
     if not blocks:
         raise VerificationError("no certificate found in the PEM data", code="certificate-unreadable")
     for block in blocks:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from xml.etree import ElementTree as ET
 
-from agents.errors import AgentError, SpecError, TransientError
+from agents.errors import AgentError, SpecError, TransientError, capture_error
 from agents.stores.settings import split_bucket_and_prefix
 from agents.stores.url import S3_SCHEMES
 
 if TYPE_CHECKING:
     from agents.stores.s3_requests import S3BucketClient
 
-_Value = TypeVar("_Value")
 
 #: The storage classes whose objects cannot be read until they are restored.
 _ARCHIVES = frozenset({"GLACIER", "DEEP_ARCHIVE"})
@@ -66,10 +65,10 @@ def read_bucket_features(url: str, *, environment: Mapping[str, str], patience: 
 
     settings = S3Settings.from_environment(scheme, split_bucket_and_prefix(scheme, rest)[0], environment)
     bucket = replace(open_bucket(settings), timeout=patience)
-    is_versioned = _capture_error(lambda: _read_versioning(bucket))
+    is_versioned = capture_error(lambda: _read_versioning(bucket))
     return BucketFeatures(
         is_versioned=is_versioned,
-        lifecycle=_capture_error(lambda: _read_lifecycle(bucket)),
+        lifecycle=capture_error(lambda: _read_lifecycle(bucket)),
         has_conditional_writes=_infer_conditional_writes(scheme, environment.get("S3_ENDPOINT", ""), is_versioned),
     )
 
@@ -118,10 +117,3 @@ def _read_setting(bucket: S3BucketClient, name: str, *, needs: str) -> ET.Elemen
         return ET.fromstring(content)  # noqa: S314 - the store is trusted with all cluster secrets
     except ET.ParseError as error:
         raise TransientError(f"the bucket's {name} setting is not valid XML", code="store-transient") from error
-
-
-def _capture_error(read: Callable[[], _Value]) -> _Value | AgentError:
-    try:
-        return read()
-    except AgentError as error:
-        return error

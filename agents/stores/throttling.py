@@ -10,9 +10,11 @@ import random
 import time
 from collections.abc import Callable
 from datetime import timedelta
+from itertools import takewhile
 from typing import TypeVar
 
 from agents.stores.protocol import ThrottledError
+from agents.waiting import retry
 
 #: Enough for all managers and a command to write the same object at once. The caller handles longer throttling.
 _MAX_RETRIES = 5
@@ -23,12 +25,6 @@ _Result = TypeVar("_Result")
 def retry_if_throttled(send: Callable[[], _Result], *, within: timedelta) -> _Result:
     """Send a request, and repeat it after a little over a second if it is throttled. No retry starts after `within`."""
     deadline = time.monotonic() + within.total_seconds()
-    for _ in range(_MAX_RETRIES):
-        try:
-            return send()
-        except ThrottledError:
-            delay = random.uniform(1.0, 1.25)  # noqa: S311 - jitter, not a secret
-            if time.monotonic() + delay >= deadline:
-                raise
-        time.sleep(delay)
-    return send()
+    delays = (timedelta(seconds=random.uniform(1.0, 1.25)) for _ in range(_MAX_RETRIES))  # noqa: S311 - jitter
+    in_time = takewhile(lambda delay: time.monotonic() + delay.total_seconds() < deadline, delays)
+    return retry(send, on=ThrottledError, delays=in_time)

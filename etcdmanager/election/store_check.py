@@ -34,6 +34,7 @@ from agents.host.protocol import Host
 from agents.host.reading import read_text_if_exists
 from agents.stores.generations import GenerationStore
 from agents.stores.protocol import STORE_FULL, ImmutableObjectError, Store, generate_probe_name, unwrap_store
+from agents.waiting import retry
 from etcdmanager.election.lock import boot_clock
 
 log = logging.getLogger(__name__)
@@ -75,7 +76,7 @@ RECHECK_INTERVAL = timedelta(hours=1)
 _RETRY_INTERVAL = timedelta(minutes=5)
 #: Pauses, in seconds, before the check is repeated after a rejected write. They delay no election, because a manager
 #: does not vote during the first 7 s after its start.
-_CONFIRMATION_PAUSES = (1.0, 4.0)
+_CONFIRMATION_PAUSES = (timedelta(seconds=1), timedelta(seconds=4))
 
 
 class _WriteRejectedError(SpecError):
@@ -152,15 +153,13 @@ class ConditionalWriteCheck:
                 self._has_passed, self._refusal = False, error
 
     def _check_until_confirmed(self) -> None:
-        for pause in _CONFIRMATION_PAUSES:
-            try:
-                check_conditional_writes(self._store)
-            except _WriteRejectedError as error:
-                log.debug("repeating the conditional-write check in %.0f s: %s", pause, error)
-                self._sleep(pause)
-            else:
-                return
-        check_conditional_writes(self._store)
+        retry(
+            lambda: check_conditional_writes(self._store),
+            on=_WriteRejectedError,
+            delays=_CONFIRMATION_PAUSES,
+            sleep=lambda pause: self._sleep(pause.total_seconds()),
+            on_wait=lambda error: log.debug("repeating the conditional-write check: %s", error),
+        )
 
     def _run_check(self) -> bool:
         """Run the check and record a success. Return False if the store fails it or is too full to be checked."""

@@ -13,6 +13,8 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from enum import Enum
 
+from agents.values.retry_after import parse_requested_delay
+
 
 class BootstrapFailureReason(Enum):
     """The reason that a bootstrap attempt failed."""
@@ -117,7 +119,7 @@ def classify_http_status(
         reason=reason,
         message=message,
         hint=hint,
-        retry_after=_parse_retry_after(retry_after, now),
+        retry_after=parse_requested_delay(retry_after, now),
     )
 
 
@@ -139,17 +141,3 @@ def _measure_clock_skew(date: str | None, now: datetime) -> timedelta:
 def _format_skew(skew: timedelta) -> str:
     minutes = round(abs(skew).total_seconds() / 60)
     return f"{minutes // 60} h {minutes % 60} min" if minutes >= 60 else f"{minutes} min"
-
-
-def _parse_retry_after(header: str | None, now: datetime) -> timedelta | None:
-    """Return the delay that a Retry-After header requests, or None if it is invalid or is not in the future."""
-    text = (header or "").strip()
-    if text.isascii() and text.isdigit():
-        # Limit the number of digits, because timedelta overflows at a billion days.
-        return timedelta(seconds=int(text[:9]))
-    try:
-        date = parsedate_to_datetime(text)
-    except ValueError:
-        return None
-    delay = (date if date.tzinfo is not None else date.replace(tzinfo=UTC)) - now
-    return delay if delay > timedelta() else None

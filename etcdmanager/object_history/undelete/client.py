@@ -7,11 +7,13 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import timedelta
+from itertools import repeat
 from typing import Self, TypeVar
 
 from agents.errors import ConflictError, NotFoundError, none_on_error
 from agents.kube.api import KubeApi, ThrottledError
 from agents.kube.resources import ApiResource
+from agents.waiting import retry
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete.model import Document
 
@@ -59,12 +61,12 @@ class ParallelClient:
         """Run a request with this thread's connection. After HTTP 429, wait as long as the server asks and repeat."""
         if (thread := threading.get_ident()) not in self._clients:
             self._clients[thread] = self._template.clone()
-        for _ in range(_MAX_ATTEMPTS - 1):
-            try:
-                return request(self._clients[thread])
-            except ThrottledError as error:
-                self._sleep(error.retry_after.total_seconds())
-        return request(self._clients[thread])
+        return retry(
+            lambda: request(self._clients[thread]),
+            on=ThrottledError,
+            delays=repeat(timedelta(), _MAX_ATTEMPTS - 1),
+            on_wait=lambda error: self._sleep(error.retry_after.total_seconds()),
+        )
 
     def find(self, path: str) -> Document | None:
         """Return the object at `path`, or None if it does not exist."""
@@ -83,10 +85,7 @@ class ParallelClient:
             metadata = {**patch.get("metadata", {}), "resourceVersion": current["metadata"]["resourceVersion"]}
             return api.patch(path, {**patch, "metadata": metadata}, query=FIELD_MANAGER)
 
-        for _ in range(_MAX_ATTEMPTS - 1):
-            if (updated := none_on_error(ConflictError, lambda: self.call(attempt))) is not None:
-                return updated
-        return self.call(attempt)
+        return retry(lambda: self.call(attempt), on=ConflictError, delays=repeat(timedelta(), _MAX_ATTEMPTS - 1))
 
     def wait_until(self, condition: Callable[[], object], timeout: timedelta) -> bool:
         """Poll until the condition holds. Return False if it still does not after `timeout`."""

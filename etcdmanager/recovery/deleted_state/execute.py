@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from datetime import timedelta
 from itertools import groupby
 
-from agents.errors import AgentError, TransientError
+from agents.errors import AgentError, TransientError, capture_error
 from agents.stores.protocol import STORE_ARCHIVED
 from agents.values.backup_layout import META
 from agents.values.object_versions import ObjectVersion
+from agents.waiting import retry
 from etcdmanager.recovery.deleted_state._layout import BACKUPS, CONFIG, get_stage
 from etcdmanager.recovery.deleted_state.plan import StatePlan, StateRequest, format_keys, plan_state_recovery
 
 _PARALLEL_COPIES = 16
 #: Google accepts one change of an object per second.
-_RETRY_DELAYS_SECONDS = (1.1, 3.0)
+_RETRY_DELAYS = (timedelta(seconds=1.1), timedelta(seconds=3))
 #: After this many failures the cause is probably the same for all objects.
 _MAX_FAILURES = 50
 
@@ -95,13 +96,6 @@ class _Copier:
 
 
 def _copy(plan: StatePlan, version: ObjectVersion) -> AgentError | None:
-    delays = list(_RETRY_DELAYS_SECONDS)
-    while True:
-        try:
-            plan.directory.bring_back(version)
-        except AgentError as error:
-            if not isinstance(error, TransientError) or not delays:
-                return error
-            time.sleep(delays.pop(0))
-        else:
-            return None
+    return capture_error(
+        lambda: retry(lambda: plan.directory.bring_back(version), on=TransientError, delays=_RETRY_DELAYS)
+    )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.codec.documents import as_mapping, load_yaml
-from agents.errors import AccessError, AgentError, NotFoundError, none_on_error
+from agents.errors import AccessError, AgentError, NotFoundError, capture_error, none_on_error
 from agents.stores.protocol import Store, StoreEntry
 from agents.stores.url import S3_SCHEMES, open_store, split_blob_url
 from nodeup.spec.section import Section
@@ -77,12 +77,8 @@ class ClusterReader:
 
     def _fetch(self, url: str) -> bytes | AgentError:
         parent, key = split_blob_url(url)
-        try:
-            return self._open(parent).read(key)
-        except AccessError as error:
-            return _name_permission(error, url, listing=False)
-        except AgentError as error:
-            return error
+        result = capture_error(lambda: self._open(parent).read(key))
+        return _name_permission(result, url, listing=False) if isinstance(result, AccessError) else result
 
     def _open(self, url: str) -> Store:
         """Return the store at a URL. A child store shares its parent's connections and credentials."""

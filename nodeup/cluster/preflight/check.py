@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from agents.errors import AgentError, NotFoundError, SpecError, VerificationError
+from agents.errors import AgentError, NotFoundError, SpecError, VerificationError, capture_error
 from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
@@ -205,10 +205,7 @@ def _list_backups(reader: ClusterReader, cluster: StoredCluster, etcd: Section) 
     if cluster.cloud is CloudProvider.METAL and len(etcd.sections("etcdMembers")) < 2:
         error = NotFoundError("they are on the control-plane node's disk", hint="look in /mnt/disks/backups there")
         return replace(store, url="", entries=error)
-    try:
-        return replace(store, entries=reader.list(url))
-    except AgentError as error:
-        return replace(store, entries=error)
+    return replace(store, entries=capture_error(lambda: reader.list(url)))
 
 
 def _check_karpenter(reader: ClusterReader, cluster: StoredCluster, results: Iterable[GroupResult]) -> list[Finding]:

@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import Enum
 
 from agents.errors import AgentError
+from nodeup.cluster.grouping import group_by
 
 
 class Severity(Enum):
@@ -135,10 +136,11 @@ class ClusterReport:
 
 def merge_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Combine the findings that differ only in their instance groups, and sort them by severity."""
-    groups: dict[Finding, list[str]] = {}
-    for finding in findings:
-        groups.setdefault(replace(finding, groups=()), []).extend(finding.groups)
-    merged = (replace(finding, groups=tuple(sorted(set(names)))) for finding, names in groups.items())
+    copies = group_by(findings, lambda finding: replace(finding, groups=()))
+    merged = (
+        replace(finding, groups=tuple(sorted({name for copy in same for name in copy.groups})))
+        for finding, same in copies.items()
+    )
     return tuple(sorted(merged, key=lambda finding: list(Severity).index(finding.severity)))
 
 

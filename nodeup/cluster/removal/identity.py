@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from agents.errors import NotFoundError, RefusedError, none_on_error
 from agents.kube.api import KubeApi
 from agents.pki.keyset import Keyset
+from agents.pki.validity import PEM_CERTIFICATE
 from agents.stores.url import open_store
 
 #: kops requires a fully qualified DNS name. A node's own kubeconfig calls its cluster "local".
 KOPS_CLUSTER_NAME = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)+")
 #: kube-controller-manager publishes the cluster's CA here. The kubeconfig may have a load balancer's CA instead.
 _ROOT_CA_PATH = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt"
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
 
 
 def require_named_cluster(
@@ -61,4 +61,4 @@ def _find_mismatch(api: KubeApi, cluster: str, context_cluster: str, state: str,
 
 
 def _split_certificates(bundle: bytes) -> set[bytes]:
-    return {b"".join(block.split()) for block in _CERTIFICATE.findall(bundle)}
+    return {b"".join(block.split()) for block in PEM_CERTIFICATE.findall(bundle)}

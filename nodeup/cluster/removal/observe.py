@@ -151,7 +151,4 @@ def _uses_own_api_server(api: KubeApi, node: Document) -> bool:
 
 def _read_local_file(path: str) -> str:
     """Return the text of a file, or "" if this workstation does not have it."""
-    try:
-        return Path(path).read_text(errors="replace")
-    except OSError:
-        return ""
+    return none_on_error(OSError, lambda: Path(path).read_text(errors="replace")) or ""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from datetime import timedelta
+from functools import lru_cache
 from typing import TypeVar
 
 from agents.clock import Clock
 from agents.errors import TransientError
+from agents.waiting import delays_within, retry
 
 log = logging.getLogger(__name__)
 
@@ -21,13 +23,12 @@ _T = TypeVar("_T")
 
 def retry_transient(clock: Clock, attempt: Callable[[], _T]) -> _T:
     """Return the result of `attempt`, which must be idempotent. Raise its TransientError after `PATIENCE`."""
-    deadline, logged = clock.monotonic() + PATIENCE.total_seconds(), ""
-    while True:
-        try:
-            return attempt()
-        except TransientError as error:
-            if clock.monotonic() >= deadline:
-                raise
-            if str(error) != logged:
-                log.warning("retrying: %s", logged := str(error))
-        clock.sleep(_INTERVAL)
+    # The cache suppresses a message that is the same as the previous one.
+    warn = lru_cache(maxsize=1)(lambda message: log.warning("retrying: %s", message))
+    return retry(
+        attempt,
+        on=TransientError,
+        delays=delays_within(clock, PATIENCE, _INTERVAL),
+        sleep=clock.sleep,
+        on_wait=lambda error: warn(str(error)),
+    )

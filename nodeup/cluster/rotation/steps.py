@@ -154,10 +154,7 @@ def find_keys_still_needed(used: Collection[str], remaining: EncryptionConfig) -
 
 def parse_creation_time(key: LocalKey) -> datetime | None:
     """Return the time in the name of a generated key, or None for any other name."""
-    try:
-        return datetime.strptime(key.name, _KEY_NAME).replace(tzinfo=UTC)
-    except ValueError:
-        return None
+    return none_on_error(ValueError, lambda: datetime.strptime(key.name, _KEY_NAME).replace(tzinfo=UTC))
 
 
 def _can_finish(config: EncryptionConfig, rotation: Rotation) -> bool:

@@ -18,6 +18,7 @@ from agents.errors import AccessError, AgentError, NotFoundError, TransientError
 from agents.kube.api import KubeApi
 from agents.pki.keypair import export_public_key_pem, generate_ec_key
 from agents.secret import Secret
+from agents.waiting import delays_within, poll
 from nodeup.bootstrap.client import ControllerClient, ControllerEndpoint
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.bootstrap.messages import BootstrapRequest, NodeConfig
@@ -39,19 +40,21 @@ _RETRY_DELAY = timedelta(milliseconds=500)
 def request_worker_config(api: KubeApi, clock: Clock, endpoint: ControllerEndpoint, group: str) -> NodeConfig:
     """Return the configuration that a worker of `group` would get now. No certificate is requested."""
     client, request = ControllerClient(endpoint, now=clock.now), BootstrapRequest(include_node_config=True)
-    body, deadline = request.serialize(), clock.monotonic() + _RETRY_FOR.total_seconds()
+    body, delays = request.serialize(), delays_within(clock, _RETRY_FOR, _RETRY_DELAY)
     with _temporary_host(api, clock, group) as (name, key):
-        while True:
-            response = client.ask(endpoint.servers[0], request, body, sign_machine_token(key, name, body, clock.now()))
-            if not isinstance(response, BootstrapFailure):
-                return cast("NodeConfig", response.node_config)
-            if response.reason not in _RETRIED or clock.monotonic() >= deadline:
-                raise TransientError(
-                    f"cannot get the configuration of instance group {group} from kops-controller: {response.message}",
-                    code="rollout-kops-controller",
-                    hint=f"{_suggest_fix(response)}, or select only the control plane with --instance-group",
-                )
-            clock.sleep(_RETRY_DELAY)
+        response = poll(
+            lambda: client.ask(endpoint.servers[0], request, body, sign_machine_token(key, name, body, clock.now())),
+            until=lambda result: not isinstance(result, BootstrapFailure) or result.reason not in _RETRIED,
+            delays=delays,
+            sleep=clock.sleep,
+        )
+    if isinstance(response, BootstrapFailure):
+        raise TransientError(
+            f"cannot get the configuration of instance group {group} from kops-controller: {response.message}",
+            code="rollout-kops-controller",
+            hint=f"{_suggest_fix(response)}, or select only the control plane with --instance-group",
+        )
+    return cast("NodeConfig", response.node_config)
 
 
 def _suggest_fix(failure: BootstrapFailure) -> str:

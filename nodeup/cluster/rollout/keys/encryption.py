@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from agents.errors import none_on_error
 from agents.kube.encryption_config import IDENTITY, EncryptionConfig
 from agents.secret import Secret
 from nodeup.spec.section import Section
@@ -58,8 +59,7 @@ def get_for_resource(entries: Mapping[str, _T], resource: str) -> _T | None:
 
 def _decode_asset(asset: Section) -> bytes | None:
     text = asset.text("content")
-    try:
-        # kops omits the padding.
-        return base64.b64decode(f"{text}==") if asset.boolean("isBase64") else text.encode()
-    except ValueError:
-        return None
+    # kops omits the padding.
+    return none_on_error(
+        ValueError, lambda: base64.b64decode(f"{text}==") if asset.boolean("isBase64") else text.encode()
+    )

@@ -12,6 +12,7 @@ from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.host.protocol import Host
 from agents.service.status import get_status_path, read_status
+from agents.waiting import delays_until, poll
 from nodeup.cluster.etcd_manager_cli import run_on_node
 from nodeup.cluster.rollout.node._health_checks import ETCD_MANAGER_PREFIX
 from nodeup.run.rollback import read_started_units
@@ -44,11 +45,12 @@ def await_etcd_restarts(host: Host, clock: Clock, *, deadline: float) -> str:
 
     Return the reason instead at the deadline, or as soon as a manager refuses the new settings.
     """
-    while (pending := find_pending_etcd_restart(host)) and clock.monotonic() < deadline:
-        if _RESTART_REFUSED in pending:
-            break
-        clock.sleep(_POLL_INTERVAL)
-    return pending
+    return poll(
+        lambda: find_pending_etcd_restart(host),
+        until=lambda pending: not pending or _RESTART_REFUSED in pending,
+        delays=delays_until(clock, deadline, _POLL_INTERVAL),
+        sleep=clock.sleep,
+    )
 
 
 def read_etcd_version(host: Host, cluster: str) -> str:

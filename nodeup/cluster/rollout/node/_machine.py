@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import repeat
 from typing import Protocol
 
 from agents.clock import Clock
 from agents.errors import BusyError, DeadlineError
 from agents.host.protocol import Host
+from agents.waiting import delays_within, poll, retry
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.cluster.rollout.node._etcd_gate import await_etcd_restarts, find_etcd_obstacle, find_pending_etcd_restart
 from nodeup.cluster.rollout.node._health import HealthFailure, await_health
@@ -150,24 +152,26 @@ def take_over_machine(
     The boot unit retries forever, so it is stopped after `patience` and started again afterwards. `on_wait` is called
     with the reason for each wait, and may raise an exception to end it.
     """
-    deadline = clock.monotonic() + patience.total_seconds()
     with ExitStack() as stack:
         # Taking the lock before the boot unit has started would make that unit fail, and it has to start kubelet.
-        while _is_boot_unit_busy(host):
-            if clock.monotonic() >= deadline:
-                log.warning("stopping %s for the duration of the task, because it does not finish", UNIT)
-                stack.callback(query_systemctl, host, "start", "--no-block", UNIT)
-                systemctl(host, "stop", UNIT)
-                break
-            on_wait(f"waiting for {UNIT} to finish")
-            clock.sleep(_POLL_INTERVAL)
-        while True:
-            try:
-                stack.enter_context(hold_apply_lock(host, clock))
-                break
-            except BusyError as error:
-                on_wait(str(error))
-                clock.sleep(_POLL_INTERVAL)
+        is_still_busy = poll(
+            lambda: _is_boot_unit_busy(host),
+            until=lambda is_busy: not is_busy,
+            delays=delays_within(clock, patience, _POLL_INTERVAL),
+            sleep=clock.sleep,
+            on_wait=lambda _: on_wait(f"waiting for {UNIT} to finish"),
+        )
+        if is_still_busy:
+            log.warning("stopping %s for the duration of the task, because it does not finish", UNIT)
+            stack.callback(query_systemctl, host, "start", "--no-block", UNIT)
+            systemctl(host, "stop", UNIT)
+        retry(
+            lambda: stack.enter_context(hold_apply_lock(host, clock)),
+            on=BusyError,
+            delays=repeat(_POLL_INTERVAL),
+            sleep=clock.sleep,
+            on_wait=lambda error: on_wait(str(error)),
+        )
         yield
 
 

@@ -22,7 +22,9 @@ from agents.kube.node_annotations import (
     format_annotation,
     get_annotation,
 )
+from agents.kube.renewals import NODE_USER_PREFIX
 from agents.pki.keypair import get_common_name, load_certificate
+from agents.waiting import delays_within, retry
 from nodeup.cluster.rollout.node._messages import sanitize_details, sanitize_message
 from nodeup.cluster.rollout.node._trial_steps import Outcome
 from nodeup.cluster.rollout.objects.delivery import annotate_node, write_result
@@ -31,7 +33,6 @@ from nodeup.cluster.rollout.objects.task import Preview, TaskResult
 log = logging.getLogger(__name__)
 
 KUBELET_KUBECONFIG = "/var/lib/kubelet/kubeconfig"
-_NODE_USER = "system:node:"
 #: Short, because the API server may be restarting, and no request must delay a rollback.
 _REQUEST_TIMEOUT = timedelta(seconds=5)
 _RETRY_DELAY = timedelta(milliseconds=500)
@@ -73,18 +74,22 @@ class OwnNode:
 
     def call_with_retries(self, request: Callable[[KubeApi], _T]) -> _T:
         """Send a request until the API server is back. A denied request is retried only for `PERMISSION_DELAY`."""
-        started, denied_since = self._clock.monotonic(), None
-        while True:
-            try:
-                return self.call(request)
-            except AgentError as error:
-                now = self._clock.monotonic()
-                denied_since = (denied_since or now) if isinstance(error, AccessError) else None
-                is_denied = denied_since is not None and now - denied_since >= PERMISSION_DELAY.total_seconds()
-                is_permanent = not error.code.startswith("kube-") or isinstance(error, NotFoundError | SpecError)
-                if is_denied or is_permanent or now - started >= _RETRY_TIMEOUT.total_seconds():
-                    raise
-            self._clock.sleep(_RETRY_DELAY)
+        denied_since: float | None = None
+
+        def is_final(error: AgentError) -> bool:
+            nonlocal denied_since
+            now = self._clock.monotonic()
+            denied_since = (denied_since or now) if isinstance(error, AccessError) else None
+            is_denied = denied_since is not None and now - denied_since >= PERMISSION_DELAY.total_seconds()
+            return is_denied or not error.code.startswith("kube-") or isinstance(error, NotFoundError | SpecError)
+
+        return retry(
+            lambda: self.call(request),
+            on=AgentError,
+            is_final=is_final,
+            delays=delays_within(self._clock, _RETRY_TIMEOUT, _RETRY_DELAY),
+            sleep=self._clock.sleep,
+        )
 
     def read(self) -> Document:
         """Return the Node."""
@@ -139,9 +144,9 @@ class OwnNode:
 def read_node_name(host: Host) -> str:
     """Return the name of this machine's Node, according to kubelet's client certificate."""
     user = get_common_name(load_certificate(read_kubeconfig_access(host, KUBELET_KUBECONFIG).certificate))
-    if not user.startswith(_NODE_USER):
+    if not user.startswith(NODE_USER_PREFIX):
         raise SpecError(
-            f"{KUBELET_KUBECONFIG} has a certificate for {user!r}, expected {_NODE_USER}<name>",
+            f"{KUBELET_KUBECONFIG} has a certificate for {user!r}, expected {NODE_USER_PREFIX}<name>",
             hint="run `nodeup apply` to write the file again",
         )
-    return user.removeprefix(_NODE_USER)
+    return user.removeprefix(NODE_USER_PREFIX)

@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from agents.errors import none_on_error
 from agents.paths import CONTAINERD_CONFIG, CONTAINERD_SOCKET, canonical_path
 from agents.values.versions import Version
 from nodeup.explain.leaves import iter_leaves
@@ -134,8 +135,5 @@ def _parse_runtime_config(context: PlanContext) -> object:
         if isinstance(resource, File) and resource.path == CONTAINERD_CONFIG:
             if (text := reveal_literal(resource.content)) is None:
                 continue
-            try:
-                return tomllib.loads(text.decode())
-            except ValueError:
-                return None
+            return none_on_error(ValueError, lambda: tomllib.loads(text.decode()))
     return None

@@ -13,6 +13,7 @@ from agents.clock import Clock
 from agents.errors import AgentError, VerificationError, none_on_error
 from agents.host.protocol import Host
 from agents.kube.node_annotations import TaskPhase
+from agents.waiting import delays_within, poll
 from nodeup.bootstrap.approved import (
     APPROVED_FILE,
     NEXT_BOOT,
@@ -137,11 +138,13 @@ class Trial:
                 assert_never(unexpected)
 
     def _await_etcd(self, journal: Journal) -> str:
-        deadline = self.clock.monotonic() + journal.task.health_timeout.total_seconds()
-        while (obstacle := self.machine.find_etcd_obstacle()) and self.clock.monotonic() < deadline:
-            self.report(obstacle)
-            self.clock.sleep(ETCD_POLL_INTERVAL)
-        return obstacle
+        return poll(
+            self.machine.find_etcd_obstacle,
+            until=lambda obstacle: not obstacle,
+            delays=delays_within(self.clock, journal.task.health_timeout, ETCD_POLL_INTERVAL),
+            sleep=self.clock.sleep,
+            on_wait=self.report,
+        )
 
     def _apply(self, journal: Journal) -> Journal:
         self.report("applying the configuration" + (f", attempt {journal.attempts}" if journal.attempts > 1 else ""))

@@ -1,0 +1,70 @@
+"""Repeat a call until it stops failing, or until its result is final.
+
+    retry(send, on=TransientError, delays=delays_within(clock, timeout, interval), sleep=clock.sleep)
+
+The first call is immediate, and each delay allows one more. `agents.retry` computes exponential delays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from datetime import timedelta
+from itertools import repeat, takewhile
+from typing import TypeVar
+
+from agents.clock import Clock, SystemClock
+
+_Result = TypeVar("_Result")
+_Error = TypeVar("_Error", bound=Exception)
+
+_SYSTEM_CLOCK = SystemClock()
+
+
+def retry(
+    attempt: Callable[[], _Result],
+    *,
+    on: type[_Error] | tuple[type[_Error], ...],
+    delays: Iterable[timedelta],
+    sleep: Callable[[timedelta], object] = _SYSTEM_CLOCK.sleep,
+    is_final: Callable[[_Error], bool] = lambda _: False,
+    on_wait: Callable[[_Error], object] = lambda _: None,
+) -> _Result:
+    """Return the result of `attempt`. Raise its error if that is final, or if no delay is left.
+
+    `on_wait` is called before each delay, and may raise an exception to end the wait.
+    """
+    remaining = iter(delays)
+    while True:
+        try:
+            return attempt()
+        except on as error:
+            if is_final(error) or (delay := next(remaining, None)) is None:
+                raise
+            on_wait(error)
+        sleep(delay)
+
+
+def poll(
+    read: Callable[[], _Result],
+    *,
+    until: Callable[[_Result], bool],
+    delays: Iterable[timedelta],
+    sleep: Callable[[timedelta], object],
+    on_wait: Callable[[_Result], object] = lambda _: None,
+) -> _Result:
+    """Return the first result that `until` accepts, or the last one if no delay is left. Errors are not caught."""
+    remaining = iter(delays)
+    while not until(result := read()) and (delay := next(remaining, None)) is not None:
+        on_wait(result)
+        sleep(delay)
+    return result
+
+
+def delays_until(clock: Clock, deadline: float, interval: timedelta) -> Iterator[timedelta]:
+    """Repeat `interval` until the monotonic time reaches `deadline`."""
+    return takewhile(lambda _: clock.monotonic() < deadline, repeat(interval))
+
+
+def delays_within(clock: Clock, timeout: timedelta, interval: timedelta) -> Iterator[timedelta]:
+    """Repeat `interval` until `timeout` has passed since this call."""
+    return delays_until(clock, clock.monotonic() + timeout.total_seconds(), interval)
