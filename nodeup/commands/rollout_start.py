@@ -38,7 +38,7 @@ from nodeup.cluster.removal.identity import require_named_cluster
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.client.groups import compute_plan_digest
 from nodeup.cluster.rollout.client.pending_addons import wait_for_addons
-from nodeup.cluster.rollout.client.plan import RolloutPlan, find_refusal, format_rollout_id
+from nodeup.cluster.rollout.client.plan import RolloutPlan, compute_disruption_digest, find_refusal, format_rollout_id
 from nodeup.cluster.rollout.client.plan_text import format_plan
 from nodeup.cluster.rollout.client.record import can_be_replaced, start_rollout
 from nodeup.cluster.rollout.client.selection import find_cohorts, resolve_cluster_name
@@ -145,13 +145,8 @@ def _make_proposal(
     )
     agents = resolve_agents_release(arguments.agents, environment, key=key) if arguments.agents else None
     digest = compute_plan_digest(survey.groups.values(), agents)
-    if arguments.revision and arguments.revision != digest:
-        raise RefusedError(
-            f"the state store, the agents' release or the selected groups have changed since the plan with revision "
-            f"{arguments.revision}; nothing was changed",
-            code="rollout-revision",
-            hint="run the command without --yes and --revision, and review the new plan",
-        )
+    if arguments.revision and not arguments.revision.startswith(digest):
+        raise _build_revision_error("the state store, the agents' release or the selected groups", arguments.revision)
     draft = Rollout(
         id=format_rollout_id(clock.now(), "plan"),
         cluster=cluster,
@@ -180,7 +175,19 @@ def _make_proposal(
         line = f"the control plane has not applied addon {format_names(pending_addons)}"
         log.warning("%s", line)
         plan = replace(plan, rollout=replace(plan.rollout, left_out=(*plan.rollout.left_out, line)))
+    # Drains also depend on the cluster's pods and addons. The revision from an earlier release lacks this part.
+    digest += compute_disruption_digest(plan)
+    if any(group.may_drain for group in plan.rollout.groups) and not digest.startswith(arguments.revision or ""):
+        raise _build_revision_error("the drains or reboots", arguments.revision)
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
+
+
+def _build_revision_error(subject: str, revision: str) -> RefusedError:
+    return RefusedError(
+        f"{subject} have changed since the plan with revision {revision}; nothing was changed",
+        code="rollout-revision",
+        hint="run the command without --yes and --revision, and review the new plan",
+    )
 
 
 def _confirm_unsealed_groups(arguments: argparse.Namespace, draft: Rollout, survey: Survey) -> Survey:

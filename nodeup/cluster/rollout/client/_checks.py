@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client._versions import GATED_AGENTS_VERSION, list_ignored_settings
-from nodeup.cluster.rollout.objects.record import NodeMetadata
+from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, NodeMetadata
 
 if TYPE_CHECKING:
     from nodeup.cluster.rollout.client.plan import RolloutPlan
@@ -182,7 +182,7 @@ def _check_forbidden_drains(plan: RolloutPlan) -> Finding:
 
 def _check_ignored_settings(plan: RolloutPlan) -> Finding:
     lines = [
-        f"the agents on {format_names(cohort.nodes)} ignore a setting: {setting}"
+        f"the agents on {format_names(cohort.nodes)} {IGNORED_SETTING}: {setting}"
         for cohort in plan.included_cohorts
         if cohort.preview
         for setting in list_ignored_settings(cohort.preview)

@@ -1,4 +1,4 @@
-"""Report the nodes that have their configuration, but that an unfinished rollout left unhealthy or half done."""
+"""Report the nodes that have their configuration, but that the last rollout left unhealthy or half done."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nodeup.cluster.rollout.client._scheduling import NodeMarks
 from nodeup.cluster.rollout.client.selection import SkippedNodes
 from nodeup.cluster.rollout.coordinator.aftermath import find_damage
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration
-from nodeup.cluster.rollout.objects.record import NodeMetadata, Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, NodeMetadata, Rollout, RolloutPhase
 
 _FIX = "if that change is the cause, restore the previous spec and roll it out; otherwise repair the damage"
 
@@ -41,6 +41,17 @@ def find_leftovers(
                 reason=f"rollout {previous.id} ended before it applied the labels and taints of group {group.name}",
                 fix="set them with kubectl label and kubectl taint",
             )
+
+
+def find_ignored_settings(previous: Rollout, nodes: Sequence[ClusterNode]) -> Iterator[SkippedNodes]:
+    """Yield the settings that `nodes` ignored in `previous`, so that a retry does not turn that into a success."""
+    names = tuple(node.name for node in nodes if node.applied and node.applied.rollout == previous.id)
+    fix = "correct the spec, or install agents that support the setting with --agents URL"
+    return (
+        SkippedNodes(nodes=names, reason=line, fix=fix)
+        for line in previous.left_out
+        if names and IGNORED_SETTING in line
+    )
 
 
 def _lacks(marks: NodeMarks, metadata: NodeMetadata) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -219,6 +220,19 @@ def find_refusal(plan: RolloutPlan) -> RefusedError | None:
         if item.refusal
     )
     return next(errors, None)
+
+
+def compute_disruption_digest(plan: RolloutPlan) -> str:
+    """Return a digest of the groups that are drained or rebooted, or "" if the plan could not find that out."""
+    cohorts = plan.included_cohorts
+    drains = {
+        (item.group, bool(item.preview and item.preview.reboot_reasons)) for item in cohorts if item.drain_reasons
+    }
+    return (
+        ""
+        if any(item.is_deferred for item in cohorts)
+        else hashlib.sha256(repr(sorted(drains)).encode()).hexdigest()[:8]
+    )
 
 
 def format_rollout_id(started: datetime, suffix: str) -> str:

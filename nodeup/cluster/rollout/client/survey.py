@@ -12,7 +12,7 @@ from agents.kube.api import Document, KubeApi
 from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.cluster.rollout.client._documents import read_object
 from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
-from nodeup.cluster.rollout.client._leftovers import find_leftovers
+from nodeup.cluster.rollout.client._leftovers import find_ignored_settings, find_leftovers
 from nodeup.cluster.rollout.client._membership import find_missing_groups, write_group_labels
 from nodeup.cluster.rollout.client._misplaced_pods import is_misplaced, list_decisive_labels
 from nodeup.cluster.rollout.client._node_metadata import apply_node_metadata
@@ -100,6 +100,8 @@ def make_plan(
     skipped += tuple(
         find_leftovers(api, previous, [node for node in survey.selected if node.name not in listed], marks)
     )
+    if previous and not (cohorts or draft.reboot):
+        skipped += tuple(find_ignored_settings(previous, survey.selected))
     pods = api.iter_objects("/api/v1/pods")
     plan = build_plan(
         draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs, pods=pods

@@ -32,7 +32,7 @@ from nodeup.cluster.rollout.coordinator._steps import (
 )
 from nodeup.cluster.rollout.coordinator.admission import check_disruption
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration
-from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout
+from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, ActiveNode, NodeStep, Rollout
 
 
 def advance_node(
@@ -62,7 +62,7 @@ def _record_outcome(
             return _finish_node(rollout, active, node, seen, now)
         case Advance(step) if active.step is NodeStep.PREPARING:
             active = replace(active, reboots=needs_reboot(rollout, node, seen), addon_versions=_list_versions(seen))
-            return _leave_preparing(rollout, active, step, cluster, now)
+            return _leave_preparing(_note_ignored_settings(rollout, active, seen), active, step, cluster, now)
         case Advance(step):
             return _disrupt_node(rollout, active, step, cluster, now)
         case Fail():
@@ -101,6 +101,13 @@ def _decide_outcome(
         problems=find_new_problems(rollout, node, cluster) if active.step is NodeStep.APPLYING else (),
         now=now,
     )
+
+
+def _note_ignored_settings(rollout: Rollout, active: ActiveNode, seen: StepObservation) -> Rollout:
+    """Keep a rollout from reporting success if a node that the plan did not preview ignores a setting."""
+    ignored = (seen.result and seen.result.preview and seen.result.preview.ignored_settings) or ()
+    lines = tuple(f"the agents on {active.name} {IGNORED_SETTING}: {setting}" for setting in ignored)
+    return replace(rollout, left_out=rollout.left_out or shorten(lines))
 
 
 def _list_versions(seen: StepObservation) -> tuple[str, ...] | None:

@@ -26,14 +26,14 @@ _HIDDEN_FIELDS = re.compile(
     r"CAs\..+|APIServerConfig\.(ServiceAccountPublicKeys|EncryptionConfigSecretHash|KubeAPIServer\.env)"
     r"|containerdConfig\.configOverride|discoveryServiceWithUniverse"
     # containerd takes credentials from registry.configs.*.auth, registry.headers and the plugins' env.
-    r"|containerdConfig\.configAdditions\..*(auth|header|token|env).*"
+    r"|containerdConfig\.configAdditions\..*(auth|header|token|env|secret|key|pass).*"
     r"|.*(password|secret|credentials?|token)",
     re.IGNORECASE | re.DOTALL,
 )
 #: Lists whose entries are compared by name, so that inserting one entry does not change all later ones.
 _NAMED_LISTS = ("Assets", "images", "FileAssets", "Hooks")
-_URL_QUERY = re.compile(r"(://[^\s?]*)\?[^\s,]*")
-_USER_AND_PASSWORD = re.compile(r"(?<=://)\S*@(?!sha256:)|^[^/\s:]+:(?!//)\S*@(?!sha256:)")
+#: Everything before the last "@" may be a login, and everything after a "?" a signature, whatever characters they have.
+_CREDENTIALS = re.compile(r"^(?P<scheme>\w+://)?(.*\?.*@.*|.*(?=@(?!sha256:)))|(?<=\?).+", re.DOTALL)
 _VERSION_SUFFIX = re.compile(r"[-_]v?\d+\.\d+.*")
 
 
@@ -125,7 +125,7 @@ def _format_value(value: object) -> str:
     if isinstance(value, list) and value:
         return ", ".join(map(_format_value, value))
     if isinstance(value, str) and value:
-        return _USER_AND_PASSWORD.sub(f"{_HIDDEN}@", _URL_QUERY.sub(rf"\1?{_HIDDEN}", value))
+        return _CREDENTIALS.sub(rf"\g<scheme>{_HIDDEN}", value)
     return json.dumps(value, default=str)
 
 

@@ -20,6 +20,8 @@ DEFAULT_DRAIN_TIMEOUT = timedelta(minutes=15)
 #: The default of `nodeup rollout --soak`. It covers the kubelet's first two restarts of a crashing container, which
 #: follow after 10 and 20 seconds.
 DEFAULT_SOAK_TIME = timedelta(seconds=30)
+#: The words that identify a line of `Rollout.left_out` as an ignored setting, which the next plan repeats.
+IGNORED_SETTING = "ignore a setting"
 
 
 class RolloutPhase(Enum):

@@ -201,6 +201,25 @@ def test_upgrade_that_skips_a_worker_without_a_key_reveals_nothing(cluster: Clus
     assert leaks == set()
 
 
+def test_revision_does_not_approve_a_drain_that_became_necessary_later(cluster: Cluster) -> None:
+    cluster.set_log_level(WORKERS, 4)
+    revision = json.loads(cluster.run("--json")[1])["revision"]
+    cluster.nodes.preview = Preview(drain_reasons=("the node has too many pods",))
+
+    code, _, errors = cluster.run(*YES, "--revision", revision)
+
+    assert (code, "the drains or reboots have changed" in errors) == (ExitCode.REFUSED, True)
+
+
+def test_setting_that_an_unpreviewed_node_ignores_fails_the_rollout_and_its_retry(cluster: Cluster) -> None:
+    cluster.set_log_level(WORKERS, 4)
+    cluster.nodes.previews["worker-2"] = Preview(ignored_settings=("logLevel",))
+    cluster.coordinator.set()
+
+    for code, output, _ in (cluster.run(*YES), cluster.run(*YES)):
+        assert (code, "worker-2 ignore a setting: logLevel" in output) == (ExitCode.FINDING, True)
+
+
 def test_drain_that_the_plan_did_not_show_needs_another_approval(cluster: Cluster) -> None:
     cluster.set_log_level(WORKERS, 4)
     cluster.nodes.previews["worker-2"] = Preview(drain_reasons=("the node has too many pods",))
