@@ -29,6 +29,16 @@ def read_bytes_if_exists(host: Host, path: str) -> bytes | None:
         return None
 
 
+def hash_file(host: Host, path: str) -> str:
+    """Return the hexadecimal SHA-256 of a file, without holding the file in memory."""
+    import hashlib  # It loads OpenSSL, which most users of this module do not need.
+
+    hasher = hashlib.sha256()
+    for chunk in host.read_chunks(path):
+        hasher.update(chunk)
+    return hasher.hexdigest()
+
+
 def list_names_if_exists(host: Host, path: str) -> tuple[str, ...]:
     """Return the names in a directory, or an empty tuple if the directory does not exist."""
     try:

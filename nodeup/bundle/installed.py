@@ -10,7 +10,6 @@ The files are installed at these paths:
 
 from __future__ import annotations
 
-import hashlib
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -20,7 +19,7 @@ from agents.errors import NotFoundError, SpecError, TransientError
 from agents.host.atomic import durable_write, make_directories
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import FileKind, Host
-from agents.host.reading import read_text_if_exists
+from agents.host.reading import hash_file, read_text_if_exists
 from agents.values.sizes import format_size
 from nodeup.assets.cache import CACHE_DIRECTORY, detect_architecture
 from nodeup.assets.download import DISK_FULL, build_cache_file_name
@@ -206,10 +205,7 @@ def _is_cached(entry: BundleEntry, host: Host, cache: str) -> bool:
     stat = host.stat(host_path) if host_path.startswith(f"{cache.rstrip('/')}/") else None
     if stat is None or stat.kind is not FileKind.FILE or stat.size_bytes != entry.size_bytes:
         return False
-    hasher = hashlib.sha256()
-    for chunk in host.read_chunks(host_path):
-        hasher.update(chunk)
-    return hasher.hexdigest() == entry.sha256
+    return hash_file(host, host_path) == entry.sha256
 
 
 def _file_mode(entry: BundleEntry, host_path: str) -> int:

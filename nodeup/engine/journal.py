@@ -31,6 +31,7 @@ from dataclasses import dataclass
 from agents.codec.documents import parse_json
 from agents.errors import AccessError, AgentError, NotFoundError
 from agents.host.protocol import FileStat, Host
+from agents.host.reading import hash_file
 from nodeup.paths import STATE_DIRECTORY
 
 log = logging.getLogger(__name__)
@@ -123,14 +124,12 @@ class DigestCache:
         cached = self._entries.get(path)
         if self._use_cache and cached is not None and cached.matches(stat):
             return cached.sha256
-        hasher = hashlib.sha256()
-        for chunk in self._host.read_chunks(path):
-            hasher.update(chunk)
+        digest = hash_file(self._host, path)
         if is_mtime_safe_to_cache(stat.mtime_ns, now_ns=time.time_ns()):
             with self._lock:
-                self._entries[path] = _CachedDigest(stat.size_bytes, stat.mtime_ns, stat.inode, hasher.hexdigest())
+                self._entries[path] = _CachedDigest(stat.size_bytes, stat.mtime_ns, stat.inode, digest)
                 self._changed = True
-        return hasher.hexdigest()
+        return digest
 
     def _resolve_symlinks(self, path: str) -> tuple[str, FileStat | None]:
         stat = self._host.stat(path)

@@ -6,7 +6,6 @@ do. An obsolete file that was modified outside of nodeup is left in place.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -14,7 +13,7 @@ from datetime import timedelta
 
 from agents.errors import NotFoundError, TransientError, VerificationError
 from agents.host.protocol import FileKind, FileStat, Host
-from agents.host.reading import list_names_if_exists
+from agents.host.reading import hash_file, list_names_if_exists
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.resources.file import run_on_change
 from nodeup.resources.protocol import RunContext
@@ -279,10 +278,7 @@ def verify_saved_content(host: Host, version: SavedVersion) -> str:
         NotFoundError: If the saved content was pruned.
     """
     path = f"{SAVED_VERSIONS_DIRECTORY}/{version.sha256}"
-    hasher = hashlib.sha256()
-    for chunk in host.read_chunks(path):
-        hasher.update(chunk)
-    if hasher.hexdigest() != version.sha256:
+    if hash_file(host, path) != version.sha256:
         raise VerificationError(
             f"cannot restore the saved file {path}: it is corrupt (checksum mismatch)", code="kept-version-damaged"
         )

@@ -35,7 +35,7 @@ from nodeup.cluster.rollout.client._versions import (
 )
 from nodeup.cluster.rollout.client.groups import StoredGroup, may_drain
 from nodeup.cluster.rollout.client.selection import NOT_READY_FIX, SkippedNodes
-from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, compute_max_unavailable
+from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, count_budget
 from nodeup.cluster.rollout.coordinator.progress import order_groups
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
@@ -276,18 +276,12 @@ def _plan_group(
             source_revisions=tuple(sorted({node.applied.revision for node in nodes if node.applied})),
         ),
         size=len(nodes),
-        batch_size=_count_batch(group.target, len(nodes)),
+        batch_size=min(count_budget(group.target, len(nodes)), len(nodes), MAX_ACTIVE_NODES),
         cohorts=tuple(cohorts),
         replace_reasons=tuple(dict.fromkeys(reason for preview, _ in answered for reason in preview.replace_reasons)),
         machine_differences=find_machine_differences(group.spec, nodes, recorded),
         label_reasons=tuple(dict.fromkeys((*metadata.needs_new_machines, *unknown))),
     )
-
-
-def _count_batch(target: GroupTarget, size: int) -> int:
-    if target.role is not Role.NODE:
-        return 1
-    return min(compute_max_unavailable(target.max_unavailable, size), size, MAX_ACTIVE_NODES)
 
 
 def _split_unreachable(

@@ -28,7 +28,7 @@ from nodeup.cluster.rollout.coordinator._cluster import list_disrupted, was_chan
 from nodeup.cluster.rollout.coordinator._gate import list_retries
 from nodeup.cluster.rollout.coordinator._node_index import GroupNodes, NodeIndex
 from nodeup.cluster.rollout.objects.nodes import LOST_AFTER, ClusterNode
-from nodeup.cluster.rollout.objects.record import Rollout
+from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 from nodeup.spec.boot import Role
 
 #: Limits the size of the record, which lists every active node and is written after every step.
@@ -60,6 +60,11 @@ def compute_max_unavailable(setting: str, group_size: int) -> int:
     if not number.isdecimal():
         return 1
     return max(1, int(number) * group_size // 100 if setting.endswith("%") else int(number))
+
+
+def count_budget(target: GroupTarget, size: int) -> int:
+    """Return the maxUnavailable of a group of this size. API servers always go one at a time."""
+    return compute_max_unavailable(target.max_unavailable, size) if target.role is Role.NODE else 1
 
 
 def choose_rehearsal_node(nodes: NodeIndex) -> ClusterNode | None:
@@ -101,7 +106,7 @@ def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: 
 def _admit_repairs(rollout: Rollout, nodes: NodeIndex, troubled: Collection[str], now: datetime) -> Admission | None:
     for group in nodes.groups.values():
         if broken := sorted(name for name, node in group.not_ready.items() if _needs_repair(rollout, nodes, node, now)):
-            size = min(_count_budget(group), _count_batch_limit(rollout, group))
+            size = min(count_budget(group.target, group.size), _count_batch_limit(rollout, group))
             return Admission(nodes=tuple(nodes[name] for name in broken[:size]))
     if not (retries := sorted(list_retries(rollout, nodes), key=lambda node: node.name not in troubled)):
         return None
@@ -164,13 +169,8 @@ def _count_slots(
     """Return how many nodes of a group may be active, and a message that names the unavailable nodes in the way."""
     unavailable = [node for node in group.not_ready.values() if node.name not in active]
     blocking = [node for node in unavailable if not _is_lost(rollout, nodes, node, now)]
-    slots = max(_count_budget(group) - len(unavailable), 0 if blocking else 1)
+    slots = max(count_budget(group.target, group.size) - len(unavailable), 0 if blocking else 1)
     return min(slots, _count_batch_limit(rollout, group)), _format_wait(blocking) if blocking else ""
-
-
-def _count_budget(group: GroupNodes) -> int:
-    is_worker_group = group.target.role not in {Role.CONTROL_PLANE, Role.API_SERVER}
-    return compute_max_unavailable(group.target.max_unavailable, group.size) if is_worker_group else 1
 
 
 def _count_batch_limit(rollout: Rollout, group: GroupNodes) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from agents.errors import RefusedError, TransientError, VerificationError
 from agents.host.protocol import Host
+from agents.host.reading import hash_file
 from nodeup.assets.download import DISK_FULL, Downloader
 from nodeup.assets.transport import DownloadTransport
 
@@ -30,12 +31,7 @@ def is_single_file(host: Host, path: str) -> bool:
 
 def compute_file_digest(host: Host, path: str) -> str:
     """Return the hexadecimal SHA-256 of a file, or "" if the file does not exist."""
-    if host.stat(path) is None:
-        return ""
-    hasher = hashlib.sha256()
-    for chunk in host.read_chunks(path):
-        hasher.update(chunk)
-    return hasher.hexdigest()
+    return hash_file(host, path) if host.stat(path) else ""
 
 
 def fetch_executable(host: Host, path: str, *, url: str, digest: str, transport: DownloadTransport) -> None:
