@@ -157,6 +157,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Reboot the nodes of one group in a safe order
         nodeup rollout --reboot --instance-group nodes-a --yes --cluster demo.example.com
 
+        # Reboot the nodes whose security updates need it, early on Saturday
+        nodeup rollout --reboot-if-needed --window 'Sat 02:00-05:00 Europe/Berlin'
+
         # Watch each canary for ten minutes, and drain the only worker although that interrupts CoreDNS
         nodeup rollout --soak 10m --ignore-budget kube-system/kube-dns
 

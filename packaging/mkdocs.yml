@@ -35,6 +35,7 @@ nav:
       - docs/how-to/configure-nodes.md
       - docs/how-to/inspect-nodes.md
       - docs/how-to/rollouts.md
+      - docs/how-to/reboots.md
       - docs/how-to/upgrade-kops.md
       - docs/how-to/rotation.md
       - docs/how-to/remove-nodes.md

@@ -24,6 +24,8 @@ CONFIGURATION_ANNOTATION = "node-agents.kops.k8s.io/configuration"
 TASK_ANNOTATION = "node-agents.kops.k8s.io/task"
 #: Holds the `TaskStatus` of the node's most recent task.
 TASK_STATUS_ANNOTATION = "node-agents.kops.k8s.io/task-status"
+#: The Node condition that is True while installed updates wait for a reboot.
+REBOOT_CONDITION = "RebootRequired"
 
 #: The file in which nodeup publishes the `AppliedConfiguration` for protokube, and the file's kind.
 APPLIED_CONFIGURATION_FILE = "/var/lib/node-agents/applied-configuration.json"

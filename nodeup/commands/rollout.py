@@ -66,6 +66,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             code="usage",
             hint="a rollout keeps the release that it started with; to install another one, start a new rollout",
         )
+    if arguments.what is not None and (arguments.window or arguments.reboot_if_needed):
+        raise SpecError("--window and --reboot-if-needed apply only to a new rollout", code="usage")
+    if arguments.reboot_if_needed and (arguments.reboot or arguments.agents):
+        raise SpecError("--reboot-if-needed cannot be used with --reboot or --agents", code="usage")
     match arguments.what:
         case "coordinate":
             return _coordinate(arguments)
@@ -109,6 +113,16 @@ def _add_plan_options(parser: argparse.ArgumentParser) -> None:
         help="update only these instance groups; comma-separated or repeated (default: all groups)",
     )
     parser.add_argument("--reboot", action="store_true", help="also drain and reboot every node")
+    parser.add_argument(
+        "--reboot-if-needed",
+        action="store_true",
+        help="drain and reboot only the nodes whose updates need it, and apply no other change",
+    )
+    parser.add_argument(
+        "--window",
+        type=require_nonempty,
+        help="start nodes only at these times, such as 'Sat 02:00-05:00 Europe/Berlin'",
+    )
     parser.add_argument(
         "--agents",
         type=require_nonempty,

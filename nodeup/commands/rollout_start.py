@@ -47,6 +47,7 @@ from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
 from nodeup.cluster.rollout.objects.store import read_rollout
 from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
+from nodeup.cluster.rollout.objects.window import parse_window
 from nodeup.cluster.rotation.scope import restrict_to_keys
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
 from nodeup.commands.rollout_control import follow_to_end, get_named_cluster, print_status, verify_cluster_name
@@ -60,6 +61,8 @@ _ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
 _REPEATED_OPTIONS = (
     "--instance-group",
     "--reboot",
+    "--reboot-if-needed",
+    "--window",
     "--agents",
     "--public-key",
     "--soak",
@@ -122,6 +125,7 @@ def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, 
 def _make_proposal(
     arguments: argparse.Namespace, api: KubeApi, clock: Clock, previous: Rollout | None, key: PublicKey | None
 ) -> _Proposal:
+    window = parse_window(arguments.window, clock.now()) if arguments.window else None
     named = get_named_cluster(arguments)
     nodes = list_nodes(api)
     cluster = resolve_cluster_name(named, nodes)
@@ -134,7 +138,7 @@ def _make_proposal(
     if all(node.applied is None for node in nodes):
         context, state = get_context_cluster(arguments), source.rpartition("/")[0]
         require_named_cluster(api, cluster, context_cluster=context, state=state, environment=environment)
-    pending_addons = wait_for_addons(api, clock, source, environment)
+    pending_addons = () if arguments.reboot_if_needed else wait_for_addons(api, clock, source, environment)
     survey = survey_cluster(
         api,
         list_nodes(api),
@@ -153,7 +157,9 @@ def _make_proposal(
         started=clock.now(),
         groups=tuple(group.target for group in survey.groups.values()),
         agents=agents,
-        reboot=arguments.reboot,
+        reboot=arguments.reboot or arguments.reboot_if_needed,
+        reboot_if_needed=arguments.reboot_if_needed,
+        window=window,
         health_timeout=_parse_timeout(arguments.health_timeout, "--health-timeout", DEFAULT_HEALTH_TIMEOUT),
         drain_timeout=_parse_timeout(arguments.drain_timeout, "--drain-timeout", DEFAULT_DRAIN_TIMEOUT),
         needs_rehearsal=not arguments.skip_rehearsal,
@@ -198,6 +204,12 @@ def _confirm_unsealed_groups(arguments: argparse.Namespace, draft: Rollout, surv
     names = [name for name in survey.groups if any(node.is_control_plane or node.group == name for node in old)]
     if not names:
         return survey
+    if draft.window and any(node.is_control_plane for node in old):
+        raise RefusedError(
+            "cannot start the rollout: the control plane's agents are too old to honor --window",
+            code="rollout-old-agents",
+            hint="first upgrade the control plane's agents with --agents URL and --instance-group, without a window",
+        )
     warning = (
         f"the agents on {format_names([node.name for node in old])} report no sealing key, like 0.4.0 and earlier: "
         f"confirming writes the secrets of {format_names(names)} to etcd unencrypted, and backups keep them; "

@@ -16,7 +16,9 @@ from agents.clock import Clock
 from agents.errors import AgentError, BusyError
 from agents.host.protocol import Host
 from agents.kube.api import PatchType
+from agents.kube.node_annotations import REBOOT_CONDITION
 from protokube.component import ComponentStatus
+from protokube.health._reboot import REBOOT_MARKER, check_reboot, write_reboot_metric
 from protokube.health.checks import list_changed_files, list_findings
 from protokube.health.conditions import (
     CHECK_FAILED,
@@ -39,6 +41,8 @@ log = logging.getLogger(__name__)
 
 #: Interval for comparing the last result with the Node, which needs no request.
 _POLL_INTERVAL = timedelta(seconds=10)
+#: Interval for asking the package database about a pending reboot. The marker file is noticed in every pass.
+_REBOOT_INTERVAL = timedelta(minutes=1)
 #: The API server requires this namespace for Events about objects that have no namespace.
 _EVENTS_PATH = "/api/v1/namespaces/default/events"
 
@@ -60,7 +64,8 @@ class HealthController:
         self._writer = NodeWriter(host, clock, purpose="update the Node's conditions")
         self._conditions: dict[str, NodeCondition] = {}
         self._check_error = ""
-        self._next_check = 0.0
+        self._reboot_errors: list[str] = []
+        self._next_check = self._next_reboot_check = 0.0
         self._schedule_check(CheckTrigger.STARTUP)
         self.component_status = ComponentStatus()
 
@@ -70,6 +75,7 @@ class HealthController:
             self._schedule_check(CheckTrigger.CHANGE)
         elif self._clock.monotonic() >= self._next_check:
             self._schedule_check(self._check_node())
+        self._check_reboot()
         if (node := self._get_node()) is not None:
             self._publish_changes(node)
         conditions = [
@@ -77,7 +83,11 @@ class HealthController:
             for kind, condition in self._conditions.items()
         ]
         self.component_status = ComponentStatus(
-            details={"conditions": conditions, "checkError": self._check_error, "reportError": self._writer.error}
+            details={
+                "conditions": conditions,
+                "checkError": self._check_error or "".join(self._reboot_errors),
+                "reportError": self._writer.error,
+            }
         )
         return min(_POLL_INTERVAL, self._interval / 2)
 
@@ -97,11 +107,24 @@ class HealthController:
         if errors and not self._check_error:
             log.warning("failed to check the node's health: %s", errors[0])
         self._check_error = errors[0] if errors else ""
-        self._conditions = {
+        self._conditions |= {
             PROBLEM_CONDITION: make_publishable(problem, self._environment),
             DRIFT_CONDITION: make_publishable(drift, self._environment),
         }
         return CheckTrigger.HEALTHY if problem.status == drift.status == "False" else CheckTrigger.PROBLEM
+
+    def _check_reboot(self) -> None:
+        """Check at startup and during tasks too, so that a rebooted node does not ask for another reboot."""
+        if self._clock.monotonic() < self._next_reboot_check and not self._host.stat(REBOOT_MARKER):
+            return
+        self._next_reboot_check = self._clock.monotonic() + min(self._interval, _REBOOT_INTERVAL).total_seconds()
+        self._reboot_errors = []
+        condition = _run_check(lambda: check_reboot(self._host, self._clock.now()), self._reboot_errors)
+        self._conditions[REBOOT_CONDITION] = condition
+        try:
+            write_reboot_metric(self._host, condition)
+        except AgentError as error:
+            self._reboot_errors = [str(error)]
 
     def _check_drift(self) -> NodeCondition:
         return build_drift_condition(list_changed_files(self._host, self._nodeup))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from agents.codec.documents import as_list, as_mapping
+from agents.kube.node_annotations import REBOOT_CONDITION
 
 
 def format_health_lines(details: Mapping[str, object]) -> Iterator[str]:
@@ -13,7 +14,8 @@ def format_health_lines(details: Mapping[str, object]) -> Iterator[str]:
     fields = as_mapping(details.get("health") or {}, where=where)
     conditions = [as_mapping(item, where=where) for item in as_list(fields.get("conditions") or [], where=where)]
     if fields and all(condition.get("status") == "False" for condition in conditions):
-        yield f"  health: {'no problem found' if conditions else 'not checked yet'}"
+        is_checked = any(condition.get("type") != REBOOT_CONDITION for condition in conditions)
+        yield f"  health: {'no problem found' if is_checked else 'not checked yet'}"
     for condition in conditions:
         if condition.get("status") == "True":
             yield f"  health: {condition.get('type')}: {condition.get('message')}"

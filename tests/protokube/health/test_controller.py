@@ -94,6 +94,7 @@ def test_failed_check_makes_only_its_own_condition_unknown(exit_code: int, stdou
     (line,) = machine.run_for(3 * MINUTE)
     assert line.startswith("health: cannot check the node")
     assert [item["status"] for item in machine.controller.component_status.details["conditions"]] == [
+        "False",
         "Unknown",
         "False",
     ]

@@ -169,7 +169,7 @@ def _note_late_marks(rollout: Rollout, nodes: Sequence[ClusterNode]) -> Rollout:
         for node in nodes
         if node.needs_addon_update and (node.group in rollout.selected_groups or not rollout.selected_groups)
     ]
-    if rollout.phase is not RolloutPhase.COMPLETE or rollout.left_out or not marked:
+    if rollout.phase is not RolloutPhase.COMPLETE or rollout.left_out or rollout.reboot_if_needed or not marked:
         return rollout
     return replace(rollout, left_out=(f"the addons of {format_names(marked)} are outdated: run nodeup rollout again",))
 

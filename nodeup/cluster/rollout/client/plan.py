@@ -188,13 +188,13 @@ def build_plan(  # noqa: PLR0913
         groups=groups,
         skipped=(*skipped, *unreachable, *find_unfinished_key_changes(stored, nodes)),
         violations=tuple(dict.fromkeys(violations)),
-        held_back=find_held_back_groups(stored),
+        held_back=() if draft.reboot_if_needed else find_held_back_groups(stored),
         key_violations=(
             *find_key_violations(stored, nodes, updated, {name: item for name, item in updated.items() if item}),
             *(find_token_violations(nodes, pods, draft.started) if invalidates_tokens else ()),
         ),
         invalidates_tokens=invalidates_tokens,
-        edited_specs=edited,
+        edited_specs=() if draft.reboot_if_needed else edited,
         old_coordinators=tuple(
             node.name for node in nodes if included and node.is_control_plane and has_old_agents(node)
         ),

@@ -109,6 +109,8 @@ def _format_node_metadata(groups: Sequence[GroupPlan]) -> tuple[str, ...]:
 
 
 def _explain_empty_plan(plan: RolloutPlan, *, is_partial: bool) -> str:
+    if plan.rollout.reboot_if_needed and not plan.rollout.left_out:
+        return f"No {'selected ' if is_partial else ''}node needs a reboot."
     if plan.rollout.left_out or any(group.cohorts or group.machine_differences for group in plan.groups):
         return "There is no node that a rollout can update."
     return "The nodes of the selected groups are up to date." if is_partial else "All nodes are up to date."
@@ -122,7 +124,10 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
             for architecture, url in agents.urls.items()
         )
     if rollout.reboot:
-        yield "Each node is rebooted."
+        yield f"Each node is rebooted{' if it needs that in its turn' if rollout.reboot_if_needed else ''}."
+    if window := rollout.window:
+        state = "is open now" if window.is_open(rollout.started) else f"opens on {window.openings[0].label}"
+        yield f"Nodes start only within the window {window.text}, which {state}."
     if rollout.needs_rehearsal:
         yield "First, a backup is taken, and control-plane components that change are rehearsed on a copy of it."
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):

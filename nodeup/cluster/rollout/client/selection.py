@@ -113,6 +113,8 @@ def find_skipped_nodes(
     `karpenter` names the groups that Karpenter manages.
     """
     candidates = (node for node in nodes if not node.group or node.group in selected)
+    if rollout.reboot_if_needed:
+        candidates = (node for node in candidates if node.is_reboot_pending is not False or node.is_cordoned_by_rollout)
     return tuple(
         SkippedNodes(nodes=tuple(node.name for node in found), reason=cause[0], fix=cause[1])
         for cause, found in group_by(candidates, lambda node: _explain_skip(rollout, node, karpenter)).items()
@@ -142,13 +144,25 @@ def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str
             "run kops update cluster --yes, or remove the node if its group is gone; on bare metal, see the warning",
         )
     if is_up_to_date(node, group, rollout):
-        return _explain_damage(node)
+        return _explain_damage(node) or (_explain_missed_reboot(node) if rollout.reboot_if_needed else None)
     if node.group in karpenter:
         return (
             f"Karpenter manages instance group {node.group}, and replaces its nodes when their user data changes",
             "wait for Karpenter, or delete the node's NodeClaim",
         )
     return None if _is_available(node, group) else ("the node is not Ready", NOT_READY_FIX)
+
+
+def _explain_missed_reboot(node: ClusterNode) -> tuple[str, str]:
+    if node.is_reboot_pending:
+        return (
+            "the node needs a reboot, but that would also apply a pending change of its configuration",
+            "review and apply the change with nodeup rollout, and run this command again",
+        )
+    return (
+        "the node does not report whether it needs a reboot",
+        "check protokube status on the node; upgrade agents of 0.4.0 or earlier with --agents URL",
+    )
 
 
 def _explain_damage(node: ClusterNode) -> tuple[str, str] | None:

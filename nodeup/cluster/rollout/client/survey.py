@@ -89,7 +89,7 @@ def make_plan(
     karpenter = {name for name, group in survey.groups.items() if is_managed_by_karpenter(group)}
     failed = previous.failure.node if previous and previous.failure else ""
     cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter], failed=failed)
-    marked = {node.name for node in survey.selected if node.needs_addon_update and not draft.keys_only}
+    marked = {node.name for node in survey.selected if node.needs_addon_update and draft.updates_addons}
     previews = [
         _add_addons(api, preview, marked)
         for preview in collect_previews(api, clock, draft, survey.groups, cohorts, timeout=timeout)

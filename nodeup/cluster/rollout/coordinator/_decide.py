@@ -30,6 +30,7 @@ from nodeup.cluster.rollout.coordinator._steps import (
     StepObservation,
     Wait,
 )
+from nodeup.cluster.rollout.coordinator._window import wait_for_window
 from nodeup.cluster.rollout.coordinator.admission import admit_nodes, choose_rehearsal_node
 from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.spec.boot import Role
@@ -49,6 +50,8 @@ def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime
     """Return the next record, which equals `rollout` if there is nothing to record."""
     if not rollout.needs_coordinator:
         return rollout
+    if rollout.continues:
+        return wait_for_window(rollout, now)
     cluster = Cluster(nodes=nodes, pods=seen.gate.pods, replicas=seen.gate.replicas)
     rollout = replace(rollout, health=refresh_baseline(rollout, cluster, now))
     had_active_nodes = bool(rollout.active)
@@ -91,7 +94,7 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
     admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     # A canary that is being removed proves nothing, so its group gets another one.
     is_canary = health.unsoaked_group not in rollout.passed_canaries and health.unsoaked_node in health.changed
-    if health.unsoaked_node and (is_canary or admission.is_finished):
+    if health.unsoaked_node and (is_canary or admission.is_finished or rollout.is_outside_window(now)):
         if (outcome := decide_soak(rollout, gate)) is not None:
             return _wait_or_stop(rollout, outcome, node=health.unsoaked_node)
         passed = (health.unsoaked_group,) if has_proven_change(rollout, cluster) else ()
@@ -103,6 +106,8 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
         admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     if admission.skipped:
         return _wait_or_stop(rollout, Fail(f"cannot update {'; '.join(admission.skipped)}"))
+    if not admission.is_finished and rollout.is_outside_window(now):
+        return wait_for_window(rollout, now)
     if admission.stuck_advice and gate.open_for >= rollout.drain_timeout:
         return _wait_or_stop(rollout, Fail(f"timed out {admission.message}", (admission.stuck_advice,)))
     for node in admission.nodes:
@@ -127,6 +132,9 @@ def _start_rehearsal(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Rollo
     if not any(group.role is Role.CONTROL_PLANE for group in rollout.groups):
         report = ("skipped, because the rollout includes no control-plane group",)
         return replace(rollout, needs_rehearsal=False, rehearsal_report=report)
+    # The rehearsal's backup and its verdict must be recent when the first node changes.
+    if rollout.is_outside_window(now):
+        return wait_for_window(rollout, now)
     if (node := choose_rehearsal_node(nodes)) is None:
         return replace(rollout, message="waiting for a Ready control-plane node that can run the rehearsal")
     return start_node(replace(rollout, message=""), node, NodeStep.REHEARSING, now)

@@ -51,7 +51,12 @@ class GateMonitor:
 
     def observe(self, rollout: Rollout) -> GateObservation:
         """Return the state of the gate. The measurements start again whenever a node takes a step."""
-        progress = (rollout.phase, rollout.task_count, [(node.uid, node.step) for node in rollout.active])
+        progress = (
+            rollout.phase,
+            rollout.continues,
+            rollout.task_count,
+            [(node.uid, node.step) for node in rollout.active],
+        )
         if progress != self._progress:
             self._progress = progress
             self.restart()

@@ -123,9 +123,11 @@ class Reconciler:
     def _check_addons(self) -> None:
         """Look for outdated addons at the start, and between batches if a control-plane node may have applied some."""
         rollout, now = self.stored.rollout, self._clock.monotonic()
-        is_idle = rollout.phase is RolloutPhase.RUNNING and not (rollout.active or rollout.is_cleaning_up)
+        is_idle = rollout.phase is RolloutPhase.RUNNING and not (
+            rollout.active or rollout.is_cleaning_up or rollout.continues
+        )
         if (
-            not rollout.keys_only
+            rollout.updates_addons
             and now >= self._addons_due
             and (self._addons_due == -math.inf or (is_idle and rollout.health.follows_control_plane))
         ):
@@ -159,7 +161,7 @@ class Reconciler:
 
     def _find_outdated_addons(self, node: ActiveNode) -> tuple[AddonPod, ...] | None:
         is_due = node.step is NodeStep.PREPARING and self.nodes[node.name].needs_addon_update
-        return find_outdated_pods(self._api, node.name) if is_due and not self.stored.rollout.keys_only else None
+        return find_outdated_pods(self._api, node.name) if is_due and self.stored.rollout.updates_addons else None
 
     def _read_result(self, node: ActiveNode) -> TaskResult | None:
         return none_on_error(VerificationError, lambda: read_result(self._api, node.task, node_uid=node.uid))

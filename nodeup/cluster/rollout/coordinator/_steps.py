@@ -108,12 +108,12 @@ def decide_step(  # noqa: PLR0913
 
     `check_disruption` returns why the node must wait, or "". `problems` are those that the node's change has caused.
     """
-    status = get_task_status(active, node)
+    status, now = get_task_status(active, node), now or active.since + seen.waited
     is_untouched = active.step is not NodeStep.APPLYING or (status is not None and status.phase is TaskPhase.WAITING)
     if is_untouched and (rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.STOPPED} or node.is_scaling_down):
         return Cancel()
     if active.step is NodeStep.DRAINING:
-        outcome = _decide_drain(rollout, node, seen, now or active.since + seen.waited)
+        outcome = _decide_drain(rollout, node, seen, now)
     elif status is None or status.phase is not TaskPhase.SUCCEEDED:
         return _decide_unsuccessful_task(rollout, active, node, seen)
     elif active.step is NodeStep.PREPARING:
@@ -122,7 +122,10 @@ def decide_step(  # noqa: PLR0913
         return _decide_after_apply(rollout, active, seen, problems, is_updated=is_updated)
     else:
         return Advance(NodeStep.FINISHING)
-    return Wait(reason) if isinstance(outcome, Advance) and (reason := check_disruption()) else outcome
+    if not (isinstance(outcome, Advance) and (reason := check_disruption())):
+        return outcome
+    # This wait has no limit, so an untouched node could otherwise be drained long after the window.
+    return Cancel() if active.step is NodeStep.PREPARING and rollout.is_outside_window(now) else Wait(reason)
 
 
 def is_repair(rollout: Rollout, node: ClusterNode) -> bool:

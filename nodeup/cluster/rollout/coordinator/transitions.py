@@ -58,7 +58,7 @@ def abort(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
         )
     if rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.ABORTED}:
         return rollout
-    return replace(rollout, phase=RolloutPhase.ABORTING, message="")
+    return replace(rollout, phase=RolloutPhase.ABORTING, message="", continues=None)
 
 
 def _require_resumable(rollout: Rollout, verb: str) -> None:

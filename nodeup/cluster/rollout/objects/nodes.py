@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from agents.kube.node_annotations import (
+    REBOOT_CONDITION,
     TASK_ANNOTATION,
     AppliedConfiguration,
     KeyUse,
@@ -76,6 +77,8 @@ class ClusterNode:
     is_scaling_down: bool = False
     #: The number of attachable volumes that the kubelet has not unmounted yet.
     volumes_in_use: int = 0
+    #: Whether installed updates wait for a reboot, or None if the node does not know or does not report it.
+    is_reboot_pending: bool | None = None
 
     @property
     def sealing_key(self) -> str:
@@ -122,7 +125,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         ready.get("status") == "True",
         ready.get("lastTransitionTime") or metadata.get("creationTimestamp"),
     )
-    true_conditions = {item["type"] for item in status.get("conditions") or () if item["status"] == "True"}
+    conditions = {item["type"]: item["status"] for item in status.get("conditions") or ()}
     taints = {taint["key"] for taint in (node.get("spec") or {}).get("taints") or ()}
     return ClusterNode(
         name=metadata["name"],
@@ -142,15 +145,19 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         task=get_annotation(node, TASK_ANNOTATION),
         task_status=parse_task_status(node),
         needs_addon_update=NEEDS_UPDATE_ANNOTATION in (metadata.get("annotations") or {}),
-        conditions=tuple(name for name in _ABNORMAL_CONDITIONS if name in true_conditions),
+        conditions=tuple(name for name in _ABNORMAL_CONDITIONS if conditions.get(name) == "True"),
         is_cordoned_by_rollout=is_cordoned_by_rollout(node),
         is_scaling_down="deletionTimestamp" in metadata or not _SCALE_DOWN_TAINTS.isdisjoint(taints),
         volumes_in_use=len(status.get("volumesInUse") or ()),
+        is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
     )
 
 
 def is_up_to_date(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bool:
     """Return True if a node of `group` needs nothing more from the rollout."""
+    if rollout.reboot_if_needed:
+        # The reboot would also apply a pending change, which was not approved.
+        return not (needs_requested_reboot(node, rollout) and has_revision(node, group))
     return has_configuration(node, group, rollout) and (rollout.keys_only or not node.needs_addon_update)
 
 
@@ -159,11 +166,15 @@ def has_configuration(node: ClusterNode, group: GroupTarget, rollout: Rollout) -
     applied = node.applied
     return (
         applied is not None
-        and applied.revision == group.revision
-        and has_keysets(node, group.keysets)
+        and has_revision(node, group)
         and (rollout.agents is None or applied.agents_digest == rollout.agents.digests.get(node.architecture))
         and not needs_requested_reboot(node, rollout)
     )
+
+
+def has_revision(node: ClusterNode, group: GroupTarget) -> bool:
+    """Return True if a node runs its group's configuration, with the group's keys."""
+    return node.applied is not None and node.applied.revision == group.revision and has_keysets(node, group.keysets)
 
 
 def has_keysets(node: ClusterNode, targets: Mapping[str, KeyUse]) -> bool:
@@ -178,7 +189,10 @@ def needs_requested_reboot(node: ClusterNode, rollout: Rollout) -> bool:
     A node that joined after the rollout started needs none. Rebooting it could keep the rollout from ever ending.
     """
     has_rebooted = node.applied is not None and node.applied.rollout == rollout.id
-    return rollout.reboot and not (has_rebooted or node.was_created_after(rollout.started))
+    # A node stops asking as soon as it has booted, but it is finished only once it has passed its health check.
+    has_started = node.task_status is not None and node.task_status.task.startswith(f"{rollout.id}-")
+    is_selected = bool(node.is_reboot_pending or has_started) if rollout.reboot_if_needed else rollout.reboot
+    return is_selected and not (has_rebooted or node.was_created_after(rollout.started))
 
 
 def _get_trusted_labels(node: Mapping[str, Any]) -> Mapping[str, str]:

@@ -13,6 +13,7 @@ from enum import Enum
 
 from agents.kube.node_annotations import KeyUse
 from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT, AgentsRelease
+from nodeup.cluster.rollout.objects.window import Window
 from nodeup.spec.boot import Role
 
 #: The same default as `kops rolling-update cluster --drain-timeout`.
@@ -196,6 +197,10 @@ class Rollout:
     groups: tuple[GroupTarget, ...]
     agents: AgentsRelease | None = None
     reboot: bool = False
+    #: True if the operator approved nothing but the reboots that nodes ask for. `reboot` is then True too.
+    reboot_if_needed: bool = False
+    #: None if nodes may start at any time.
+    window: Window | None = None
     #: True if the operator approved only a change of keys. Outdated addons then wait for another rollout.
     keys_only: bool = False
     health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
@@ -229,6 +234,8 @@ class Rollout:
     is_cleaning_up: bool = False
     #: The reason that the whole rollout is waiting, or "".
     message: str = ""
+    #: When the window opens again, or None if the rollout is not waiting for that.
+    continues: datetime | None = None
     #: The checks that the rehearsal performed or skipped.
     rehearsal_report: tuple[str, ...] = ()
     failure: RolloutFailure | None = None
@@ -238,3 +245,12 @@ class Rollout:
     def needs_coordinator(self) -> bool:
         """True if there is work for a coordinator."""
         return self.phase in {RolloutPhase.RUNNING, RolloutPhase.ABORTING} or bool(self.active)
+
+    @property
+    def updates_addons(self) -> bool:
+        """True if the approval covers replacing the pods of outdated addons."""
+        return not (self.keys_only or self.reboot_if_needed)
+
+    def is_outside_window(self, now: datetime) -> bool:
+        """Return True if no node may start at this time."""
+        return self.window is not None and not self.window.is_open(now)

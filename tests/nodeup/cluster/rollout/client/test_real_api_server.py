@@ -25,7 +25,7 @@ from agents.clock import SystemClock
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
-from agents.kube.api import KubeApi
+from agents.kube.api import KubeApi, PatchType
 from agents.kube.node_annotations import (
     CONFIGURATION_ANNOTATION,
     TASK_ANNOTATION,
@@ -231,6 +231,46 @@ def test_drain_that_the_plan_did_not_show_needs_another_approval(cluster: Cluste
 
     code, output, _ = cluster.run(*YES)
     assert (code, "drain:    the node has too many pods" in output) == (ExitCode.OK, True)
+
+
+def set_pending_reboots(cluster: Cluster, *pending: str) -> None:
+    for name in ("cp-1", "worker-1", "worker-2"):
+        patch = {"status": {"conditions": [{"type": "RebootRequired", "status": str(name in pending)}]}}
+        cluster.api.patch(f"{NODES}/{name}/status", patch, PatchType.STRATEGIC)
+
+
+def test_only_pending_reboots_are_rolled_out_and_only_within_the_window(cluster: Cluster) -> None:
+    command = ("--reboot-if-needed", *YES)
+    cluster.coordinator.set()
+    cluster.set_log_level(CONTROL_PLANE, 4)
+    code, output, _ = cluster.run(*command)
+    assert (code, "does not report whether" in output) == (ExitCode.FINDING, True)
+    set_pending_reboots(cluster, "cp-1")
+    code, output, _ = cluster.run(*command)
+    assert (code, "pending change" in output) == (ExitCode.FINDING, True)
+    set_pending_reboots(cluster)
+    code, output, _ = cluster.run(*command)
+    assert (code, "No node needs a reboot." in output, cluster.nodes.tasks) == (ExitCode.OK, True, [])
+
+    set_pending_reboots(cluster, "worker-2")
+    window = f"{SystemClock().now() + timedelta(days=4):%a} 02:00-05:00 Europe/Berlin"
+    plan = cluster.run("--reboot-if-needed", "--window", window)[1]
+    assert f"--reboot-if-needed --window '{window}'" in plan
+    assert cluster.run(*command, "--window", window, "--detach")[0] == ExitCode.OK
+    wait_until(lambda: f"continues on {window[:3]}" in cluster.run("status")[1], "the window in the status")
+    assert cluster.run("abort")[0] == ExitCode.OK
+    assert cluster.run(*command, "--window", "00:00-24:00 UTC")[0] == ExitCode.OK
+    assert [name for kind, name in cluster.nodes.tasks if kind is TaskKind.APPLY] == ["worker-2"]
+
+
+def test_node_that_fails_after_its_reboot_is_retried_although_none_is_pending(cluster: Cluster) -> None:
+    set_pending_reboots(cluster, "worker-2")
+    cluster.nodes.failing.add((TaskKind.APPLY, "worker-2"))
+    cluster.coordinator.set()
+    assert "rolled back" in cluster.run("--reboot-if-needed", *YES)[2]
+    set_pending_reboots(cluster)
+
+    assert "rolled back" in cluster.run("resume")[2]
 
 
 def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluster, tmp_path: Path) -> None:
