@@ -37,6 +37,11 @@ def older_kubernetes_programs() -> Path:
     return conda_forge(CACHE / f"kubernetes-server-{OLDER_VERSION}", packages) / "bin"
 
 
+def helm_program(version: str) -> Path:
+    """Return the Helm binary of a version."""
+    return conda_forge(CACHE / f"helm-{version}", (f"kubernetes-helm={version}",)) / "bin/helm"
+
+
 def kops_programs() -> Path | None:
     """Return the directory with kops' channels and kube-apiserver-healthcheck, or None to use stubs."""
     return Path(named) if (named := os.environ.get(KOPS_VARIABLE)) else None

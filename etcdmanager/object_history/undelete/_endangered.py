@@ -11,6 +11,7 @@ from contextlib import suppress
 from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.resources import ApiDiscovery, ApiResource
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._field_managers import update_for_managers
 from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH, is_retained
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
@@ -55,7 +56,9 @@ def retain_volumes(client: ParallelClient, volumes: Iterable[ObjectKey]) -> None
 
     def retain(volume: ObjectKey) -> None:
         with suppress(NotFoundError):
-            client.update(object_path(volume), lambda current: None if is_retained(current) else RETAIN_PATCH)
+            update_for_managers(
+                client, object_path(volume), lambda current: None if is_retained(current) else RETAIN_PATCH
+            )
 
     client.run_all(retain, volumes)
 

@@ -12,6 +12,7 @@ from agents.errors import AgentError, ConflictError, NotFoundError, RefusedError
 from etcdmanager.object_history.objects.formatting import encode_like_server
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._differences import build_replacement, extract_content, list_differences
+from etcdmanager.object_history.undelete._field_managers import assign_content, build_handover_patch, list_appliers
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._rewrite import (
     attach_owners,
@@ -86,15 +87,12 @@ class Executor:
         step = outcome.step
         path = object_path(step.key, step.manifest["apiVersion"])
         self._require_others(step)
-        if step.action is Action.CREATE and not outcome.is_created:
-            self._create(outcome)
+        created = self._create(outcome) if step.action is Action.CREATE and not outcome.is_created else None
         if not outcome.is_created:
             self._use_existing(outcome, path)
         if step.status:
             self._restore_status(outcome, step.status, path)
-        if outcome.is_created and step.managed_fields:
-            # The create request made this command the owner of all fields, which would make the next apply conflict.
-            self._client.update(path, lambda _: {"metadata": {"managedFields": step.managed_fields}})
+        self._hand_over(outcome, path, created)
         handler_for(step.key).make_usable(self._client, path, step)
         outcome.is_present = True
 
@@ -103,8 +101,8 @@ class Executor:
             if not (required := self.outcomes[key]).is_present:
                 raise (TransientError if required.is_retryable else RefusedError)(f"it needs {key}, which failed")
 
-    def _create(self, outcome: Outcome) -> None:
-        """Create the object, unless something else has created it since the plan was made."""
+    def _create(self, outcome: Outcome) -> Document | None:
+        """Create and return the object. Return None if something else has created it since the plan was made."""
         step = outcome.step
         owners = remap_owners(step.owners, self._uids)
         is_pending = len(owners) < len(step.owners) or step.status is not None
@@ -119,7 +117,7 @@ class Executor:
                 break
             except AgentError as error:
                 if isinstance(error, ConflictError) and "already exists" in str(error):
-                    return
+                    return None
                 if (fallback := handler_for(step.key).amend_rejected(manifest, str(error))) is None:
                     raise
                 manifest = fallback[0]
@@ -129,6 +127,20 @@ class Executor:
         if is_pending:
             self._awaiting_owners.add(step.key)
         outcome.losses += handler_for(step.key).list_losses(manifest, created)
+        return created
+
+    def _hand_over(self, outcome: Outcome, path: str, known: Document | None) -> None:
+        """Give up the ownership of the written fields. A policy that forbids updates must not block other objects."""
+        step = outcome.step
+        try:
+            self._client.update(path, lambda current: build_handover_patch(current, step.managed_fields), known=known)
+        except (TransientError, ConflictError):
+            raise
+        except AgentError as error:
+            if list_appliers(step.managed_fields):
+                outcome.losses.append(
+                    f"its field managers, so the next apply needs --force-conflicts: {_describe_error(error, step)}"
+                )
 
     def _restore_status(self, outcome: Outcome, status: Document, path: str) -> None:
         """Write the status. After an interruption, the operator may have written newer fields, which are kept."""
@@ -166,6 +178,7 @@ class Executor:
         # An object keeps its live owners. If it has none, it gets its old ones at the end, with their current UIDs.
         needs_owners = bool(step.owners) and not current["metadata"].get("ownerReferences")
         replacement = attach_owners(build_replacement(step.key, step.manifest, current), (), is_pending=needs_owners)
+        replacement["metadata"]["managedFields"] = assign_content(current, step.managed_fields)
         stored = self._client.call(lambda api: api.replace(f"{path}?{urlencode(FIELD_MANAGER)}", replacement))
         if fields := list_differences(step.key, step.manifest, stored):
             self.outcomes[step.key].losses = [f"its old {', '.join(fields)}, which the API server changed"]
@@ -177,7 +190,7 @@ class Executor:
             # The owner's failure is reported. The mark stays, so that a later round or run adds the references.
             return
         path = object_path(step.key, step.manifest["apiVersion"])
-        self._client.update(path, lambda current: build_owner_patch(current, owners))
+        self._hand_over(outcome, path, self._client.update(path, lambda current: build_owner_patch(current, owners)))
         self._awaiting_owners.discard(step.key)
 
 
@@ -185,14 +198,16 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
     try:
         act(outcome)
     except AgentError as error:
-        text = str(error)
-        cause = text.partition(" failed with ")[2] or text
-        redact = handler_for(outcome.step.key).redact
-        outcome.error = redact(redact(cause, outcome.step.manifest), outcome.step.replaces or {})
+        outcome.error = _describe_error(error, outcome.step)
         # Another API server may not have seen the new namespace or CRD yet, and a new quota has no usage at first.
-        outcome.is_retryable = (
-            isinstance(error, TransientError | NotFoundError | ConflictError) or "status unknown for quota" in text
-        )
+        outcome.is_retryable = isinstance(
+            error, TransientError | NotFoundError | ConflictError
+        ) or "status unknown for quota" in str(error)
         return False
     outcome.error = ""
     return True
+
+
+def _describe_error(error: AgentError, step: Step) -> str:
+    cause, redact = str(error).partition(" failed with ")[2] or str(error), handler_for(step.key).redact
+    return redact(redact(cause, step.manifest), step.replaces or {})

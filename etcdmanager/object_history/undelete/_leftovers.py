@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._field_managers import list_managers
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import Candidate, Document, get_uid
 
@@ -27,6 +28,7 @@ def keep_late_edits(candidates: Sequence[Candidate], terminating: Mapping[Object
         note = f"keeps its current {', '.join(edited)}; add --replace for the older content"
         # The status belongs to the content, so it must not be older.
         later = (*candidate.later, {**document, "status": current.get("status")})
-        return replace(candidate, document=document, later=later, notes=(*candidate.notes, note))
+        kept = replace(candidate, document=document, later=later, notes=(*candidate.notes, note))
+        return kept.with_metadata("managedFields", list(list_managers(current)))
 
     return list(map(keep, candidates))

@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from etcdmanager.object_history.undelete._differences import list_differences
+from etcdmanager.object_history.undelete._field_managers import build_handover_patch, choose_managers, list_managers
 from etcdmanager.object_history.undelete._handler import Surroundings
 from etcdmanager.object_history.undelete._helm import is_uninstalled, parse_record_key
 from etcdmanager.object_history.undelete._kinds import handler_for
@@ -23,6 +24,7 @@ from etcdmanager.object_history.undelete.model import (
     Skipped,
     SkipReason,
     Step,
+    get_field,
     get_uid,
     is_terminating,
     sort_key,
@@ -75,7 +77,10 @@ def adapt_candidates(candidates: Sequence[Candidate], live: LiveObjects) -> list
     adapted = [handler_for(each.key).adapt(each, surroundings) for each in candidates]
     # The garbage collector cannot follow a reference to a version that is not served.
     versions = {each.uid: {"apiVersion": each.document["apiVersion"]} for each in adapted}
-    return [each.with_owners([owner | versions.get(owner["uid"], {}) for owner in each.owners]) for each in adapted]
+    return [
+        each.with_metadata("ownerReferences", [owner | versions.get(owner["uid"], {}) for owner in each.owners])
+        for each in adapted
+    ]
 
 
 def _plan_existing(
@@ -101,14 +106,18 @@ def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: L
         return replace(skipped, detail=detail, is_loss=True)
     if candidate.may_replace and candidate.role is Role.NAMED and not handler.is_comparable(current):
         return replace(skipped, detail="objects of this type are neither compared nor replaced", is_loss=True)
+    step = replace(step, managed_fields=choose_managers(candidate.document, current))
     if not (fields := list_differences(key, step.manifest, current)):
-        return skipped
+        # An interrupted run may have written the object, and still own its fields.
+        return step if step.managed_fields and build_handover_patch(current, ()) else skipped
     detail = f"it differs in {', '.join(fields)}"
     if obstacle := handler.find_replacement_obstacle(candidate, current) or candidate.obstacle:
         return replace(skipped, detail=f"{detail}, and cannot be replaced: {obstacle}", is_loss=True)
     # `helm uninstall --keep-history` marks the record instead of deleting it.
     if candidate.may_replace or (is_uninstalled(key, current) and get_uid(current) == candidate.uid):
-        return replace(step, action=Action.REPLACE, replaces=current, status=None)
+        return replace(
+            step, action=Action.REPLACE, replaces=current, status=None, losses=_list_record_losses(candidate)
+        )
     return replace(skipped, detail=f"{detail}; add --replace to put the old content back", is_loss=True)
 
 
@@ -119,9 +128,13 @@ def _is_unfinished(step: Step, candidate: Candidate, current: Document, *, is_re
 
 
 def _list_record_losses(candidate: Candidate) -> tuple[str, ...]:
-    if not is_uninstalled(candidate.key, candidate.document):
-        return ()
-    return (f"the release {parse_record_key(candidate.key)}, which was already uninstalled; choose an earlier time",)
+    """Helm refuses to upgrade a release whose record is uninstalled, or shows an operation in progress."""
+    release, status = parse_record_key(candidate.key), get_field(candidate.document, "metadata", "labels", "status")
+    if is_uninstalled(candidate.key, candidate.document):
+        return (f"the release {release}, which was already uninstalled; choose an earlier time",)
+    if release and str(status).startswith("pending-"):
+        return (f"the release {release}, which was in the state {status}; choose another time, or run helm rollback",)
+    return ()
 
 
 def _build_step(candidate: Candidate, action: Action, available: Collection[str]) -> Step:
@@ -133,9 +146,6 @@ def _build_step(candidate: Candidate, action: Action, available: Collection[str]
     )
     if candidate.role is Role.PREREQUISITE:
         notes += ("was also deleted, and other objects need it",)
-    managers = tuple(
-        each for each in candidate.document["metadata"].get("managedFields") or () if "subresource" not in each
-    )
     status = manifest.get("status") if candidate.has_status_subresource else None
     return Step(
         key=candidate.key,
@@ -143,7 +153,7 @@ def _build_step(candidate: Candidate, action: Action, available: Collection[str]
         old_uid=candidate.uid,
         manifest=manifest,
         owners=tuple(owner for owner in candidate.owners if owner["uid"] in available),
-        managed_fields=managers if any(each.get("operation") == "Apply" for each in managers) else (),
+        managed_fields=list_managers(candidate.document),
         notes=(*candidate.notes, *notes, *orphaned) if action is Action.CREATE else (),
         losses=_list_record_losses(candidate) if action is Action.CREATE else (),
         status=status if status and isinstance(status, dict) else None,

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from agents.errors import NotFoundError
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._field_managers import update_for_managers
 from etcdmanager.object_history.undelete._rewrite import attach_owners
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
@@ -75,6 +76,8 @@ def detach_survivors(client: ParallelClient, survivors: Sequence[Survivor]) -> N
 
     def detach(survivor: Survivor) -> None:
         with suppress(NotFoundError):
-            client.update(object_path(survivor.key, survivor.document["apiVersion"]), survivor.build_patch)
+            update_for_managers(
+                client, object_path(survivor.key, survivor.document["apiVersion"]), survivor.build_patch
+            )
 
     client.run_all(detach, survivors)

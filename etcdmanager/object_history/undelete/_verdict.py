@@ -10,7 +10,7 @@ from etcdmanager.object_history.undelete._differences import extract_content
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._search import SearchResult
 from etcdmanager.object_history.undelete._terminating import StuckDeletion
-from etcdmanager.object_history.undelete.model import Document, Plan, Role, SkipReason, sort_key
+from etcdmanager.object_history.undelete.model import Action, Document, Plan, Role, SkipReason, sort_key
 from etcdmanager.object_history.undelete.report import count_objects
 from etcdmanager.object_history.undelete.scope import is_excluded
 
@@ -78,6 +78,17 @@ def require_same_replacements(confirmed: Plan, plan: Plan) -> None:
                 code="changed-after-plan",
                 hint="stop the tool that changes it, and run the command again",
             )
+
+
+def require_same_objects(confirmed: Plan, plan: Plan) -> None:
+    """Refuse a plan that creates an object which the confirmed plan left alone. It may have been deleted on purpose."""
+    created = {step.key for step in plan.steps if step.action is Action.CREATE}
+    if added := created - {step.key for step in confirmed.steps}:
+        raise RefusedError(
+            f"{min(added, key=sort_key)} would now be recreated, but was not in the plan; no object was recreated",
+            code="changed-after-plan",
+            hint="run the command again to see the new plan",
+        )
 
 
 def _is_disposable(key: ObjectKey, document: Document) -> bool:

@@ -72,14 +72,18 @@ class ParallelClient:
         """Return the object at `path`, or None if it does not exist."""
         return none_on_error(NotFoundError, lambda: self.call(lambda api: api.get(path)))
 
-    def update(self, path: str, build_patch: Callable[[Document], Document | None]) -> Document:
+    def update(
+        self, path: str, build_patch: Callable[[Document], Document | None], *, known: Document | None = None
+    ) -> Document:
         """Apply the merge patch that `build_patch` returns for the current object, unless the object changes meanwhile.
 
-        `build_patch` returns None to leave the object as it is. After a conflict, it is called again.
+        `build_patch` returns None to leave the object as it is. After a conflict, it is called again. `known` is a
+        recent version of the object, which saves the first read.
         """
+        unused = [known] if known else []
 
         def attempt(api: KubeApi) -> Document:
-            current = api.get(path)
+            current = unused.pop() if unused else api.get(path)
             if (patch := build_patch(current)) is None:
                 return current
             metadata = {**patch.get("metadata", {}), "resourceVersion": current["metadata"]["resourceVersion"]}

@@ -85,10 +85,11 @@ class Candidate:
         """The object's owner references."""
         return tuple(self.document["metadata"].get("ownerReferences") or ())
 
-    def with_owners(self, owners: list[Document]) -> Candidate:
-        """Return the candidate with other owner references."""
-        metadata = {**self.document["metadata"], "ownerReferences": owners}
-        return self if tuple(owners) == self.owners else replace(self, document={**self.document, "metadata": metadata})
+    def with_metadata(self, name: str, items: list[Document]) -> Candidate:
+        """Return the candidate with other items in a list of its metadata."""
+        if items == self.document["metadata"].get(name, []):
+            return self
+        return replace(self, document={**self.document, "metadata": {**self.document["metadata"], name: items}})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,7 +131,7 @@ class Action(Enum):
     """The operation that a step performs on its object. The values appear in JSON output."""
 
     CREATE = "create"
-    #: The object exists, but its owner references, its volume or its settings have not been restored yet.
+    #: The object exists, but its owner references, volume, settings or field managers have not been restored yet.
     COMPLETE = "complete"
     #: The object exists with other content, and is overwritten.
     REPLACE = "replace"
@@ -147,7 +148,7 @@ class Step:
     manifest: Document
     #: The owner references to restore, with the owners' old UIDs.
     owners: tuple[Document, ...] = ()
-    #: The field ownership to restore. It is empty unless the object was managed with server-side apply.
+    #: The entries of `managedFields` whose managers receive the fields that the step writes.
     managed_fields: tuple[Document, ...] = ()
     #: The PersistentVolume to bind to this claim, or "".
     volume: str = ""

@@ -22,6 +22,7 @@ from etcdmanager.object_history.undelete._verdict import (
     find_collateral_removal,
     find_refusal,
     is_incomplete,
+    require_same_objects,
     require_same_replacements,
 )
 from etcdmanager.object_history.undelete.client import ParallelClient
@@ -111,6 +112,9 @@ class Undelete:
             raise current.refused
         plan = current.plan
         require_same_replacements(proposal.plan, plan)
+        # A deletion that was still in progress is expected to take more objects.
+        if not (proposal.stuck or proposal.survivors or proposal.volumes):
+            require_same_objects(proposal.plan, plan)
         undo_revision = self._require_recorded(plan)
         subject = f"{self._request.scope} as of revision {', '.join(str(point.revision) for point in found.points)}"
         forced = "".join(f", after removing the finalizers that block {each.key}" for each in current.stuck)

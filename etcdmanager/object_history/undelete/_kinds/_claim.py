@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from agents.errors import RefusedError
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._field_managers import update_for_managers
 from etcdmanager.object_history.undelete._handler import Handler, Surroundings
 from etcdmanager.object_history.undelete._rewrite import remove_keys
 from etcdmanager.object_history.undelete._volumes import is_retained
@@ -51,8 +52,9 @@ class Claim(Handler):
         Such a claim is named TEMPLATE-POD. The claim of an ephemeral volume is named POD-VOLUME, and keeps its owner.
         """
         name = candidate.key.name
-        return candidate.with_owners(
-            [each for each in candidate.owners if each["kind"] != "Pod" or not name.endswith(f"-{each['name']}")]
+        return candidate.with_metadata(
+            "ownerReferences",
+            [each for each in candidate.owners if each["kind"] != "Pod" or not name.endswith(f"-{each['name']}")],
         )
 
     def find_left_volume(self, candidate: Candidate, live: LiveObjects) -> LeftVolume | None:
@@ -113,7 +115,8 @@ class Claim(Handler):
             return
         claim = client.call(lambda api: api.get(path))
         if get_field(claim, "spec", "volumeName") == step.volume:
-            volume = client.update(
+            volume = update_for_managers(
+                client,
                 object_path(volume_key(step.volume)),
                 lambda current: build_binding_patch(current, step.key, get_uid(claim)),
             )

@@ -8,6 +8,7 @@ from typing import Any
 
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._differences import REQUEST_ANNOTATIONS
+from etcdmanager.object_history.undelete._field_managers import list_managers
 from etcdmanager.object_history.undelete._handler import ANY_CUSTOM, Handler, Stage, Surroundings
 from etcdmanager.object_history.undelete._kinds._evidence import expects_end, has_ended, is_standing
 from etcdmanager.object_history.undelete._kinds._work import Work
@@ -57,6 +58,12 @@ class CustomResource(Work):
         version = versions.get(served.rpartition("/")[2])
         has_subresource = version is None or get_field(version, "subresources", "status") is not None
         candidate = replace(candidate, has_status_subresource=has_subresource, definition=version)
+        # The API server converts an object to the version of each manager, so that version must still exist.
+        managers = [
+            each if not versions or each["apiVersion"].rpartition("/")[2] in versions else each | {"apiVersion": served}
+            for each in list_managers(candidate.document)
+        ]
+        candidate = candidate.with_metadata("managedFields", managers)
         if served == stored:
             return candidate
         if get_field(definition, "spec", "conversion", "strategy") == "Webhook":

@@ -1,0 +1,111 @@
+"""Hand the fields that `undelete` writes back to the tools that managed them.
+
+The API server makes the writer of a field its owner. Server-side apply refuses to change a field of another owner, and
+does not remove it. No request can write a field and assign it to others, so a second request edits `managedFields`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from etcdmanager.object_history.undelete.client import FIELD_MANAGER, ParallelClient
+from etcdmanager.object_history.undelete.model import PENDING_OWNERS, Document
+
+#: The keys that lead to a field in `fieldsV1`.
+_Path = tuple[str, ...]
+#: An entry of `managedFields`, and a set of fields for its manager.
+_Share = tuple[Document, set[_Path]]
+
+_NAME = FIELD_MANAGER["fieldManager"]
+#: Without any entry, the next apply would conflict with the manager `before-first-apply`. This field keeps one alive.
+_PLACEHOLDER: _Path = ("f:metadata", "f:annotations", f"f:{PENDING_OWNERS}")
+
+
+def list_managers(document: Document) -> tuple[Document, ...]:
+    """Return the entries of an object's `managedFields`, except those of `undelete`."""
+    return tuple(each for each in _get_entries(document) if each.get("manager") != _NAME)
+
+
+def list_appliers(managers: Iterable[Document]) -> set[str]:
+    """Return the names of the managers that use server-side apply for the object itself."""
+    return {each["manager"] for each in managers if each.get("operation") == "Apply" and "subresource" not in each}
+
+
+def choose_managers(recorded: Document, current: Document) -> tuple[Document, ...]:
+    """Return the managers for a live object that gets its recorded content back.
+
+    These are the recorded managers, unless another tool has since taken over with server-side apply. If it displaced
+    a tool that also applied, either may deploy next. The fields then have no owner, so that neither tool conflicts.
+    """
+    old, new = list_managers(recorded), list_managers(current)
+    if not list_appliers(new) or list_appliers(old) & list_appliers(new):
+        return old
+    return () if list_appliers(old) else new
+
+
+def assign_content(current: Document, managers: Iterable[Document]) -> list[Document]:
+    """Return the `managedFields` for a replacement. The parts that a replacement keeps also keep their managers."""
+
+    def is_kept(path: _Path) -> bool:
+        return path[0] == "f:status" or path[:2] in {
+            ("f:metadata", "f:finalizers"),
+            ("f:metadata", "f:ownerReferences"),
+        }
+
+    kept = [(each, set(filter(is_kept, _read_paths(each)))) for each in _get_entries(current)]
+    content = [(each, {path for path in _read_paths(each) if not is_kept(path)}) for each in managers]
+    return _build_entries(kept + content, current)
+
+
+def build_handover_patch(current: Document, managers: Iterable[Document]) -> Document | None:
+    """Return the merge patch that moves the fields of `undelete` to `managers`, or None if it owns no fields.
+
+    A field that none of them had, such as a default, gets no owner. Fields that others have written since stay theirs.
+    """
+    written = {path for each in _get_entries(current) if each.get("manager") == _NAME for path in _read_paths(each)}
+    if written <= {_PLACEHOLDER}:
+        return None
+    shares = [(each, _read_paths(each)) for each in list_managers(current)]
+    # The paths of another API version cannot be compared.
+    shares += (
+        (each, _read_paths(each) & written if each["apiVersion"] == current["apiVersion"] else _read_paths(each))
+        for each in managers
+    )
+    return {"metadata": {"managedFields": _build_entries(shares, current)}}
+
+
+def update_for_managers(
+    client: ParallelClient, path: str, build_patch: Callable[[Document], Document | None]
+) -> Document:
+    """Patch a live object like `ParallelClient.update`, but leave its fields with the managers that they have."""
+    before = client.call(lambda api: api.get(path))
+    after = client.update(path, build_patch, known=before)
+    return client.update(path, lambda current: build_handover_patch(current, _get_entries(before)), known=after)
+
+
+def _get_entries(document: Document) -> Sequence[Document]:
+    return document["metadata"].get("managedFields") or ()
+
+
+def _read_paths(entry: Document) -> set[_Path]:
+    """Return the fields of an entry. A field that has owned children is itself owned only if it has the key `.`."""
+
+    def walk(tree: Document, path: _Path) -> Iterator[_Path]:
+        for name, children in tree.items():
+            yield from walk(children, (*path, name)) if children else [path if name == "." else (*path, name)]
+
+    return set(walk(entry.get("fieldsV1") or {}, ())) - {()}
+
+
+def _build_entries(shares: Sequence[_Share], document: Document) -> list[Document]:
+    """Return one entry for each manager that has fields. Only updates have an entry for each API version."""
+    entries: dict[tuple[object, ...], Document] = {}
+    own = {"manager": _NAME, "operation": "Update", "apiVersion": document["apiVersion"], "fieldsType": "FieldsV1"}
+    for entry, paths in [each for each in shares if each[1]] or [(own, {_PLACEHOLDER})]:
+        identity = entry.get("manager"), entry.get("subresource"), entry["operation"] == "Apply" or entry["apiVersion"]
+        tree = entries.setdefault(identity, {**entry, "fieldsV1": {}})["fieldsV1"]
+        for path in paths:
+            node = tree
+            for name in (*path, "."):
+                node = node.setdefault(name, {})
+    return list(entries.values())

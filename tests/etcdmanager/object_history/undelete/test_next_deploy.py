@@ -1,0 +1,212 @@
+"""Invariant: after any undelete, the tool that managed the objects can upgrade, roll back and uninstall them.
+
+    KUBE_APISERVER=… .venv/bin/pytest tests/etcdmanager/object_history/undelete/test_next_deploy.py
+
+Helm and kubectl are the real programs. Each test deploys one application with each tool, and undeletes all of them with
+one command, because each command starts a scratch API server.
+"""
+
+# ruff: noqa: F811 - the fixture `cluster` is imported
+
+from __future__ import annotations
+
+import os
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from agents.kube.api import PatchType
+from etcdmanager.object_history.objects.formatting import format_yaml
+from etcdmanager.object_history.undelete.client import FIELD_MANAGER
+from tests.etcdmanager.object_history.apiserver.test_real_api_server import kubectl_program
+from tests.etcdmanager.object_history.undelete import samples
+from tests.etcdmanager.object_history.undelete.samples import Document, manifest
+from tests.etcdmanager.object_history.undelete.test_real_cluster import CONFIRM, HELD, Cluster, cluster  # noqa: F401
+from tests.kubernetes.programs import helm_program
+from tests.support.recorded_cluster import wait_until
+
+pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
+
+HELM_VERSIONS = {"helm4": "4.2.0", "helm3": "3.19.0"}
+GOOD = {"color": "good", "changed": "1", "constant": "1"}
+BAD = {"color": "bad", "changed": "2", "constant": "1", "added": "1"}
+NEXT = {"color": "next"}
+
+
+@dataclass
+class Application:
+    """A set of objects in which the same settings appear in maps and in a keyed list."""
+
+    cluster: Cluster
+    directory: Path
+    namespace: str
+    name: str
+    tool: str
+    extras: list[Document] = field(default_factory=list)
+
+    def render(self, settings: dict[str, str]) -> list[Document]:
+        names = self.name, self.namespace
+        deployment = samples.workload("Deployment", *names, replicas=0)
+        get_container(deployment)["env"] = [{"name": name, "value": value} for name, value in settings.items()]
+        return [
+            manifest("ConfigMap", *names, data=settings),
+            manifest("Widget", *names, spec=settings),
+            manifest("Service", *names, spec={"selector": settings, "ports": [{"port": 80}]}),
+            deployment,
+            manifest("Secret", *names, stringData={"color": settings["color"]}),
+            *self.extras,
+        ]
+
+    def run(self, *words: str | Path) -> None:
+        environment = {
+            "HOME": str(self.cluster.recorded.kubeconfig.parent),
+            "KUBECONFIG": str(self.cluster.recorded.kubeconfig),
+            "PATH": f"{Path(kubectl_program()).parent}:{os.defpath}",
+        }
+        done = subprocess.run(words, env=environment, capture_output=True, text=True, check=False, timeout=300)
+        assert done.returncode == 0, f"{self.name}: {done.stderr}"
+
+    def helm(self, verb: str, *words: str | Path) -> None:
+        self.run(helm_program(HELM_VERSIONS[self.tool]), verb, self.name, *words, "--namespace", self.namespace)
+
+    def deploy(self, settings: dict[str, str], *options: str) -> None:
+        (templates := self.directory / "templates").mkdir(parents=True, exist_ok=True)
+        (self.directory / "Chart.yaml").write_text("apiVersion: v2\nname: shop\nversion: 1.0.0\n")
+        for document in self.render(settings):
+            (templates / f"{document['kind']}.yaml").write_text(format_yaml(document))
+        if self.tool in HELM_VERSIONS:
+            self.helm("upgrade", self.directory, "--install", *options)
+        else:
+            self.run("kubectl", "apply", f"--server-side={self.tool == 'server-side'}", "-f", templates)
+        self.assert_settings(settings)
+
+    def uninstall(self, *options: str) -> None:
+        if self.tool in HELM_VERSIONS:
+            self.helm("uninstall", *options)
+        else:
+            self.run("kubectl", "delete", "--wait=false", "-f", self.directory / "templates")
+        wait_until(lambda: not any(map(self.cluster.find, self.render(GOOD))))
+
+    def assert_settings(self, settings: dict[str, str]) -> None:
+        config, widget, service, deployment, *_ = map(self.cluster.get, self.render(settings))
+        variables = {each["name"]: each["value"] for each in get_container(deployment)["env"]}
+        assert [config["data"], widget["spec"], service["spec"]["selector"], variables] == [settings] * 4, self.name
+
+    def assert_manageable(self, *options: str) -> None:
+        """Change one setting and drop the others, roll back, and uninstall."""
+        self.assert_settings(GOOD)
+        self.deploy(NEXT, *options)
+        if self.tool in HELM_VERSIONS:
+            self.helm("rollback", "1")
+            self.assert_settings(GOOD)
+        else:
+            self.deploy(GOOD)
+        self.uninstall()
+
+
+def get_container(deployment: Document) -> Document:
+    return deployment["spec"]["template"]["spec"]["containers"][0]
+
+
+def define_applications(cluster: Cluster, directory: Path, namespace: str) -> list[Application]:
+    cluster.create(manifest("Namespace", namespace))
+    tools = (*HELM_VERSIONS, "client-side", "server-side")
+    return [Application(cluster, directory / tool, namespace, tool, tool) for tool in tools]
+
+
+def test_tools_manage_recreated_objects(cluster: Cluster, tmp_path: Path) -> None:
+    applications = define_applications(cluster, tmp_path, "recreated")
+    migrated = Application(cluster, tmp_path / "migrated", "recreated", "migrated", "helm3")
+    start = cluster.recorded.sync()
+    for each in (*applications, migrated):
+        each.deploy(GOOD)
+        each.uninstall(*["--keep-history"] if each is migrated else [])
+
+    cluster.undelete("--since", str(start), "-n", "recreated", *CONFIRM)
+
+    for each in applications:
+        each.assert_manageable()
+    migrated.tool = "helm4"
+    migrated.assert_manageable("--server-side=true")
+
+
+def test_tools_manage_replaced_objects(cluster: Cluster, tmp_path: Path) -> None:
+    applications = define_applications(cluster, tmp_path, "replaced")
+    migrated = Application(cluster, tmp_path / "migrated", "replaced", "migrated", "client-side")
+    for each in (*applications, migrated):
+        each.deploy(GOOD)
+    before = cluster.recorded.sync()
+    migrated.tool = "server-side"
+    migrated.deploy(GOOD)
+    for each in (*applications, migrated):
+        each.deploy(BAD)
+    for each in applications:
+        cluster.delete(config := each.render(BAD)[0])
+        cluster.create(config)
+
+    cluster.undelete("namespace/replaced", "--at", str(before), "--replace", *CONFIRM)
+
+    for each in (*applications, migrated):
+        each.assert_manageable()
+
+
+def test_tools_manage_objects_from_exported_manifests(cluster: Cluster, tmp_path: Path) -> None:
+    applications = define_applications(cluster, tmp_path, "exported")
+    start = cluster.recorded.sync()
+    for each in applications:
+        each.deploy(GOOD)
+        each.uninstall()
+
+    output = cluster.undelete("--since", str(start), "-n", "exported", "--output", str(tmp_path / "out"))
+
+    assert f"sh {tmp_path}/out/restore-field-managers.sh" in output
+    applications[0].run("kubectl", "create", "-f", tmp_path / "out")
+    applications[0].run("sh", tmp_path / "out/restore-field-managers.sh")
+    for each in applications:
+        each.assert_manageable()
+
+
+def test_tools_manage_volumes_and_accounts_that_were_patched(cluster: Cluster, tmp_path: Path) -> None:
+    applications = define_applications(cluster, tmp_path, "patched")
+    account = manifest("ServiceAccount", "default", "patched", automountServiceAccountToken=False)
+    cluster.api.patch(cluster.path(account), account, PatchType.APPLY, {"fieldManager": "gitops"})
+    for each in applications:
+        claim = manifest("PersistentVolumeClaim", each.name, "patched", spec=samples.claim_spec(each.name))
+        each.extras = [claim, samples.volume(each.name, "Delete")]
+        each.deploy(GOOD)
+        cluster.api.patch(cluster.path(cluster.wait_until_bound(claim)), {"metadata": HELD})
+    cluster.api.delete("/api/v1/namespaces/patched")
+    wait_until(lambda: cluster.api.get("/api/v1/namespaces/patched")["status"].get("conditions"))
+
+    cluster.undelete("namespace/patched", "--finish-deletion", "--wait", "5s", *CONFIRM)
+
+    account["automountServiceAccountToken"] = True
+    cluster.api.patch(cluster.path(account), account, PatchType.APPLY, {"fieldManager": "gitops"})
+    for each in applications:
+        assert cluster.get(each.extras[1])["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+        cluster.api.patch(cluster.path(cluster.wait_until_bound(each.extras[0])), {"metadata": {"finalizers": None}})
+        each.assert_manageable()
+
+
+def test_apply_works_after_an_interrupted_run_and_after_a_forced_apply_is_undone(cluster: Cluster) -> None:
+    def apply(document: Document, color: str, **query: str) -> None:
+        document = {**document, "data": {"color": color}}
+        cluster.api.patch(cluster.path(document), document, PatchType.APPLY, {"fieldManager": "gitops", **query})
+
+    configs = interrupted, forced = [manifest("ConfigMap", name, "default") for name in ("interrupted", "forced")]
+    for each in configs:
+        apply(each, "good")
+    words = ("cm/interrupted", "cm/forced", "-n", "default", "--at", str(cluster.recorded.sync()), "--replace")
+    apply(forced, "bad", fieldManager="person", force="true")
+    cluster.delete(interrupted)
+    cluster.api.create(
+        "/api/v1/namespaces/default/configmaps", interrupted | {"data": {"color": "good"}}, FIELD_MANAGER
+    )
+
+    cluster.undelete(*words, *CONFIRM)
+
+    assert "nothing to recreate" in cluster.undelete(*words)
+    for each in configs:
+        apply(each, "next")
