@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from etcdmanager.object_history.undelete._kinds import load_handlers
 from tests.fakes.login_servers import ApiHandler, serve
 from tests.fakes.workstation import CA, OTHER_CA, build_server_context
 from tests.support.rhel8_filter import rhel8_prefix
@@ -96,3 +97,9 @@ def test_https_clients_accept_only_the_trusted_ca_although_it_has_no_key_identif
     with serve(ApiHandler, tls=build_server_context()) as server:
         url = f"https://127.0.0.1:{server.port}/"
         assert run_script(home, GET_WITH_EVERY_CLIENT, url, str(bundle), SSL_CERT_FILE=str(bundle)) == [outcome] * 3
+
+
+def test_undelete_finds_the_handlers_of_all_kinds(home: Path) -> None:
+    script = "from etcdmanager.object_history.undelete._kinds import load_handlers; print(*sorted(load_handlers()))"
+
+    assert run_script(home, script) == sorted(load_handlers())

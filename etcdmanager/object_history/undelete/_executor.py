@@ -156,9 +156,14 @@ class Executor:
     def _use_existing(self, outcome: Outcome, path: str) -> None:
         """Use the object that has this name in place of the deleted one."""
         step = outcome.step
-        current = self._client.update(
-            path, lambda current: handler_for(step.key).build_settings_patch(step.manifest, current)
-        )
+
+        def restore_settings(current: Document) -> Document | None:
+            if patch := handler_for(step.key).build_settings_patch(step.manifest, current):
+                # A blank object has no managers, and the API server tracks updates only if there are some.
+                patch.setdefault("metadata", {})["managedFields"] = assign_content(current, step.managed_fields)
+            return patch
+
+        current = self._client.update(path, restore_settings)
         if current["metadata"].get("deletionTimestamp"):
             msg = "an object with this name is being deleted"
             raise TransientError(msg)

@@ -182,7 +182,9 @@ def _iter_stored_resources(api: KubeApi) -> Iterator[ApiResource]:
             # An aggregated API that is down is a common cause, and the namespace's conditions report it.
             continue
         for entry in entries:
-            is_stored = {"list", "delete"} <= set(entry["verbs"]) and entry["name"] != "events"
+            # Events are numerous, and are also served in a second group, so the group is ignored.
+            is_transient = handler_for(ObjectKey(entry["name"], "", "", "")).is_transient
+            is_stored = {"list", "delete"} <= set(entry["verbs"]) and not is_transient
             if is_stored and (group, entry["name"]) not in seen:
                 seen.add((group, entry["name"]))
                 yield ApiResource(base=base, plural=entry["name"], is_namespaced=entry["namespaced"])

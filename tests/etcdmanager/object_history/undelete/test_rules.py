@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
+from agents.errors import RefusedError
 from etcdmanager.object_history.undelete._differences import build_replacement
 from etcdmanager.object_history.undelete._kinds._custom_resource import list_dropped_fields
 from etcdmanager.object_history.undelete._report_existing import format_diff
 from etcdmanager.object_history.undelete._selection import hold_possible_owners
+from etcdmanager.object_history.undelete._verdict import require_same_objects
 from etcdmanager.object_history.undelete.model import Action, Candidate, Plan, Role, SkipReason
 from tests.etcdmanager.object_history.undelete import samples
 from tests.etcdmanager.object_history.undelete.samples import Document
@@ -80,6 +82,12 @@ def test_pod_that_the_deletion_stopped_does_not_count_as_finished() -> None:
         ("Database", True, {"status": {"phase": "Failed"}}, True),
         ("Database", True, {"status": COMPLETE, "spec": {"replicas": 1}}, True),
         ("ScheduledBackup", True, {}, True),
+        ("BackupJob", True, {"spec": {"target": "db"}}, True),
+        ("Export", True, {"status": COMPLETE, "spec": {"when": "0 2 * * MON"}}, True),
+        ("ScaledJob", True, {"status": COMPLETE, "spec": {"maxReplicaCount": 5}}, True),
+        ("Rewind", True, {"spec": {"backupName": "march", "scheduleName": "nightly"}}, False),
+        ("Build", True, {"status": {"conditions": [{"type": "Succeeded", "status": "Unknown"}]}}, False),
+        ("Server", True, {"status": {"phase": "Ready", "startTime": "2026-11-20T00:00:00Z"}}, True),
         ("Database", False, {"status": "any JSON value"}, True),
     ],
 )
@@ -90,6 +98,35 @@ def test_custom_resource_comes_back_only_if_it_cannot_repeat_work(
 
     assert [each.is_loss for each in plan_for(resource, definition).skipped] == ([] if comes_back else [True])
     assert not plan_for(replace(resource, may_rerun=True), definition).skipped
+
+
+def test_request_without_a_status_stays_deleted_if_its_crd_declares_a_completion_time() -> None:
+    resource, definition = custom("Rewind")
+    schema = definition.document["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    schema["properties"] = {"status": {"properties": {"completionTimestamp": {"type": "string"}}}}
+
+    assert names(plan_for(resource, definition), SkipReason.STAYS_DELETED) == {"it"}
+
+
+def test_field_manager_of_a_removed_version_gets_a_served_one() -> None:
+    managers = [{"manager": "helm", "operation": "Apply", "apiVersion": "example.com/v1alpha1"}]
+
+    step = plan_for(*custom("Route", metadata={"managedFields": managers})).steps[-1]
+
+    assert [each["apiVersion"] for each in step.managed_fields] == ["example.com/v1"]
+
+
+def test_helm_record_of_an_unfinished_upgrade_is_a_loss() -> None:
+    record = named("Secret", "sh.helm.release.v1.books.v2", metadata={"labels": {"status": "pending-upgrade"}})
+
+    assert "pending-upgrade" in step_for(record).losses[0]
+
+
+def test_object_that_was_deleted_after_the_plan_is_refused() -> None:
+    config = named("ConfigMap", "late")
+
+    with pytest.raises(RefusedError, match="was not in the plan"):
+        require_same_objects(plan_over(config), plan_for(config))
 
 
 def test_custom_resource_gets_its_last_status_without_generations() -> None:
