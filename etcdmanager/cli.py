@@ -26,7 +26,7 @@ from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command, run_with_error_handling
 from agents.cli.suggested_commands import completing_commands
-from agents.errors import AgentError
+from agents.errors import AgentError, NotFoundError
 from agents.exit_codes import ExitCode
 
 
@@ -303,7 +303,10 @@ def build_parser(chosen: str) -> argparse.ArgumentParser:
 def _with_adapted_hints(
     run: Callable[[argparse.Namespace], ExitCode | None], *, prints_stored_data: bool
 ) -> Callable[[argparse.Namespace], ExitCode | None]:
-    """Wrap a subcommand so that its hints fit this machine, and the commands in them select the same cluster."""
+    """Wrap a subcommand so that its hints fit this machine, and the commands in them select the same cluster.
+
+    A subcommand that has marked its result as incomplete (see `BackupAccess`) does not exit with code 0.
+    """
 
     def run_with_hints(arguments: argparse.Namespace) -> ExitCode | None:
         from etcdmanager.commands.common.target import (
@@ -321,8 +324,10 @@ def _with_adapted_hints(
         complete = partial(insert_selection, options=format_selection(arguments))
         try:
             with nullcontext() if prints_stored_data else completing_commands(complete):
-                return run(arguments)
+                return run(arguments) or (ExitCode.FINDING if "is_incomplete" in arguments else ExitCode.OK)
         except AgentError as error:
+            if "is_incomplete" in arguments and isinstance(error, NotFoundError):
+                error.hint = "; ".join(filter(None, ("it may be in the changes that could not be read", error.hint)))
             error.hint = insert_cluster_name(
                 adapt_hint_for_node(arguments, hint_for_error(error.code, error.hint)), etcd
             )

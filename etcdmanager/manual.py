@@ -347,13 +347,17 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "members": "a member is unhealthy, or stopping the given member would temporarily disrupt the cluster",
         "recover-from-member": "no member has data to recover from",
         "recover-state": "the state is, or would be, incomplete",
-        "doctor": "problems were found",
+        "doctor": "problems were found, or a part of the store could not be checked",
         "certs": "a certificate is invalid or expires within 30 days",
-        "list-backups": "there is no backup, or the newest backup is empty",
+        "list-backups": "there is no backup, or the newest recorded state cannot be restored",
+        **dict.fromkeys(
+            ("top", "browse", "get", "view", "extract", "dump", "export-snapshot", "copy-backups", "verify-backup"),
+            "recorded changes are missing from the store, or are unreadable",
+        ),
         "restore-keys": "--list found no readable copy",
-        "diff": "the two states differ",
+        "diff": "the two states differ, or recorded changes are missing",
         "undelete": "data or objects did not come back, or live objects differ from the deleted ones",
         "rehearse": "a component does not start, or objects would become unreadable",
-        "check": "there is no sufficiently recent verified backup",
+        "check": "there is no sufficiently recent verified backup, or the changes after it cannot be restored",
     }
 )

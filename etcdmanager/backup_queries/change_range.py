@@ -10,10 +10,20 @@ from pathlib import Path
 
 from agents.errors import NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_second
+from etcdmanager.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.backup_queries.open_backup import BackupAccess
 from etcdmanager.backups.formats.keyspace import StoredValue
+from etcdmanager.deltas.base_backups import iter_base_backups
 from etcdmanager.deltas.store import DeltaStore
-from etcdmanager.object_history.timeline.timeline import Bound, KeyState, TimedChange, Timeline, parse_bound
+from etcdmanager.object_history.timeline.timeline import (
+    Bound,
+    GapKind,
+    HistoryGap,
+    KeyState,
+    TimedChange,
+    Timeline,
+    parse_bound,
+)
 from etcdmanager.target.target import Target
 
 log = logging.getLogger(__name__)
@@ -73,7 +83,7 @@ def resolve_range(
             hint="check the store's URL; upstream managers and managers with --no-deltas take only full backups",
         )
     return ChangeRange(
-        target=target, timeline=Timeline(backups), since=since, until=until, now=now, scratch=access.scratch
+        target=target, timeline=CheckedTimeline(target), since=since, until=until, now=now, scratch=access.scratch
     )
 
 
@@ -85,6 +95,8 @@ class EarlierValues(ExitStack):
         self._changes = changes
         self._state: KeyState | None = None
         self._is_opened = False
+        #: The periods for which the earlier values could not be read.
+        self.gaps: list[HistoryGap] = []
 
     def before(self, change: TimedChange) -> StoredValue | None:
         """Return the value before `change`, or None if it is unknown.
@@ -99,6 +111,10 @@ class EarlierValues(ExitStack):
                 self._state = self.enter_context(timeline.open_state(point, scratch=self._changes.scratch))
             except (NotFoundError, VerificationError) as error:
                 log.warning("the values before revision %d are unknown: %s", change.revision, error)
+                # It is normal that a chain's first changes precede its first full backup.
+                if isinstance(error, VerificationError) or not any(iter_base_backups(self._changes.target.backups)):
+                    reason = "its full backup is missing or corrupt, so the growth is unknown"
+                    self.gaps.append(HistoryGap(kind=GapKind.UNREADABLE, reason=reason, first_revision=change.revision))
         return self._state.get(change.key) if self._state is not None and change.key in self._state else None
 
     def reset(self) -> None:

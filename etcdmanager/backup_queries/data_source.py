@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, SpecError, none_on_error
+from etcdmanager.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.backup_queries.open_backup import BackupAccess, is_file_source
 from etcdmanager.backups.storage.selection import LATEST_ALIASES
 from etcdmanager.object_history.timeline.model import TimelinePoint
@@ -82,7 +83,7 @@ def open_recorded_point(
 ) -> Iterator[tuple[TimelinePoint, KeyState]]:
     """Find a point in the recorded history and open its state. A gap is reported before anything is downloaded."""
     target = access.find_target()
-    timeline = Timeline(target.backups)
+    timeline = CheckedTimeline(target)
     point = timeline.resolve(source.text, now=target.now())
     if point.gap is not None:
         report_gap(point.gap)

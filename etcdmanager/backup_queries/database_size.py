@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from agents.errors import AgentError, none_on_error
-from agents.values.etcd_quota import DEFAULT_QUOTA_BYTES
 from etcdmanager.object_history.objects.usage import DatabaseSize
 from etcdmanager.status.read import read_report
 from etcdmanager.target.target import Target
@@ -15,17 +14,16 @@ def read_database_size(target: Target) -> DatabaseSize | None:
     sizes = [
         DatabaseSize(
             used_bytes=member.db_in_use_bytes or member.db_size_bytes,
-            quota_bytes=member.quota_bytes,
+            quota_bytes=max(member.quota_bytes, 0),
             source=f"the last status of {member.name}",
         )
         for member in (report.cluster.members if report else ())
-        if member.db_size_bytes and member.quota_bytes > 0
+        if member.db_size_bytes
     ]
     if sizes:
-        return min(sizes, key=lambda size: size.quota_bytes - size.used_bytes)
+        return min(sizes, key=lambda size: (not size.quota_bytes, size.quota_bytes - size.used_bytes))
     backups = target.backups
     for backup in reversed(backups.list()):
         if manifest := backups.inspect_manifest(backup.text).manifest:
-            source = f"backup {backup.text} and the default quota"
-            return DatabaseSize(used_bytes=manifest.db_size_bytes, quota_bytes=DEFAULT_QUOTA_BYTES, source=source)
+            return DatabaseSize(used_bytes=manifest.db_size_bytes, quota_bytes=0, source=f"backup {backup.text}")
     return None

@@ -29,6 +29,8 @@ class BackupAccess:
     key_file: str = ""
     #: Returns the options with which a suggested command selects the same cluster.
     format_selection: Callable[[], str] = str
+    #: Called if a result lacks changes that were recorded.
+    mark_incomplete: Callable[[], None] = lambda: None
 
 
 def is_file_source(backup: str) -> bool:

@@ -50,7 +50,7 @@ def count_writes(
             write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)
             tally.add_to_groups(item.key, write, usage)
     end = last if isinstance(changes.until, int) else changes.until or changes.now
-    return tally, gaps, period + _elapsed(start, end)
+    return tally, [*gaps, *earlier.gaps], period + _elapsed(start, end)
 
 
 def _elapsed(start: datetime | None, end: datetime | None) -> timedelta:

@@ -46,7 +46,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--adopt-cluster",
         default="",
         metavar="ID",
-        help="record this cluster although the store holds another cluster's history; the refusal shows the ID",
+        help="take over a store that holds copies or another cluster's history; the refusal shows the ID",
     )
     add_connection_options(parser)
 

@@ -17,7 +17,7 @@ from etcdmanager.control.store import ControlStoreView
 from etcdmanager.election.lock_record import LockRecord
 from etcdmanager.member.tls.inventory import MemberCertificate
 from etcdmanager.status.model import ClusterStatus
-from etcdmanager.status.read import ClusterReport, UpstreamCluster
+from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster
 
 
 class CreatedMarkerState(Enum):
@@ -75,6 +75,8 @@ class StoreView:
     report: Observed[ClusterReport] = NOT_CHECKED
     control: Observed[ControlStoreView] = NOT_CHECKED
     backups: Observed[FreshnessResult] = NOT_CHECKED
+    #: The reason why the newest recorded state cannot be restored, or None if it can.
+    damage: Observed[ReportedProblem | None] = NOT_CHECKED
     #: The number of backups that the bucket still has as old versions after the store was emptied.
     deleted_backups: Observed[int] = NOT_CHECKED
     #: Times at which a manager became the leader during the last hour.

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from agents.errors import AgentError, none_on_error
 from etcdmanager.backups.storage.freshness import (
+    CheckLevel,
     FreshnessResult,
     check_freshness,
     check_upstream_freshness,
     read_freshness_info,
 )
 from etcdmanager.status.liveness import read_live_report
-from etcdmanager.status.read import STALE_AFTER
+from etcdmanager.status.read import STALE_AFTER, ReportedProblem
+from etcdmanager.status.store_damage import find_store_damage
 from etcdmanager.status.versions import build_reported_versions
 from etcdmanager.target.target import Target
 
@@ -29,4 +33,12 @@ def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResul
     observed = read_freshness_info(backups, listed, versions)
     stale_after = timedelta.min if report.leader_lost else STALE_AFTER
     result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
-    return result, len(listed)
+    return add_problems(result, [find_store_damage(backups, report)]), len(listed)
+
+
+def add_problems(result: FreshnessResult, problems: Iterable[ReportedProblem | None]) -> FreshnessResult:
+    """Add problems to a result, which becomes at least a warning."""
+    for problem in filter(None, problems):
+        message = f"{result.message}; {problem.reason}"
+        result = replace(result, level=max(result.level, CheckLevel.WARNING), message=message)
+    return result

@@ -11,8 +11,9 @@ from datetime import UTC, datetime
 from agents.errors import AccessError, AgentError, NotFoundError, TransientError
 from etcdmanager.config.spec import KOPS_CLUSTERS
 from etcdmanager.status.advice import insert_cluster_name
-from etcdmanager.status.health import explain_missing_leader
+from etcdmanager.status.health import explain_missing_leader, summarize_health
 from etcdmanager.status.read import ClusterReport, ReportedProblem, build_empty_report
+from etcdmanager.status.store_damage import find_store_damage
 from etcdmanager.target.latest_report import read_latest_report, read_local_problems
 from etcdmanager.target.lookup import select_in_state_store
 from etcdmanager.target.node_settings import list_local_etcd_clusters
@@ -81,6 +82,11 @@ def _read_cluster(find_cluster: Callable[[str], Target], etcd: str) -> _ReadResu
         report, now = read_latest_report(target), datetime.now(UTC)
         if report.is_stale(now) or report.is_leaderless(now):  # The local manager may report why it cannot lead.
             report = explain_missing_leader(report, read_local_problems(target), now)
+        # A managed cluster's status is mainly about its members, and must be quick during an outage.
+        if (report.is_recorded or summarize_health(report, now) == "ok") and (
+            damage := find_store_damage(target.backups_for_checks, report, reads_deltas=report.is_recorded)
+        ):
+            report = replace(report, problems=(damage, *report.problems))
         return _ReadResult(cluster=cluster, report=report)
     except (TransientError, AccessError, NotFoundError) as error:
         problem: AgentError = error

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from etcdmanager.backups.storage.freshness import CheckLevel, FreshnessResult, check_freshness, read_freshness_info
+from etcdmanager.backups.storage.freshness import FreshnessResult, check_freshness, read_freshness_info
+from etcdmanager.monitoring.backup_age import add_problems
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.recorder import list_recording_problems
+from etcdmanager.status.store_damage import find_store_damage
 from etcdmanager.target.target import Target
 
 
@@ -19,7 +20,4 @@ def check_recording(target: Target, max_age: timedelta) -> tuple[FreshnessResult
     now = datetime.now(UTC) + report.clock_offset
     observed = read_freshness_info(backups, listed)
     result = check_freshness(observed, told_at=now, now=now, max_age=max_age, stale_after=timedelta.max)
-    if problems:
-        message = "; ".join((result.message, *(problem.reason for problem in problems)))
-        result = replace(result, level=max(result.level, CheckLevel.WARNING), message=message)
-    return result, len(listed)
+    return add_problems(result, (find_store_damage(backups, report), *problems)), len(listed)

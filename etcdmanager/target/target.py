@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
+from agents.errors import AgentError, none_on_error
 from agents.stores.protocol import Store
 from etcdmanager.config.spec import kops_cluster_from_url
 from etcdmanager.config.wake_socket import send_wakeup
@@ -57,10 +58,15 @@ class Target:
 
     @property
     def backups_for_checks(self) -> BackupStore:
-        """The backup store for checks of age and verification, which need no key unless encryption is required."""
+        """The backup store for checks of age and verification, which need no key unless encryption is required.
+
+        Keys that can be loaded are used, so that a check fails if they do not decrypt the backups.
+        """
         from etcdmanager.backups.storage.store import BackupStore
 
-        return self.backups if self.require_encryption else BackupStore(self.store)
+        backups = self.backups
+        has_keys = none_on_error(AgentError, backups.keys) is not None
+        return backups if self.require_encryption or has_keys else BackupStore(self.store)
 
     @property
     def control(self) -> ControlStore:

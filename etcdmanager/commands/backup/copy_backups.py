@@ -19,6 +19,7 @@ from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backup_operations.copy_to_store import CopyOutcome, copy_backups, select_backups_to_copy
 from etcdmanager.backup_operations.delta_copies import DeltaCopyOutcome, copy_following_deltas
 from etcdmanager.backups.storage.store import BackupStore
+from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.progress import show_backup_progress
 from etcdmanager.commands.common.target import add_cluster_arguments, format_error_with_hint, resolve_target
@@ -86,7 +87,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     document = {"from": source.url, "to": target.url, "items": items, "deltas": delta_document}
     document |= {"keys": key_document} if key_document else {}
     print_result(get_common_options(arguments), "BackupCopies", document, text + delta_text + key_text)
-    return ExitCode.OK if failed is None else get_exit_code(failed)
+    if failed is not None:
+        return get_exit_code(failed)
+    # Copying needs no key.
+    return ExitCode.OK if arguments.only else warn_about_missing_data(BackupStore(source.store))
 
 
 def _describe_deltas(deltas: DeltaCopyOutcome) -> tuple[dict[str, object], str]:

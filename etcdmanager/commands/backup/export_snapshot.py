@@ -12,6 +12,7 @@ from pathlib import Path
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import SpecError
+from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backup_operations.exporting.next_steps import (
@@ -25,12 +26,14 @@ from etcdmanager.backup_operations.exporting.source import choose_export_source,
 from etcdmanager.backup_operations.exporting.to_file import export_to_file, require_usable_path
 from etcdmanager.backup_operations.exporting.to_upstream import export_to_upstream, read_upstream_spec
 from etcdmanager.backups.restoring.revision_bump import compute_revision_bump
+from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.point_in_time_options import add_point_in_time_options, parse_point_in_time_options
 from etcdmanager.commands.common.progress import show_percentage
 from etcdmanager.commands.common.target import resolve_target
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options
 from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
 from etcdmanager.control.backup_name import BackupName
+from etcdmanager.deltas.latest_point import is_latest_alias
 from etcdmanager.programs.etcd_for_backup import require_etcd_for_backup
 from etcdmanager.recovery.point_in_time import PointRequest
 from etcdmanager.status.formatting import format_count
@@ -66,9 +69,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 @interrupt_on_termination()  # The temporary files are unencrypted copies of the database.
-def run(arguments: argparse.Namespace) -> None:
+def run(arguments: argparse.Namespace) -> ExitCode:
     """Export the snapshot, and print the commands that restore it."""
     backup, file = _parse_backup_and_file(arguments)
+    job = _export(arguments, backup, file)
+    is_newest = is_latest_alias(arguments.at) or not (backup or arguments.at or arguments.before)
+    return warn_about_missing_data(job.backups) if is_newest and not arguments.nearest else ExitCode.OK
+
+
+def _export(arguments: argparse.Namespace, backup: str, file: Path | None) -> ExportJob:
     if file is None:
         store = open_store_with_node_credentials(arguments.to_upstream, arguments.etcd, config_path=arguments.config)
         read_upstream_spec(store)
@@ -76,7 +85,7 @@ def run(arguments: argparse.Namespace) -> None:
         stored = export_to_upstream(job, store, overwrite=arguments.overwrite, anyway=arguments.anyway)
         steps, content = plan_upstream_restore(store.url, stored.name), {"store": store.url, "name": stored.name}
         _print_export(arguments, job, stored.snapshot, f"backup {stored.name} to {store.url}", steps, dict(content))
-        return
+        return job
     require_usable_path(file, overwrite=arguments.overwrite)
     job = _prepare_job(arguments, backup)
     highest = find_highest_revision(job.backups)
@@ -84,6 +93,7 @@ def run(arguments: argparse.Namespace) -> None:
     bump = compute_revision_bump(exported.snapshot.contents.revision, above=highest)
     steps = plan_file_restore(exported, etcd_version=job.etcd_version, bump=bump, now=datetime.now(UTC))
     _print_export(arguments, job, exported.snapshot, str(file), steps, {"file": str(file), "bumpRevision": bump})
+    return job
 
 
 def _parse_backup_and_file(arguments: argparse.Namespace) -> tuple[str, Path | None]:

@@ -26,6 +26,7 @@ from etcdmanager.control.recorder import is_recorder_store
 from etcdmanager.deltas.point_in_time import RestorableWindow, RestorePointFinder
 from etcdmanager.status.formatting import format_count, format_size
 from etcdmanager.status.read import require_cluster
+from etcdmanager.status.store_damage import find_store_damage, read_report_if_any
 from etcdmanager.status.versions import read_cluster_versions
 from etcdmanager.target.target import Target
 
@@ -52,7 +53,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """List the backups.
 
-    The exit code is 2 if the newest backup is missing or cannot be restored, and 5 if the store has no configured
+    The exit code is 2 if the newest state is missing or cannot be restored, and 5 if the store has no configured
     cluster.
     """
     target = resolve_target(arguments, arguments.etcd)
@@ -95,6 +96,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         text += f"\n! {len(refusals)} of {len(rows)} backups cannot be restored: {format_error_with_hint(refusals[0])}"
     command = _choose_restore_command(target) if windows else ""
     text += "".join(f"\n{_format_restore_window(window, command, now)}" for window in windows)
+    damage = find_store_damage(backups, read_report_if_any(backups))
+    text += f"\n! {damage.reason}" if damage else ""
     items, points = [_build_document(row) for row in rows], [_build_window_document(window) for window in windows]
     options = get_common_options(arguments)
     options = replace(options, json=options.json or arguments.output == "json")
@@ -102,10 +105,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         options,
         "BackupList",
         {**target.identity_fields, "store": backups.url, "items": items, "pointInTime": points}
-        | ({"deletedBackups": deleted, "hint": format_recovery_hint(backups.url)} if deleted else {}),
+        | ({"deletedBackups": deleted, "hint": format_recovery_hint(backups.url)} if deleted else {})
+        | ({"problems": [damage]} if damage else {}),
         text,
     )
-    return ExitCode.OK if rows and rows[0].is_restorable else ExitCode.FINDING
+    return ExitCode.OK if rows and rows[0].is_restorable and not damage else ExitCode.FINDING
 
 
 def _format_read_errors(rows: list[BackupDetails]) -> str:

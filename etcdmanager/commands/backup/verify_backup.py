@@ -19,12 +19,17 @@ from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.exit_codes import ExitCode, get_exit_code
 from etcdmanager.backup_operations.verify import VerificationOutcome, verify_stored_backup
+from etcdmanager.backup_queries.checked_timeline import omits_known_changes
 from etcdmanager.backups.restoring.verify_deep import explain_incomparable_hash
 from etcdmanager.backups.storage.metadata_only import describe_newer_without_data, find_newer_without_data
+from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
+from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.node_config import etcd_binary_directories
 from etcdmanager.commands.common.progress import show_backup_progress
 from etcdmanager.commands.common.target import add_target_options, format_error_with_hint, resolve_target
+from etcdmanager.deltas.segment import select_no_keys
+from etcdmanager.object_history.timeline.timeline import HistoryGap, Timeline
 from etcdmanager.programs.cache import add_download_option
 from etcdmanager.programs.etcd_for_backup import EtcdSearch
 from etcdmanager.status.formatting import format_count, format_size
@@ -34,7 +39,7 @@ from etcdmanager.status.upstream import find_upstream_cluster
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     add_backup_argument(parser, optional=True)
-    parser.add_argument("--all", action="store_true", help="verify every backup in the store, oldest first")
+    parser.add_argument("--all", action="store_true", help="verify every backup and delta in the store, oldest first")
     parser.add_argument(
         "--deep", action="store_true", help="also restore the backup into a scratch directory and start etcd from it"
     )
@@ -111,7 +116,18 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     failed = next((outcome.error for outcome in outcomes if outcome.error), None)
     if any(outcome.is_corrupt for outcome in outcomes):
         return ExitCode.VERIFICATION
-    return ExitCode.OK if failed is None else get_exit_code(failed)
+    if failed is not None:
+        return get_exit_code(failed)
+    return _verify_deltas(backups) if arguments.all else ExitCode.OK
+
+
+def _verify_deltas(backups: BackupStore) -> ExitCode:
+    """Read every delta, and warn about those that are unreadable or missing."""
+    items = Timeline(backups).changes(since=None, until=None, select=select_no_keys)
+    gaps = [item for item in items if isinstance(item, HistoryGap) and omits_known_changes(item) and item.last_revision]
+    for gap in gaps:
+        print(f"warning: {gap}", file=sys.stderr)
+    return ExitCode.FINDING if gaps else warn_about_missing_data(backups)
 
 
 def _format_row(outcome: VerificationOutcome) -> list[object]:

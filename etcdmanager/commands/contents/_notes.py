@@ -5,11 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from agents.cli.options import CommonOptions
 from agents.errors import NotFoundError
 from agents.values.timestamps import format_second
+from etcdmanager.backup_queries.checked_timeline import omits_known_changes
 from etcdmanager.backup_queries.data_source import DataSource, RecordedPoint, find_newer_point, open_recorded_point
 from etcdmanager.backup_queries.open_backup import BackupAccess, is_file_source, open_full_backup
 from etcdmanager.object_history.timeline.timeline import HistoryGap
@@ -33,7 +35,7 @@ def open_source_with_notes(
     option with which the command would read those changes.
     """
     if isinstance(source, RecordedPoint):
-        with open_recorded_point(access, source, report_gap=_warn_about_gap) as (point, state):
+        with open_recorded_point(access, source, report_gap=partial(warn_about_gap, access)) as (point, state):
             yield state
         if not options.json:
             which = "the latest recorded state" if source == RecordedPoint() else "the state"
@@ -64,5 +66,8 @@ def print_note(options: CommonOptions, text: str) -> None:
         print(f"note: {text}", file=sys.stderr)
 
 
-def _warn_about_gap(gap: HistoryGap) -> None:
+def warn_about_gap(access: BackupAccess, gap: HistoryGap) -> None:
+    """Write a gap to stderr, even with --quiet, and mark the result as incomplete if the gap hides known changes."""
     print(f"warning: {gap}", file=sys.stderr)
+    if omits_known_changes(gap):
+        access.mark_incomplete()

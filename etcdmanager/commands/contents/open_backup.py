@@ -32,6 +32,7 @@ def parse_backup_reading_options(arguments: argparse.Namespace) -> BackupAccess:
         scratch=Path(arguments.scratch),
         key_file=parse_selection(arguments).read_key_file(os.environ),
         format_selection=lambda: format_selection(arguments),
+        mark_incomplete=lambda: setattr(arguments, "is_incomplete", True),
     )
 
 

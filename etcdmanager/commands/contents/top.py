@@ -15,6 +15,7 @@ from agents.values.durations import format_age
 from agents.values.sizes import format_size
 from etcdmanager.backup_queries.change_range import resolve_range
 from etcdmanager.backup_queries.change_selection import resolve_change_selection
+from etcdmanager.backup_queries.checked_timeline import omits_known_changes
 from etcdmanager.backup_queries.database_size import read_database_size
 from etcdmanager.backup_queries.write_counts import count_writes
 from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
@@ -56,10 +57,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         f"and {_format_growth(tally.total.growth_bytes)} growth in {format_age(period)} of recorded history."
     )
     if not tally.by_resource:
-        lines.append(f"No writes to {selection} {changes}. Use --since to look further back.")
+        lines.append(f"No writes to {selection} {changes} are recorded. Use --since to look further back.")
     if tally.hidden.writes:
         lines.append(f"{format_count(tally.hidden.writes)} writes to Leases and Events are hidden; --all shows them.")
-    lines.append(_format_estimate(size, remaining))
+    lines.append(_format_estimate(size, remaining, period))
     content = {
         **changes.target.identity_fields,
         "recordedSeconds": round(period.total_seconds(), 3),
@@ -71,7 +72,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         "gaps": [describe_gap(gap) for gap in gaps],
     }
     print_result(get_common_options(arguments), "WriteUsage", content, "\n".join(lines))
-    return ExitCode.OK
+    return ExitCode.FINDING if any(map(omits_known_changes, gaps)) or (gaps and not period) else ExitCode.OK
 
 
 def _rank(group: Mapping[str, Usage], column: str, limit: int) -> list[tuple[str, Usage]]:
@@ -95,11 +96,16 @@ def _format_growth(size_bytes: int) -> str:
     return f"{'-' if size_bytes < 0 else '+'}{format_size(abs(size_bytes))}" if size_bytes else "0"
 
 
-def _format_estimate(size: DatabaseSize | None, remaining: timedelta | None) -> str:
+def _format_estimate(size: DatabaseSize | None, remaining: timedelta | None, period: timedelta) -> str:
     if size is None:
         return "Time until the quota: unknown, because no status or backup gives the database's size."
+    if not size.quota_bytes:
+        return (
+            f"Time until the quota: unknown, because no status gives the quota; a recorder needs etcd 3.6 to read it. "
+            f"{format_size(size.used_bytes)} is used, according to {size.source}."
+        )
     if remaining is None:
-        outlook = "more than ten years at this rate"
+        outlook = "more than ten years at this rate" if period else "unknown, because this period is not recorded"
     else:
         outlook = f"about {format_age(remaining)}" if remaining else "none, because the database is full"
     return (

@@ -55,8 +55,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Serve the view until it is interrupted or the command exits. Nothing is written to the backup store."""
+    from etcdmanager.backup_queries.checked_timeline import CheckedTimeline
+    from etcdmanager.commands.contents._notes import warn_about_gap
     from etcdmanager.object_history.apiserver.view import prepare_view
-    from etcdmanager.object_history.timeline.timeline import Timeline
 
     command: list[str] = arguments.command_line
     if command and shutil.which(command[0]) is None:
@@ -69,7 +70,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             ),
         )
     access = parse_backup_reading_options(arguments)
-    timeline = Timeline(access.find_target().backups)
+    timeline = CheckedTimeline(access.find_target())
     point = timeline.resolve(arguments.at, now=datetime.now(UTC))
     finder = ApiServerFinder(parse_api_server_options(arguments), access)
     if arguments.kube_apiserver:
@@ -78,7 +79,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         # Without a spec, the version to look for comes from the backup.
         finder.check_before_download()
     if point.gap is not None:
-        log.warning("%s", point.gap)
+        warn_about_gap(access, point.gap)
     with ExitStack() as cleanup:
         cleanup.enter_context(interrupt_on_termination())
         work_dir = cleanup.enter_context(blocking_scratch_directory(access.scratch.absolute()))

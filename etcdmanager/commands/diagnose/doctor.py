@@ -58,4 +58,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ]
     document = {**target.identity_fields, "fixed": fixed, "notFixed": not_fixed, **diagnosis.document}
     print_result(get_common_options(arguments), "EtcdDiagnosis", document, "\n".join(lines))
-    return ExitCode.FINDING if diagnosis.has_problems else ExitCode.OK
+    # Some checks of the machine need root or systemd, but every check of the store can run anywhere.
+    is_unchecked = any(what.startswith("store.") for what, _ in diagnosis.unseen)
+    return ExitCode.FINDING if diagnosis.has_problems or is_unchecked else ExitCode.OK

@@ -13,6 +13,7 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.control.audit_log import AUDIT_LOG_RETENTION, AuditLog
+from etcdmanager.control.recorder import is_recorder_store
 from etcdmanager.status.read import require_cluster
 from etcdmanager.status.upstream import find_upstream_cluster
 from etcdmanager.target.target import STATUS_REQUEST_TIMEOUT
@@ -43,5 +44,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     text = format_table(("TIME", "BY", "WHAT", "", "REASON"), rows) if rows else "no events found in that period"
     if find_upstream_cluster(target.store, target.etcd) is not None:
         text += "\nupstream etcd-manager runs this cluster, and does not record its own actions here"
+    elif is_recorder_store(target.store):
+        text += "\nanother tool runs this cluster, and does not record its actions here; for changes: etcd-manager log"
     print_result(get_common_options(arguments), "EtcdHistory", {**target.identity_fields, "items": events}, text)
     return ExitCode.OK

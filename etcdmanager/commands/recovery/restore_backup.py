@@ -35,6 +35,7 @@ from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
 from etcdmanager.commands.common.deleted_cluster import explaining_deletion
+from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.point_in_time_options import add_point_in_time_options, parse_point_in_time_options
 from etcdmanager.commands.common.progress import show_backup_progress, show_message, show_percentage
 from etcdmanager.commands.common.target import add_target_options, resolve_target
@@ -59,6 +60,7 @@ from etcdmanager.config.spec import ETCD_CLUSTER_NAMES
 from etcdmanager.control.backup_request import BackupResponse
 from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.control.recorder import RESTORE_INSTEAD, require_managed_store
+from etcdmanager.deltas.latest_point import is_latest_alias
 from etcdmanager.recovery.backup_choice import choose_backup
 from etcdmanager.recovery.kubernetes.survey import KubernetesSurvey, UnpackedBackup, survey_plan
 from etcdmanager.recovery.point_in_time import (
@@ -159,6 +161,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     request = _parse_request(arguments)
     target = resolve_target(arguments, request.etcd)
     require_managed_store(target.store, instead=RESTORE_INSTEAD)
+    if is_latest_alias(arguments.at):
+        warn_about_missing_data(target.backups)
     with explaining_deletion(target):
         return _restore(arguments, request, target)
 

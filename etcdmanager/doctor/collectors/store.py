@@ -35,6 +35,7 @@ from etcdmanager.election.lock_record import LOCK_REQUEST_TIMEOUT
 from etcdmanager.election.store_check import STORE_UNFIT, check_conditional_writes
 from etcdmanager.status.liveness import read_live_report
 from etcdmanager.status.read import STALE_AFTER
+from etcdmanager.status.store_damage import find_store_damage
 from etcdmanager.status.versions import build_reported_versions
 
 #: Maximum age of the newest backup: twice kops' backup interval of 15 minutes, plus the time that a large backup takes.
@@ -75,6 +76,7 @@ def collect_store_view(
     marker = limit.observe(lambda: _read_marker_state(control))
     lock = limit.observe(lambda: none_on_error(NotFoundError, lambda: decode_lock_record(files.read(LOCK_KEY))))
     freshness = limit.observe(lambda: read_freshness_info(backups, backups.list(), versions))
+    damage = limit.observe(lambda: None if isinstance(report, Unknown) else find_store_damage(backups, report))
     drill = limit.observe(DrillFile(files).read)
     created = limit.observe(lambda: _read_creation_time(store, backups))
     probed = limit.start(lambda: _probe_store(files, now, timer))() if probe else NOT_CHECKED
@@ -95,6 +97,7 @@ def collect_store_view(
         lock=lock(),
         backups=_check_backup_freshness(freshness(), told_at, store_now),
         deleted_backups=deleted(),
+        damage=damage(),
         leaderships=leaderships(),
         drill=drill(),
         created=value_or_none(created()),

@@ -83,6 +83,7 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
         id="EM048", title="the cluster has an even number of voting members", check=cluster.check_even_voter_count
     ),
     DoctorRule(id="EM049", title="a member is far behind in the raft log", check=cluster.check_raft_lag),
+    DoctorRule(id="EM054", title="recorded data is missing or unreadable", check=store.check_store_damage),
     DoctorRule(id="EM050", title="there is no recent verified backup", check=store.check_backups),
     DoctorRule(id="EM051", title="deltas are not being collected, or cannot be restored", check=cluster.check_deltas),
     DoctorRule(

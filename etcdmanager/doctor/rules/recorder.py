@@ -12,7 +12,7 @@ from etcdmanager.doctor.view import DoctorView
 from etcdmanager.status.recorder import RECORDER_HINT, is_recording, list_recording_problems
 
 #: The rules about the store, clocks, requests and the database quota, which apply unchanged.
-_SHARED_RULES = frozenset({"EM009", "EM010", "EM011", "EM012", "EM014", "EM015", "EM024", "EM025", "EM045"})
+_SHARED_RULES = frozenset({"EM009", "EM010", "EM011", "EM012", "EM014", "EM015", "EM024", "EM025", "EM045", "EM054"})
 
 
 def select_rules(view: DoctorView) -> tuple[DoctorRule[DoctorView], ...]:

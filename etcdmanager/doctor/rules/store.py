@@ -383,6 +383,12 @@ def check_deleted_backups(view: DoctorView) -> Iterator[DiagnosedProblem]:
         )
 
 
+def check_store_damage(view: DoctorView) -> Iterator[DiagnosedProblem]:
+    """Report that data which was written to the store is missing or unreadable."""
+    if damage := value_or_none(view.store.damage):
+        yield critical_problem("recorded data is missing or unreadable", evidence=damage.reason, fix=damage.hint)
+
+
 def check_backups(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that there is no recent verified backup."""
     verdict, report = value_or_none(view.store.backups), value_or_none(view.store.report)

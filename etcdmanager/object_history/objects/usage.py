@@ -59,12 +59,15 @@ class DatabaseSize:
     """The space that a database uses, and its limit."""
 
     used_bytes: int
+    #: 0 if the quota is unknown.
     quota_bytes: int
     #: The origin of the two sizes, as a phrase for messages.
     source: str
 
     def time_until_quota(self, growth_bytes: int, period: timedelta) -> timedelta | None:
-        """Extrapolate the growth during a period. Return None if the quota is not reached within ten years."""
+        """Extrapolate the growth during a period. Return None if the quota is unknown or over ten years away."""
+        if not self.quota_bytes:
+            return None
         free_bytes = self.quota_bytes - self.used_bytes
         if free_bytes <= 0:
             return timedelta()

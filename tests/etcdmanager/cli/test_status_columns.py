@@ -54,7 +54,8 @@ def run(store: LocalStore, capsys: pytest.CaptureFixture[str], monkeypatch: pyte
 def test_status_shows_quota_last_verified_backup_and_certificate_expiry(run: Run) -> None:
     code, out = run("status")
 
-    assert code == ExitCode.OK
+    assert code == ExitCode.FINDING
+    assert "store-damaged" in out  # The store lacks the reported backup.
     header, row = out.splitlines()[1:3]
     assert [column for column in ("DB / QUOTA", "VERIFIED", "CERTS") if column not in header] == []
     assert "612M / 8.0G 7%" in row

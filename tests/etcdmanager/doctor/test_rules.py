@@ -286,6 +286,7 @@ CASES = {
     "EM051": view_with_problem("deltas-transient"),
     "EM052": view_with_store(drill=None),
     "EM053": view_with_store(deleted_backups=3),
+    "EM054": view_with_store(damage=ReportedProblem(reason="store-damaged: a delta is missing", hint="check")),
     "EM060": view_with_node(damaged_certificates=("/p/x.crt: no PEM",)),
     "EM061": view_with_node(certificates=(replace(CERTIFICATE, not_after=ago(days=1)),)),
     "EM062": view_with_node(certificates=(replace(CERTIFICATE, role="ca", not_after=NOW + timedelta(days=60)),)),
