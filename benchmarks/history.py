@@ -15,7 +15,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -72,12 +72,19 @@ def main() -> int:
     parser.add_argument("--hours", type=int, default=24, help="period that the deltas cover")
     parser.add_argument("--rate", type=int, default=20, help="changes per second")
     parser.add_argument("--store", type=Path, help="build the store in this empty directory and keep it, for profiling")
+    return run_benchmark(parser, measure_all)
+
+
+def run_benchmark(
+    parser: argparse.ArgumentParser, run: Callable[[Path, argparse.Namespace], list[CommandMeasurement]]
+) -> int:
+    """Call `run` with a temporary directory and the parsed options, print its results, and return the exit code."""
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if not os.access(os.environ.get(PROGRAM, ""), os.X_OK):
         raise SystemExit(f"set {PROGRAM} to the path of kube-apiserver")
     with tempfile.TemporaryDirectory(prefix="history-", dir=os.environ.get("BENCH_DIR")) as directory:
-        results = measure_all(Path(directory), options)
+        results = run(Path(directory), options)
     load = round(os.getloadavg()[0], 1)
     if options.json:
         print(json.dumps({"load": load, "commands": [asdict(result) for result in results]}))

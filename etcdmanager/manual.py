@@ -223,7 +223,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # List the changes in a namespace during the last hour
         etcd-manager log --namespace shop --since 1h
 
-        # Find out what was deleted in any namespace during the last hour
+        # List the incidents of the last hour, each with the command that undoes it
         etcd-manager log --deleted
 
         # Show each version of a Secret as a YAML diff, with its values hidden
@@ -285,8 +285,8 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Bring back a Deployment as it was at 02:50 UTC
         etcd-manager undelete deployment/web --namespace shop --at 02:50
 
-        # Bring back everything that was deleted in the last ten minutes, except Jobs
-        etcd-manager undelete --since 10m --exclude jobs
+        # Bring back what was deleted between ten and five minutes ago, except Jobs
+        etcd-manager undelete --since 10m --until 5m --exclude jobs
 
         # Undo helm uninstall
         etcd-manager undelete --release shop --namespace shop
@@ -356,6 +356,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         ),
         "restore-keys": "--list found no readable copy",
         "diff": "the two states differ, or recorded changes are missing",
+        "log": "recorded changes are missing or unreadable, or nothing was found in a range that has a gap",
         "undelete": "data or objects did not come back, or live objects differ from the deleted ones",
         "rehearse": "a component does not start, or objects would become unreadable",
         "check": "there is no sufficiently recent verified backup, or the changes after it cannot be restored",

@@ -1053,6 +1053,10 @@ NAMES: dict[str, dict[str, str]] = {
         "has_room": "has_space_for_drill",
         "tidy_room": "clean_drill_directory",
     },
+    "etcdmanager.backup_queries.change_log": {
+        "may_have_returned": "agents.compat.adapters.undelete_hint:may_have_returned",
+        "write_changes": "agents.compat.adapters.undelete_hint:write_changes",
+    },
     "etcdmanager.backups.contents.key_files": {"file_of": "key_to_path"},
     "etcdmanager.backups.contents.key_summary": {
         "Changes": "KeyChanges",
@@ -2406,8 +2410,18 @@ NAMES: dict[str, dict[str, str]] = {
         "add_api_server_options": "etcdmanager.commands.contents._options:add_api_server_options",
         "find_api_server": "agents.compat.adapters.query_commands:find_api_server",
     },
+    "etcdmanager.object_history.objects.writes": {
+        "DeletionTracker": "agents.compat.adapters.undelete_hint:DeletionTracker"
+    },
+    "etcdmanager.object_history.undelete._dependents": {
+        "find_cascade": "agents.compat.adapters.undelete_hint:find_cascade"
+    },
     "etcdmanager.object_history.undelete._selection": {
         "TOKEN_SECRET": "etcdmanager.object_history.undelete.model:TOKEN_SECRET"
+    },
+    "etcdmanager.object_history.undelete.suggestion": {
+        "Suggestion": "agents.compat.adapters.undelete_hint:Suggestion",
+        "UndeleteSuggester": "agents.compat.adapters.undelete_hint:UndeleteSuggester",
     },
     "etcdmanager.peering.client": {"OwnClient": "LocalPeerClient", "Peer": "PeerClient", "RpcDone": "CompletedRpc"},
     "etcdmanager.peering.discovery": {

@@ -1,9 +1,10 @@
-"""Read the changes that `log` lists, and find the deletions that can still be undone."""
+"""Read the changes that `log` lists."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from etcdmanager.backup_queries.api_server_finder import ApiServerFinder
@@ -11,9 +12,8 @@ from etcdmanager.backup_queries.change_range import ChangeRange, EarlierValues
 from etcdmanager.backup_queries.change_selection import ChangeSelection
 from etcdmanager.deltas.buffer import is_heartbeat_key
 from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
-from etcdmanager.object_history.objects.writes import WriteDescription, WriteInterpreter, is_deletion
+from etcdmanager.object_history.objects.writes import WriteDescription, WriteInterpreter, is_deletion, is_routine
 from etcdmanager.object_history.timeline.timeline import ChangeKind, HistoryGap, TimedChange
-from etcdmanager.object_history.undelete.suggestion import UndeleteSuggester
 
 if TYPE_CHECKING:
     from etcdmanager.backup_queries._version_diffs import VersionDiffer
@@ -46,16 +46,25 @@ class KeyFilter:
         return not is_hidden
 
 
-def write_changes(
+@dataclass(kw_only=True)
+class WrittenChanges:
+    """What a log has shown. A field is None if there was no such change."""
+
+    first: TimedChange | None = None
+    #: The first deletion of an object that controllers do not churn.
+    first_deletion: TimedChange | None = None
+    gaps: list[HistoryGap] = field(default_factory=list)
+
+
+def stream_changes(
     items: Iterable[TimedChange | HistoryGap],
     output: ChangeOutput,
     differ: VersionDiffer | None,
     *,
     only_deletions: bool,
-) -> tuple[TimedChange | None, UndeleteSuggester]:
-    """Write the changes and gaps. Return the first change that was written, and the deletions."""
-    interpreter, deletions = WriteInterpreter(), UndeleteSuggester()
-    first: TimedChange | None = None
+) -> WrittenChanges:
+    """Write the changes and gaps while they are read."""
+    interpreter, written = WriteInterpreter(), WrittenChanges()
 
     def is_shown(change: TimedChange) -> bool:
         return not only_deletions or is_deletion(change.value)
@@ -63,17 +72,18 @@ def write_changes(
     for item, diff in differ.add_diffs(items, is_shown) if differ else ((item, "") for item in items):
         if isinstance(item, HistoryGap):
             output.write_gap(item)
+            written.gaps.append(item)
             if item.loses_changes:
-                # A deleted object may have come back during the gap, for example in a restore.
-                interpreter, deletions = WriteInterpreter(), UndeleteSuggester()
+                interpreter = WriteInterpreter()
             continue
         write = interpreter.describe(item.key, item.value, created=item.kind is ChangeKind.CREATED, time=item.time)
-        if (name := parse_object_key(item.key)) is not None:
-            deletions.record(name, write.action, item)
+        name = parse_object_key(item.key)
+        if write.action.is_deletion and name and not is_routine(name):
+            written.first_deletion = written.first_deletion or item
         if write.action.is_deletion or not only_deletions:
             output.write_change(item, name, write, diff)
-            first = first or item
-    return first, deletions
+            written.first = written.first or item
+    return written
 
 
 @contextmanager
@@ -83,14 +93,3 @@ def open_differ(changes: ChangeRange, finder: ApiServerFinder, *, show_secrets: 
 
     with EarlierValues(changes) as earlier, finder.open_decoder() as decoder:
         yield VersionDiffer(earlier, decoder, show_secrets=show_secrets)
-
-
-def may_have_returned(deleted: ObjectKey, changes: ChangeRange) -> bool:
-    """Return True if the object was created again after --until, or if a gap after --until could hide that."""
-    if changes.until is None:
-        return False
-    key = deleted.etcd_key
-    later = changes.timeline.changes(since=changes.until, until=None, select=lambda other: other == key)
-    return any(
-        item.loses_changes if isinstance(item, HistoryGap) else item.kind is ChangeKind.CREATED for item in later
-    )

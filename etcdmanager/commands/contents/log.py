@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import argparse
 import json
-import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict
 
@@ -16,11 +15,24 @@ from agents.cli.output import API_VERSION
 from agents.exit_codes import ExitCode
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.backup_queries.api_server_finder import ApiServerFinder
-from etcdmanager.backup_queries.change_log import KeyFilter, may_have_returned, open_differ, write_changes
+from etcdmanager.backup_queries.change_log import (
+    KeyFilter,
+    WrittenChanges,
+    open_differ,
+    stream_changes,
+)
 from etcdmanager.backup_queries.change_range import ChangeRange, resolve_range
-from etcdmanager.backup_queries.change_selection import resolve_change_selection
+from etcdmanager.backup_queries.change_selection import ChangeSelection, resolve_change_selection
+from etcdmanager.backup_queries.checked_timeline import omits_known_changes
 from etcdmanager.backups.formats.keyspace import format_key
 from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
+from etcdmanager.commands.contents._incident_output import (
+    describe_incident,
+    format_counts,
+    format_incident,
+    format_undelete_command,
+    format_undelete_options,
+)
 from etcdmanager.commands.contents._options import (
     add_api_server_options,
     add_change_arguments,
@@ -29,11 +41,11 @@ from etcdmanager.commands.contents._options import (
     parse_namespace_options,
 )
 from etcdmanager.commands.contents.open_backup import parse_backup_reading_options
-from etcdmanager.object_history.apiserver.locate import ApiServerOptions
-from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
+from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.object_history.objects.writes import WriteDescription
 from etcdmanager.object_history.timeline.timeline import ChangeKind, HistoryGap, TimedChange
-from etcdmanager.object_history.undelete.suggestion import Suggestion
+from etcdmanager.object_history.undelete.scope import Scope
+from etcdmanager.object_history.undelete.summary import DeletionSummary, summarize_deletions
 
 #: The widths are fixed, because rows are printed before the later ones are read.
 _ROW = "{:<20}  {:>10}  {:<8}  {:<16}  {:<40}  {}"
@@ -43,7 +55,9 @@ _HEADER = _ROW.format("TIME", "REVISION", "CHANGE", "NAMESPACE", "OBJECT", "WRIT
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     add_change_arguments(parser)
-    parser.add_argument("--deleted", action="store_true", help="show only deletions, including unfinished ones")
+    parser.add_argument(
+        "--deleted", action="store_true", help="show only deletions, and the command that undoes each incident"
+    )
     parser.add_argument("--diff", action="store_true", help="show each version as a YAML diff")
     parser.add_argument("--show-secrets", action="store_true", help="show the values of Secrets in diffs")
     add_range_options(parser, default_since="1h, or the whole history if OBJECT is given")
@@ -67,25 +81,71 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         open_differ(changes, finder, show_secrets=arguments.show_secrets) if arguments.diff else nullcontext() as differ
     ):
         items = changes.timeline.changes(since=changes.since, until=changes.until, select=keys.select)
-        first, deletions = write_changes(items, output, differ, only_deletions=arguments.deleted)
-    output.finish()
+        written = stream_changes(items, output, differ, only_deletions=arguments.deleted)
+    shows_notes, first = not options.json and options.verbosity >= 0, written.first
+    # A summary reads a full backup, which would slow down a plain list of all changes.
+    wants_summary = arguments.deleted or (shows_notes and selection != ChangeSelection() and written.first_deletion)
+    summary = _summarize(arguments, selection, changes, finder) if first and wants_summary else DeletionSummary()
+    undelete_options = format_undelete_options(arguments)
+    incidents = [describe_incident(each, undelete_options) for each in summary.incidents]
+    fields = {"incidents": incidents, "routineDeletions": summary.routine, "warnings": summary.warnings}
+    output.finish(fields if arguments.deleted else {})
     if differ is not None and differ.error is not None:
         raise differ.error
     if first is None:
-        _write_note(_explain_empty_result(keys, changes, "deletions of" if arguments.deleted else "changes to"))
-    elif not options.json and options.verbosity >= 0:
+        what = "deletions of" if arguments.deleted else "changes to"
+        _write_note(_explain_empty_result(keys, changes, what, written.gaps))
+    elif shows_notes:
         if changes.since is None and not arguments.deleted and first.kind is not ChangeKind.CREATED:
             subject = parse_object_key(first.key) or format_key(first.key)
             _write_note(f"note: the recorded history does not include the creation of {subject}")
-        # `undelete --since` has no end and no types, so it fits only a log without them.
-        may_widen = not arguments.objects and changes.until is None
-        found = deletions.suggest(namespace=arguments.namespace or "", may_widen=may_widen)
-        if found is not None and not may_have_returned(found.key, changes):
-            command = _build_undelete_command(
-                found, arguments.etcd, arguments.binaries, access.format_selection(), decoding
-            )
-            _write_note(f"hint: to bring back {found.subject}, run: {command}")
-    return ExitCode.OK
+        if wants_summary:
+            _write_summary(summary, written.gaps, undelete_options)
+        elif written.first_deletion:
+            _write_note("hint: add --deleted to see the undelete command for each incident")
+    return _conclude(written, summary)
+
+
+def _conclude(written: WrittenChanges, summary: DeletionSummary) -> ExitCode:
+    """Report what the summary could not read. A gap that may hide nothing fails only an empty result."""
+    for problem in summary.warnings:
+        _write_note(f"warning: {problem}")
+    is_unsure = any(omits_known_changes(gap) or (gap.is_fault and not written.first) for gap in written.gaps)
+    return ExitCode.FINDING if is_unsure or summary.problems else ExitCode.OK
+
+
+def _summarize(
+    arguments: argparse.Namespace, selection: ChangeSelection, changes: ChangeRange, finder: ApiServerFinder
+) -> DeletionSummary:
+    selectors = [each for each in selection.selectors if each.resource]
+    if not selectors and (key := parse_object_key(selection.key)):
+        selectors = [ObjectSelector(**asdict(key))]
+    if arguments.objects and not selectors:  # `undelete` cannot select other etcd keys.
+        return DeletionSummary()
+    scope = Scope(selectors=selectors, namespace=next((each.namespace for each in selection.selectors), ""))
+    with finder.open_decoder() as decoder:
+        return summarize_deletions(
+            changes.timeline,
+            scope,
+            since=changes.since,
+            until=changes.until,
+            scratch=changes.scratch,
+            decrypt=decoder.decode,
+        )
+
+
+def _write_summary(summary: DeletionSummary, gaps: Sequence[HistoryGap], options: str) -> None:
+    lines: list[str] = []
+    for each in summary.incidents:
+        advice = "note: these objects exist again; to compare them" if each.is_recreated else "hint: to undo it"
+        command = format_undelete_command(each.arguments, options)
+        lines += ("", f"Incident at {format_incident(each)}", f"{advice}, run: {command}")
+    if summary.routine:
+        lines += ("", f"Routine deletions: {format_counts(summary.routine)}")
+    if any(gap.is_fault for gap in gaps):
+        lines += ("", "warning: the history has gaps in this range, so deletions may be missing from this summary")
+    for line in lines:
+        _write_note(line)
 
 
 class _TextOutput:
@@ -111,7 +171,7 @@ class _TextOutput:
     def write_gap(self, gap: HistoryGap) -> None:
         _write_note(f"warning: {gap}")
 
-    def finish(self) -> None:
+    def finish(self, fields: Mapping[str, object]) -> None:
         """Do nothing, because the table has no footer."""
 
 
@@ -140,8 +200,9 @@ class _JsonOutput:
     def write_gap(self, gap: HistoryGap) -> None:
         self._gaps.append(describe_gap(gap))
 
-    def finish(self) -> None:
-        sys.stdout.write(f'{self._opening}\n], "gaps": {json.dumps(self._gaps)}}}\n')
+    def finish(self, fields: Mapping[str, object]) -> None:
+        footer = json.dumps({"gaps": self._gaps, **fields}).removeprefix("{")
+        sys.stdout.write(f"{self._opening}\n], {footer}\n")
 
 
 def _write_note(text: str) -> None:
@@ -150,14 +211,21 @@ def _write_note(text: str) -> None:
     sys.stderr.write(f"{escape_controls(text)}\n")
 
 
-def _explain_empty_result(keys: KeyFilter, changes: ChangeRange, what: str) -> str:
+def _explain_empty_result(keys: KeyFilter, changes: ChangeRange, what: str, gaps: Sequence[HistoryGap]) -> str:
     selection = keys.selection
+    if any(gap.is_fault for gap in gaps):
+        return (
+            f"Cannot tell whether there were {what} {selection} {changes}, because the history is incomplete. "
+            "Use etcd-manager diff to compare the states around the gap."
+        )
     message = f"No {what} {selection} {changes}"
     if unknown := next((one for one in selection.selectors if one.resource and one.resource_type is None), None):
         return f"{message}. {unknown.resource} is not a known resource type{unknown.suggestion or '.'}"
     if suggestion := next((one.suggestion for one in selection.selectors if one.suggestion), ""):
         return message + suggestion
     advice = ["Use --since to look further back." if changes.since is not None else "Check the name and namespace."]
+    if any(gap.precedes_recording for gap in gaps):
+        advice = ["Only the end of that period was recorded."]
     if keys.has_hidden:
         advice.append("Use --all to show Leases and Events.")
     if any(one.resource == "events" for one in selection.selectors) and changes.target.etcd == "main":
@@ -169,16 +237,3 @@ def _explain_empty_result(keys: KeyFilter, changes: ChangeRange, what: str) -> s
     if selection.key and not selection.selectors and not selection.is_prefix:
         advice.append("Use --prefix to match the beginning of a key.")
     return f"{message}. {' '.join(advice)}"
-
-
-def _build_undelete_command(
-    suggestion: Suggestion, etcd: str, binaries: Sequence[str], cluster_options: str, decoding: ApiServerOptions
-) -> str:
-    """Return the suggested command, with the options of this command that it also needs."""
-    words = ["etcd-manager", "undelete", *suggestion.arguments]
-    if etcd != "main":
-        words += ["--etcd", etcd]
-    words += [word for path in binaries for word in ("--binaries", path)]
-    paths = {"--kube-apiserver": decoding.kube_apiserver, "--encryption-config": decoding.encryption_config}
-    path_options = (shlex.join(pair) for pair in paths.items() if pair[1])
-    return " ".join(filter(None, [shlex.join(words), cluster_options, *path_options]))

@@ -20,17 +20,26 @@ from agents.cli.confirm import (
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import print_result
 from agents.cli.progress import StepReporter
+from agents.cli.suggested_commands import completing_commands
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 from etcdmanager.backup_queries.api_server_finder import ApiServerFinder
+from etcdmanager.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.backup_queries.open_backup import BackupAccess
+from etcdmanager.commands.common.target import format_selection
+from etcdmanager.commands.contents._change_output import escape_controls
+from etcdmanager.commands.contents._incident_output import (
+    format_incident,
+    format_undelete_command,
+    format_undelete_options,
+)
 from etcdmanager.commands.contents._live_api import open_live_api
 from etcdmanager.commands.contents._options import add_api_server_options, parse_api_server_options
 from etcdmanager.commands.contents.open_backup import add_backup_reading_options, parse_backup_reading_options
 from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
 from etcdmanager.object_history.apiserver.locate import ApiServerOptions
-from etcdmanager.object_history.timeline.timeline import Timeline, parse_bound
+from etcdmanager.object_history.timeline.timeline import parse_bound
 from etcdmanager.object_history.undelete import report
 from etcdmanager.object_history.undelete.client import ParallelClient
 from etcdmanager.object_history.undelete.export import plan_export, write_manifests
@@ -38,12 +47,15 @@ from etcdmanager.object_history.undelete.operation import Proposal, Result, Unde
 from etcdmanager.object_history.undelete.preparation import UndeleteOptions, build_request, connect_for_export
 from etcdmanager.object_history.undelete.request import RecordedHistory
 from etcdmanager.object_history.undelete.scope import parse_label_selector
+from etcdmanager.status.advice import insert_selection
 from etcdmanager.status.upstream import find_upstream_cluster
 from etcdmanager.target.target import Target
 from etcdmanager.target.upstream_refusals import build_unknown_deletion_error
 
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
+
+_MAX_LISTED = 8
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -65,7 +77,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="leave out a type or an object, such as jobs or secret/old; may be repeated",
     )
     parser.add_argument(
-        "--since", metavar="TIME|REVISION", help="undo all deletions since this time, such as 10m or 02:50"
+        "--since", metavar="TIME|REVISION", help="undo the incidents since this time, such as 10m or 02:50"
+    )
+    parser.add_argument(
+        "--until", metavar="TIME|REVISION", help="do not undo deletions that began after this time (default: now)"
     )
     parser.add_argument(
         "--at",
@@ -100,6 +115,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Find the deletion, show the plan, and execute it after confirmation."""
+    selection, options = format_selection(arguments), format_undelete_options(arguments)
+
+    def complete(line: str) -> str:
+        return insert_selection(line, options if "etcd-manager undelete" in line else selection)
+
+    with completing_commands(lambda text: "\n".join(map(complete, text.split("\n")))):
+        return _run(arguments)
+
+
+def _run(arguments: argparse.Namespace) -> ExitCode:
     wanted, options = _parse_options(arguments), get_common_options(arguments)
     access, open_api = parse_backup_reading_options(arguments), partial(open_live_api, arguments)
     target = access.find_target()
@@ -123,7 +148,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             history,
             client,
             record_event=record_event,
-            report_progress=StepReporter().show,
+            report_progress=history.report_progress,
         )
         proposal = undelete.propose(
             has_consent=mode is ConfirmationMode.GIVEN, is_plan_only=mode is ConfirmationMode.PLAN
@@ -143,13 +168,17 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
         parse_bound(arguments.at, now=now)
     if arguments.selector is not None:
         parse_label_selector(arguments.selector)
+    since, until = (
+        None if text is None else parse_bound(text, now=now, option=option)
+        for option, text in (("--since", arguments.since), ("--until", arguments.until))
+    )
     problems = {
         "the object name is empty": not all(word.strip() for word in (*arguments.objects, *arguments.exclude)),
         "no object, --since, --release or --selector given": not arguments.objects and not any(filters),
         "--release needs a name and --namespace": arguments.release is not None
         and not (arguments.release and arguments.namespace),
-        "--since needs a time in the past": arguments.since is not None
-        and parse_bound(arguments.since, now=now, option="--since") is None,
+        "--since needs a time in the past": arguments.since is not None and since is None,
+        "--since is later than --until": since and type(since) is type(until) and since > until,  # type: ignore[operator]
         "--since cannot be combined with --at": arguments.since and arguments.at,
         "--allow-rerun applies only to objects that are named": arguments.allow_rerun and not arguments.objects,
     }
@@ -167,6 +196,7 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
         excluded=arguments.exclude,
         at=arguments.at,
         since=arguments.since or "",
+        until=arguments.until or "",
         may_replace=arguments.replace,
         may_rerun=arguments.allow_rerun,
         will_finish_deletion=arguments.finish_deletion,
@@ -191,12 +221,13 @@ def _open_history(
 ) -> RecordedHistory:
     upstream = find_upstream_cluster(target.store, target.etcd)
     return RecordedHistory(
-        timeline=Timeline(target.backups),
+        timeline=CheckedTimeline(target),
         url=target.store.url,
         open_decoder=open_decoder,
         scratch=scratch.absolute(),
         now=target.now,
         no_deltas=build_unknown_deletion_error(upstream) if upstream else None,
+        report_progress=StepReporter().show,
     )
 
 
@@ -217,21 +248,39 @@ def _build_document(target: Target, proposal: Proposal) -> dict[str, object]:
         **target.identity_fields,
         **report.build_plan_document(proposal.found, proposal.plan, proposal.stuck),
         **report.build_rescue_document(proposal.volumes, proposal.survivors),
+        "pinnedOptions": proposal.found.pinned_options,
+        "routineDeletions": [{"object": str(key), "namespace": key.namespace} for key in proposal.found.routine],
     }
 
 
+def _format_period(proposal: Proposal, *, is_done: bool = False) -> str:
+    """Return the lines about deletions in the period that may have been intended, or "" if there are none."""
+    routine, incidents = proposal.found.routine, proposal.found.incidents
+    lines: list[str] = []
+    if routine:
+        lines += ("", "Routine deletions by controllers, which are undone only if you name the objects:")
+        lines += (f"  {key} in {key.namespace}" if key.namespace else f"  {key}" for key in routine[:_MAX_LISTED])
+        lines += [f"  and {len(routine) - _MAX_LISTED} more"] if routine[_MAX_LISTED:] else []
+    if len(incidents) > 1:
+        lines += ("", f"Warning: this period has {len(incidents)} separate incidents, and some may have been intended:")
+        for each in incidents[:_MAX_LISTED]:
+            lines.append(f"  {format_incident(each)}")
+            lines += [] if is_done else [f"    to undo only this one: {format_undelete_command(each.arguments, '')}"]
+        lines += ["  and others, which log --deleted lists"] if incidents[_MAX_LISTED:] else []
+    return "".join(f"\n{escape_controls(line)}" for line in (*lines, "")) if lines else ""
+
+
 def _build_command_plan(target: Target, proposal: Proposal, *, will_finish: bool) -> CommandPlan:
-    first_revision = proposal.found.first_revision
     return CommandPlan(
         kind="UndeletePlan",
         document=_build_document(target, proposal),
         text=report.format_plan(proposal.found, proposal.plan)
+        + _format_period(proposal)
         + report.format_stuck_deletions(proposal.stuck, will_finish=will_finish)
         + report.format_rescue_plan(proposal.volumes, proposal.survivors),
         refused=proposal.refused,
         is_empty=not proposal.plan.steps and proposal.refused is None,
-        # An age such as 10m would select fewer deletions by the time that the plan is confirmed.
-        confirm_options=("--since", str(first_revision)) if first_revision else (),
+        confirm_options=proposal.found.pinned_options,
     )
 
 
@@ -241,7 +290,8 @@ def _print_result(options: CommonOptions, target: Target, result: Result) -> Non
         options,
         "UndeleteResult",
         _build_document(target, executed) | report.build_result_document(result.outcomes, result.undo_revision),
-        report.format_rescue_result(executed.volumes, executed.survivors)
+        (f"{period.lstrip()}\n" if (period := _format_period(executed, is_done=True)) else "")
+        + report.format_rescue_result(executed.volumes, executed.survivors)
         + report.format_result(executed.found, executed.plan, result.outcomes, result.undo_revision),
     )
 
@@ -249,7 +299,7 @@ def _print_result(options: CommonOptions, target: Target, result: Result) -> Non
 def _export(options: CommonOptions, target: Target, proposal: Proposal, directory: str) -> ExitCode:
     files = write_manifests(proposal.plan, Path(directory))
     text = (
-        f"{report.format_plan(proposal.found, proposal.plan)}\n\n"
+        f"{report.format_plan(proposal.found, proposal.plan)}{_format_period(proposal)}\n\n"
         f"Wrote {len(files)} file{'s' * (len(files) != 1)} to {directory}, "
         "with Secret values in full. The cluster has not been changed.\nUnlike undelete itself, kubectl create -f "
         "does not restore status or references to recreated owners, and does not release volumes to their claims."

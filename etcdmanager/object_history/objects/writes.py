@@ -17,8 +17,6 @@ from etcdmanager.object_history.objects.names import ObjectKey
 #: The maximum age of a field manager's timestamp that is still attributed to a write. The margin covers
 #: the rounding to seconds, the delay of the watch, and the difference between two machines' clocks.
 _MAX_DELAY = timedelta(seconds=5)
-#: The deletion of a namespace or a CRD explains the deletion of its objects.
-_DELETION_RANKS = {"namespaces": 2, "customresourcedefinitions": 1}
 #: Controllers, kubelets and network plugins create and delete objects of these types in normal operation.
 _ROUTINE_RESOURCES = frozenset(
     {
@@ -95,32 +93,6 @@ def is_deletion(value: bytes | None) -> bool:
 def is_routine(name: ObjectKey) -> bool:
     """Return True for the objects that controllers create and delete in normal operation."""
     return name.qualified_resource in _ROUTINE_RESOURCES or (name.qualified_resource, name.name) in _DEFAULT_OBJECTS
-
-
-class DeletionTracker:
-    """Tracks the objects that are deleted or being deleted, do not exist again, and are not left to controllers."""
-
-    def __init__(self) -> None:
-        #: In the order in which the deletions began.
-        self._deleted: dict[ObjectKey, None] = {}
-
-    def record(self, name: ObjectKey, action: WriteAction) -> None:
-        """Record the next write."""
-        # A provisioner deletes a volume after it has erased the disk, so a volume is never suggested.
-        if is_routine(name) or name.qualified_resource == "persistentvolumes":
-            return
-        if action.is_deletion:
-            self._deleted[name] = None
-        else:
-            self._deleted.pop(name, None)
-
-    def __contains__(self, name: ObjectKey) -> bool:
-        return name in self._deleted
-
-    @property
-    def most_significant(self) -> ObjectKey | None:
-        """The newest of the deletions that a user most likely wants to reverse, or None if there is no deletion."""
-        return max(reversed(self._deleted), key=lambda name: _DELETION_RANKS.get(name.resource, 0), default=None)
 
 
 def _join_names(entries: list[FieldManager]) -> str:

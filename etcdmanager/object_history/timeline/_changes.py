@@ -15,6 +15,7 @@ from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.object_history.timeline._chain_reader import ChainPosition, ChainReader, UnreadableDelta
 from etcdmanager.object_history.timeline._change_kind import ChangeClassifier
 from etcdmanager.object_history.timeline._dating import DeltaTimes
+from etcdmanager.object_history.timeline.extent import HistoryExtent
 from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap, TimedChange
 
 #: A full backup may be this much newer than the last delta while the collector works, because it buffers heartbeats.
@@ -62,9 +63,9 @@ def _choose_chains(readers: Sequence[ChainReader], since: Bound, until: Bound) -
 
 
 def _find_chain_of_revision(readers: Sequence[ChainReader], revision: int, *, default: int) -> int:
-    """Return the index of the newest chain that has a revision, or else of the newest one that starts before it."""
-    earlier = [index for index, reader in enumerate(readers) if reader.first_revision <= revision]
-    return max((i for i in earlier if revision <= readers[i].last_revision), default=max(earlier, default=default))
+    chains = {reader.chain: range(reader.first_revision, reader.last_revision + 1) for reader in readers}
+    chain = HistoryExtent(chains=chains).find_chain(revision)
+    return list(chains).index(chain) if chain else default
 
 
 class _ChainScan:
@@ -131,6 +132,7 @@ class _ChainScan:
                 reason="older deltas have expired" if has_expired else "the oldest delta chain starts at that time",
                 end=oldest,
                 last_revision=segment.first - 1,
+                precedes_recording=not has_expired,
             )
 
     def _describe_gap(self, last: int, end: datetime | None, unreadable: Sequence[UnreadableDelta]) -> HistoryGap:

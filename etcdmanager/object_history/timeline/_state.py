@@ -14,12 +14,13 @@ from etcdmanager.backups.formats.keyspace import Keyspace, StoredValue, format_k
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.backups.verifying.verify import download_and_verify
 from etcdmanager.deltas.segment import Change, DeltaSegment
+from etcdmanager.object_history.timeline.model import KeyState
 
 
 class OverlaidKeyspace:
     """A full backup with later changes applied. Only the newest value of each changed key is held in memory."""
 
-    def __init__(self, base: Keyspace) -> None:
+    def __init__(self, base: KeyState) -> None:
         self._base = base
         #: The last change to each key. Its `version` and `create_revision` are always set for a put.
         self._changed: dict[bytes, Change] = {}
@@ -31,9 +32,13 @@ class OverlaidKeyspace:
         for segment in segments:
             for change in segment.changes:
                 if self.revision < change.revision <= until:
-                    is_complete = change.version or change.value is None
-                    self._changed[change.key] = change if is_complete else self._derive_version(change)
+                    self.write(change)
             self.revision = max(self.revision, min(segment.last, until))
+
+    def write(self, change: Change) -> None:
+        """Apply one change. The caller advances `revision`."""
+        is_complete = change.version or change.value is None
+        self._changed[change.key] = change if is_complete else self._derive_version(change)
 
     def _derive_version(self, change: Change) -> Change:
         """Compute the fields that older deltas lack from the key's previous value, as etcd does."""

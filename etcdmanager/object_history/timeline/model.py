@@ -65,6 +65,13 @@ class HistoryGap:
     #: The inclusive range of affected revisions, or 0 for a bound that is unknown.
     first_revision: int = 0
     last_revision: int = 0
+    #: True for the time before recording began. A range such as the last hour includes it in every new store.
+    precedes_recording: bool = False
+
+    @property
+    def is_fault(self) -> bool:
+        """Whether changes are missing from a time at which they should have been recorded."""
+        return self.loses_changes and not self.precedes_recording
 
     @property
     def loses_changes(self) -> bool:

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
-from agents.errors import AgentError, SpecError, none_on_error
+from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.deltas.point_in_time import RestorePointFinder, parse_restore_point
-from etcdmanager.deltas.segment import KeyFilter
+from etcdmanager.deltas.segment import Change, KeyFilter
 from etcdmanager.deltas.store import DeltaStore
 from etcdmanager.object_history.timeline._changes import iter_changes
 from etcdmanager.object_history.timeline._points import find_latest_state, find_point_by_revision, find_point_by_time
 from etcdmanager.object_history.timeline._state import OverlaidKeyspace, open_full_backup
+from etcdmanager.object_history.timeline.extent import HistoryExtent
 from etcdmanager.object_history.timeline.model import (
     Bound,
     ChangeKind,
@@ -79,6 +81,15 @@ class Timeline:
         point = none_on_error(AgentError, lambda: RestorePointFinder(self._backups).find_by_time(at, nearest=True))
         return HistoryGap(kind=GapKind.UNDATED, reason=point.doubt) if point and point.doubt else None
 
+    def read_extent(self) -> HistoryExtent:
+        """List the revisions that are recorded now."""
+        return HistoryExtent(
+            chains={
+                chain: range(min(span.first for span in spans), max(span.last for span in spans) + 1)
+                for chain, spans in DeltaStore(self._backups.store, self._backups.keys).list().items()
+            }
+        )
+
     def list_backup_times(self, *, before: datetime) -> list[datetime]:
         """Return the times of the complete full backups before a time, newest first."""
         return [each.taken_at for each in reversed(self._backups.list()) if each.size_bytes and each.taken_at < before]
@@ -115,6 +126,35 @@ class Timeline:
             state = OverlaidKeyspace(base)
             state.apply(deltas.read_consecutive(path.lineage, path.spans), until=path.revision)
             yield state
+
+    def replay(
+        self, base: KeyState, chain: DeltaChainId, revisions: Sequence[int], *, select: KeyFilter
+    ) -> Iterator[tuple[KeyState, set[bytes]]]:
+        """Advance the selected keys of `base` through ascending revisions, in one pass over the deltas.
+
+        For each revision, yield the state and the keys that have changed since the previous one. A state is valid only
+        until the next one is requested.
+
+        Raises:
+            NotFoundError: If changes up to the last revision are missing.
+        """
+        state, pending, changed = OverlaidKeyspace(base), deque(revisions), set[bytes]()
+        items = self.changes(since=base.revision + 1, until=revisions[-1], select=select, chain=chain)
+        for item in items if revisions[-1] > base.revision else ():
+            if isinstance(item, HistoryGap):
+                if item.loses_changes:
+                    raise NotFoundError(str(item), code="revision-not-covered")
+                continue
+            while pending[0] < item.revision:
+                state.revision = pending.popleft()
+                yield state, changed
+                changed = set()
+            state.write(Change(revision=item.revision, key=item.key, value=item.value))
+            changed.add(item.key)
+        for revision in pending:
+            state.revision = revision
+            yield state, changed
+            changed = set()
 
 
 def parse_bound(text: str, *, now: datetime, option: str = "--at") -> Bound:

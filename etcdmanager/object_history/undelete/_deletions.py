@@ -15,7 +15,7 @@ from etcdmanager.deltas.chain import DeltaChainId
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.object_history.objects.writes import is_routine
-from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange
+from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange, TimelinePoint
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import container_keys
 
@@ -23,7 +23,7 @@ from etcdmanager.object_history.undelete.model import container_keys
 NEARBY = timedelta(minutes=1)
 #: Deletions that follow each other within this time count as the work of one command. kubectl sends several requests
 #: per second, and a person needs longer than this to type the next command.
-_SAME_COMMAND = timedelta(seconds=3)
+SAME_COMMAND = timedelta(seconds=3)
 #: By default, `helm uninstall` waits up to five minutes each for the hooks before it, the objects, and the hooks after.
 UNINSTALL_DURATION = timedelta(minutes=15)
 
@@ -51,6 +51,20 @@ class Deletion:
     last_revision: int = 0
     #: The time of `end_revision`.
     end_time: datetime | None = None
+    #: True if the object went with its namespace or CRD. `revision` and `time` are then those of that deletion.
+    is_contained: bool = False
+    #: True for an old record that Helm removed to make room for a new one.
+    is_pruned: bool = False
+
+    @property
+    def start(self) -> TimelinePoint:
+        """The change with which the deletion began."""
+        return TimelinePoint(revision=self.revision, time=self.time, chain=self.chain)
+
+    @property
+    def end(self) -> TimelinePoint:
+        """The removal of the key, or `start` if the object is still terminating."""
+        return replace(self.start, revision=self.end_revision or self.revision, time=self.end_time or self.time)
 
     @property
     def position(self) -> tuple[DeltaChainId, int]:
@@ -114,6 +128,21 @@ def list_latest_deletions(deletions: Deletions, is_selected: Callable[[ObjectKey
     return [_include_containers(found[-1], deletions) for key, found in deletions.items() if is_selected(key)]
 
 
+def omit_later(deletions: Deletions, is_later: Callable[[TimelinePoint], bool]) -> Deletions:
+    """Return the deletions that began by the end of a period, however long they took."""
+    return {
+        key: kept
+        for key, found in deletions.items()
+        if (kept := [each for each in found if not is_later(_include_containers(each, deletions).start)])
+    }
+
+
+def is_noteworthy(key: ObjectKey) -> bool:
+    """Return False for objects that controllers churn, and for volumes, which are deleted after their disks."""
+    handler = handler_for(key)
+    return handler.is_suggested and not (handler.is_usually_generated or is_routine(key))
+
+
 def choose_last_command(deletions: Sequence[Deletion], uninstalls: Collection[Deletion]) -> Sequence[Deletion]:
     """Return the deletions of the latest command. One of `uninstalls` counts as one command although it may pause."""
     if not deletions:
@@ -127,7 +156,7 @@ def group_by_command(deletions: Iterable[Deletion]) -> tuple[tuple[Deletion, ...
     """Sort deletions, oldest first, and group those that follow each other closely."""
     groups: list[list[Deletion]] = []
     for deletion in sorted(deletions, key=lambda each: each.position):
-        if not groups or deletion.time - groups[-1][-1].time > _SAME_COMMAND:
+        if not groups or deletion.time - groups[-1][-1].time > SAME_COMMAND:
             groups.append([])
         groups[-1].append(deletion)
     return tuple(map(tuple, groups))
@@ -156,15 +185,14 @@ def find_repeated_deletions(
 def find_nearby_deletions(deletions: Deletions, time: datetime, end: datetime | None = None) -> set[ObjectKey]:
     """Return the objects that were deleted within `NEARBY` of the period from `time` to `end`, and are still missing.
 
-    Objects that controllers churn are omitted, and so are those that were deleted with their namespace or CRD. Volumes
-    are omitted because their disks may have been erased.
+    Objects that are not noteworthy are omitted, and so are those that were deleted with their namespace or CRD.
     """
     return {
         key
         for key, found in deletions.items()
         if time - NEARBY <= (last := found[-1]).time <= (end or time) + NEARBY
-        and not (last.is_recreated or handler_for(key).is_usually_generated or is_routine(key))
-        and handler_for(key).is_suggested
+        and not (last.is_recreated or last.is_pruned)
+        and is_noteworthy(key)
         and _include_containers(last, deletions) is last
     }
 
@@ -176,5 +204,7 @@ def _include_containers(deletion: Deletion, deletions: Deletions) -> Deletion:
             is_during = outer.revision < deletion.revision <= (outer.end_revision or deletion.revision)
             if is_during and outer.chain == deletion.chain and deletion.create_revision < outer.revision:
                 value = deletion.last_value if 0 < deletion.last_revision < outer.revision else None
-                deletion = replace(deletion, revision=outer.revision, time=outer.time, last_value=value)
+                deletion = replace(
+                    deletion, revision=outer.revision, time=outer.time, last_value=value, is_contained=True
+                )
     return deletion

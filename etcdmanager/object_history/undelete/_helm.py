@@ -7,12 +7,14 @@ all records, unless it keeps the history. Helm cannot upgrade a release whose re
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.timeline.model import TimedChange
-from etcdmanager.object_history.undelete._deletions import Deletion, Deletions
+from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange
+from etcdmanager.object_history.undelete._deletions import SAME_COMMAND, Deletion, Deletions
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import Document, get_field
 
@@ -53,6 +55,8 @@ def find_uninstalls(writes: Iterable[tuple[ObjectKey, TimedChange, Document | No
         if document is None or not is_uninstalled(key, document):
             marked.discard(key)
             values[key] = change.value
+            if change.value and key in found:
+                found[key] = replace(found[key], is_recreated=True)
         elif key not in marked and _get_status(document) == "uninstalling":
             marked.add(key)
             found[key] = Deletion(
@@ -68,6 +72,21 @@ def include_uninstalls(deletions: Deletions, uninstalls: Mapping[ObjectKey, Dele
         others = (each for each in merged.get(key, ()) if each.end_revision != uninstall.end_revision)
         merged[key] = sorted((*others, uninstall), key=lambda each: each.position)
     return merged
+
+
+def mark_pruned_records(deletions: Deletions, writes: Sequence[tuple[ObjectKey, TimedChange]]) -> Deletions:
+    """Mark the Helm records that were deleted just before a higher version was created, as --history-max does."""
+    created: defaultdict[tuple[str, str], list[tuple[int, datetime]]] = defaultdict(list)
+    marked = dict(deletions)
+    for key, change in reversed(writes):
+        later, version = created[key.namespace, parse_record_key(key)], int(key.name.rpartition(".v")[2])
+        if change.kind is ChangeKind.CREATED:
+            later.append((version, change.time))
+        elif key in marked and later and later[-1][0] > version and later[-1][1] - change.time <= SAME_COMMAND:
+            marked[key] = [
+                replace(each, is_pruned=True) if each.revision == change.revision else each for each in marked[key]
+            ]
+    return marked
 
 
 def _get_status(record: Document) -> object:

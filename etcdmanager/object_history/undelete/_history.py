@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cache, cached_property
+from itertools import groupby
 from pathlib import Path
 
 from etcdmanager.backups.formats.keyspace import StoredValue
 from etcdmanager.object_history.objects.names import ObjectKey, ObjectSelector, parse_object_key
-from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap, KeyState, TimedChange, TimelinePoint
+from etcdmanager.object_history.timeline.extent import HistoryExtent
+from etcdmanager.object_history.timeline.model import (
+    Bound,
+    HistoryGap,
+    KeyState,
+    TimedChange,
+    TimelinePoint,
+)
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.object_history.undelete._decoding import DecodedValues
 from etcdmanager.object_history.undelete._deletions import (
@@ -17,8 +26,16 @@ from etcdmanager.object_history.undelete._deletions import (
     Deletions,
     find_deletions,
     list_latest_deletions,
+    omit_later,
 )
-from etcdmanager.object_history.undelete._helm import find_uninstalls, include_uninstalls, parse_record_key
+from etcdmanager.object_history.undelete._handler import Stage
+from etcdmanager.object_history.undelete._helm import (
+    find_uninstalls,
+    include_uninstalls,
+    mark_pruned_records,
+    parse_record_key,
+)
+from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._versions import LaterVersions, build_stored_value
 from etcdmanager.object_history.undelete.model import (
     Candidate,
@@ -38,6 +55,19 @@ class HistoryReader:
         self._timeline, self._decoded, self._scratch, self._excluded = timeline, decoded, scratch, excluded
         #: The ranges of revisions that were recorded late, among the changes that have been read, by first revision.
         self.undated: dict[int, HistoryGap] = {}
+        #: The end of the period in which deletions must have begun. Later changes are still read.
+        self.until: Bound = None
+        self._gap_starts: set[int] = set()
+        self._values: dict[tuple[ObjectKey, object], StoredValue | None] = {}
+
+    @cached_property
+    def extent(self) -> HistoryExtent:
+        """The revisions that were recorded when the search began."""
+        return self._timeline.read_extent()
+
+    def is_later(self, point: TimelinePoint) -> bool:
+        """Return True if a point lies after the end of the period."""
+        return self.extent.is_after(point, self.until)
 
     def read_changes(
         self, since: Bound, select: Callable[[bytes], bool], gaps: list[HistoryGap]
@@ -48,30 +78,27 @@ class HistoryReader:
                 yield item
             elif not item.loses_changes:
                 self.undated.setdefault(item.first_revision, item)
-            elif item not in gaps and (since is None or item.kind is not GapKind.BEFORE_HISTORY):
+            elif item not in gaps:
+                self._gap_starts.add(item.first_revision)
                 gaps.append(item)
 
     def read_deletions(
         self, since: Bound, is_selected: Callable[[ObjectKey], bool], gaps: list[HistoryGap]
     ) -> tuple[Deletions, Collection[Deletion]]:
         """Return the deletions of selected objects and of all containers, and the Helm uninstalls among them."""
-        record_writes: dict[bytes, TimedChange] = {}
 
         def is_kept(etcd_key: bytes) -> bool:
             return (key := parse_object_key(etcd_key)) is not None and is_selected(key)
 
-        def is_relevant(key: bytes) -> bool:
-            return key.startswith((b"/registry/namespaces/", b"/registry/apiextensions.k8s.io/")) or is_kept(key)
+        @cache
+        def is_relevant(etcd_key: bytes) -> bool:
+            key = parse_object_key(etcd_key)
+            return key is not None and (handler_for(key).stage is Stage.CONTAINERS or is_selected(key))
 
-        def iter_changes() -> Iterator[TimedChange]:
-            for change in self.read_changes(since, is_relevant, gaps):
-                if (key := parse_object_key(change.key)) and parse_record_key(key) and not self.is_excluded(key):
-                    record_writes.setdefault(change.key, replace(change, value=None))
-                yield change
-
-        deletions = find_deletions(iter_changes(), keep_value=is_kept)
+        deletions, writes = scan_deletions(self.read_changes(since, is_relevant, gaps), keep_value=is_kept)
+        record_writes = {change.key: change for key, change in reversed(writes) if not self.is_excluded(key)}
         if not record_writes:
-            return deletions, ()
+            return omit_later(deletions, self.is_later), ()
         start = min(each.time for each in record_writes.values()) - UNINSTALL_DURATION
         changes = [
             (key, each)
@@ -83,24 +110,48 @@ class HistoryReader:
         uninstalls = find_uninstalls(
             (*change, self._decoded.documents.get(value)) for change, value in zip(changes, values, strict=True)
         )
-        # An uninstall that had ended when the period began is not part of it.
-        uninstalls = {key: each for key, each in uninstalls.items() if key in deletions or each.end_revision is None}
-        return include_uninstalls(deletions, uninstalls), uninstalls.values()
+        uninstalls = {
+            key: each for key, each in uninstalls.items() if self._is_selected(each, record_writes, deletions)
+        }
+        deletions = include_uninstalls(deletions, uninstalls)
+        return omit_later(deletions, self.is_later), uninstalls.values()
+
+    def _is_selected(self, uninstall: Deletion, writes: Mapping[bytes, TimedChange], deletions: Deletions) -> bool:
+        """Return True if an uninstall wrote its record during the period. `writes` has each record's first write."""
+        first = writes[uninstall.key.etcd_key]
+        written = TimelinePoint(revision=first.revision, time=first.time, chain=first.chain)
+        had_ended = uninstall.end_revision is not None and uninstall.key not in deletions
+        return not (had_ended or self.is_later(uninstall.start) or self.is_later(written))
 
     def select_deleted(self, scope: Scope, deletions: Deletions) -> tuple[dict[ObjectKey, Role], Sequence[Deletion]]:
         """Return the roles and the latest deletions of the deleted objects that `scope` selects."""
         latest = list_latest_deletions(deletions, scope.may_contain)
-        values: dict[ObjectKey, StoredValue] = {}
-        for chain in {each.chain for each in latest}:
-            in_chain = [each for each in latest if each.chain == chain]
-            # An object that was not written during the period has the value that it had before the first deletion.
-            point = self.find_point_before(min(in_chain, key=lambda each: each.position))
-            with self._timeline.open_state(point, scratch=self._scratch) as state:
-                values |= read_last_values(in_chain, deletions, state)
+        values = self.read_values(latest, deletions)
         excluded = {key: values.pop(key) for key in list(values) if self.is_excluded(key)}
         roles = self.choose_roles(scope, values)
         roles |= dict.fromkeys(() if scope.needs_content else excluded, Role.MATCHED)
         return roles, [each for each in latest if each.key in roles]
+
+    def read_values(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[ObjectKey, StoredValue]:
+        """Return the known values of objects before their deletions began."""
+        for run in self.split_at_gaps(each for each in chosen if (each.key, each.position) not in self._values):
+            # An object that was not written during the period has the value that it had before the first deletion.
+            with self._timeline.open_state(self.find_point_before(run[0]), scratch=self._scratch) as state:
+                values = read_last_values(run, deletions, state)
+            self._values |= {(each.key, each.position): values.get(each.key) for each in run}
+        return {each.key: value for each in chosen if (value := self._values[each.key, each.position])}
+
+    def read_documents(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[ObjectKey, Document]:
+        """Return the objects before their deletions began, except for excluded and unreadable ones."""
+        values = self.read_values([each for each in chosen if not self.is_excluded(each.key)], deletions)
+        self._decoded.load(values.values())
+        return {key: document for key, value in values.items() if (document := self._decoded.documents.get(value))}
+
+    def split_at_gaps(self, deletions: Iterable[Deletion]) -> list[list[Deletion]]:
+        """Sort deletions, and group those between which all changes are recorded. Each group needs one full backup."""
+        ordered = sorted(deletions, key=lambda each: each.position)
+        runs = groupby(ordered, lambda each: (each.chain, sum(start < each.revision for start in self._gap_starts)))
+        return [list(run) for _, run in runs]
 
     def choose_roles(self, scope: Scope, values: Mapping[ObjectKey, StoredValue]) -> dict[ObjectKey, Role]:
         """Return the selected objects. An unreadable object may be one of them, so it is included."""
@@ -134,6 +185,21 @@ class HistoryReader:
     def is_excluded(self, key: ObjectKey) -> bool:
         """Return True if the operator has excluded an object."""
         return is_excluded(key, self._excluded)
+
+
+def scan_deletions(
+    changes: Iterable[TimedChange], *, keep_value: Callable[[bytes], bool]
+) -> tuple[Deletions, list[tuple[ObjectKey, TimedChange]]]:
+    """Return the deletions among `changes`, and the changes to Helm records without their values."""
+    writes = []
+
+    def observe(change: TimedChange) -> TimedChange:
+        if (key := parse_object_key(change.key)) and parse_record_key(key):
+            writes.append((key, replace(change, value=None)))
+        return change
+
+    deletions = find_deletions(map(observe, changes), keep_value=keep_value)
+    return mark_pruned_records(deletions, writes), writes
 
 
 def read_last_values(chosen: Sequence[Deletion], deletions: Deletions, state: KeyState) -> dict[ObjectKey, StoredValue]:

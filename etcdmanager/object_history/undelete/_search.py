@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from contextlib import closing
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from agents.errors import AgentError, NotFoundError, SpecError
+from agents.errors import NotFoundError, SpecError
+from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.formats.keyspace import StoredValue
+from etcdmanager.deltas.segment import select_no_keys
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, ObjectKey, ObjectSelector, parse_object_key
 from etcdmanager.object_history.timeline.model import Bound, HistoryGap, KeyState, TimelinePoint
 from etcdmanager.object_history.timeline.timeline import Timeline
+from etcdmanager.object_history.undelete._collector import (
+    CLUSTER_IDENTITY,
+    CandidateCollector,
+    SearchResult,
+    read_stored_cluster_uid,
+)
 from etcdmanager.object_history.undelete._decoding import DecodedValues
 from etcdmanager.object_history.undelete._deletions import (
     NEARBY,
@@ -20,59 +28,25 @@ from etcdmanager.object_history.undelete._deletions import (
     Deletions,
     choose_deletions,
     choose_last_command,
-    find_deletions,
-    find_nearby_deletions,
-    find_repeated_deletions,
     group_by_command,
 )
 from etcdmanager.object_history.undelete._history import HistoryReader, read_last_values
-from etcdmanager.object_history.undelete._kinds import handler_for
-from etcdmanager.object_history.undelete._snapshot import Snapshot, build_scope
-from etcdmanager.object_history.undelete._versions import LaterVersions
+from etcdmanager.object_history.undelete._incidents import DeletedObjects
 from etcdmanager.object_history.undelete.model import (
     Candidate,
     Document,
     Role,
     container_keys,
     format_time,
-    get_uid,
-    is_terminating,
-    namespace_key,
+    sort_key,
 )
 from etcdmanager.object_history.undelete.scope import Scope
+from etcdmanager.object_history.undelete.suggestion import describe_incidents
+
+__all__ = ["CLUSTER_IDENTITY", "HistorySearch", "SearchResult"]
 
 #: Most deletions are recent, so the search reads older deltas only if it has to. None is the whole history.
 _SEARCH_PERIODS = (timedelta(hours=1), timedelta(days=1), None)
-#: The UID of this namespace identifies a cluster, because the API server refuses to delete it.
-CLUSTER_IDENTITY = namespace_key("kube-system")
-
-
-@dataclass(kw_only=True)
-class SearchResult:
-    """The objects that a deletion took, and what the operator should know about the search."""
-
-    candidates: dict[ObjectKey, Candidate] = field(default_factory=dict)
-    #: The states from which the candidates were read. Objects that were deleted at different times need several.
-    points: list[TimelinePoint] = field(default_factory=list)
-    #: The deletions that are undone. Empty if the operator chose the time.
-    deletions: list[Deletion] = field(default_factory=list)
-    #: The deletions of the named objects before the ones that are undone.
-    earlier: list[Deletion] = field(default_factory=list)
-    #: Objects that were deleted at about the same time, but are not candidates.
-    nearby: set[ObjectKey] = field(default_factory=set)
-    gaps: list[HistoryGap] = field(default_factory=list)
-    #: Objects that the deletion took, but that cannot be decoded, with the reason.
-    unreadable: dict[ObjectKey, str] = field(default_factory=dict)
-    #: The UID of `CLUSTER_IDENTITY`, or "" if it is unknown.
-    cluster_uid: str = ""
-    #: The revision at which the first of the deletions and the `nearby` ones began, or 0 if none are nearby.
-    nearby_revision: int = 0
-    #: The objects that would be candidates if the operator had not excluded them.
-    excluded: set[ObjectKey] = field(default_factory=set)
-    #: A value of --since that selects the same deletions at any later time, or 0 if no period was given.
-    first_revision: int = 0
-    #: True if the history has a gap in the given period.
-    may_lack_deletions: bool = False
 
 
 class HistorySearch:
@@ -85,22 +59,34 @@ class HistorySearch:
         *,
         scratch: Path,
         excluded: Sequence[ObjectSelector] = (),
+        report_progress: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._report_progress = report_progress
         self._timeline, self._scratch, self._decoded = timeline, scratch, DecodedValues(decode)
         self._reader = HistoryReader(timeline, self._decoded, scratch=scratch, excluded=excluded)
 
-    def find(self, scope: Scope, *, at: TimelinePoint | None, since: Bound, now: datetime) -> SearchResult:
+    def find(
+        self, scope: Scope, *, at: TimelinePoint | None, since: Bound, now: datetime, until: Bound = None
+    ) -> SearchResult:
         """Return the objects as they were `at` a point, before their deletions `since` a time, or before the last one.
+
+        Deletions that began after `until` are not undone.
 
         Raises:
             NotFoundError: If the history has no such objects or deletions.
         """
+        self._report_progress("searching the history")
+        # The history is read several times, and may grow in between.
+        self._reader.until = self._reader.extent.last_revision if until is None else until
         if at is not None:
-            return self._read_matching(scope, at) if scope.needs_content else self.read_at(scope.selectors, at)
-        if since is None and not scope.needs_content:
+            result = self._read_matching(scope, at) if scope.needs_content else self.read_at(scope.selectors, at)
+        elif since is None and not scope.needs_content:
             result = self.read_before_deletion(scope.selectors, now=now)
         else:
-            result = self._find_incident(scope, since, now)
+            result = self._find_last_command(scope, now) if since is None else self._find_in_period(scope, since, until)
+        doubts = (self._timeline.check_time(each) for each in (since, until) if isinstance(each, datetime))
+        result.gaps += dict.fromkeys(filter(None, doubts))
+        result.pinned_options = self._pin(result, at=at, since=since)
         # Times decide which deletions are in the period, and which belong to the same command.
         result.gaps += [
             gap
@@ -115,7 +101,6 @@ class HistorySearch:
         Raises:
             NotFoundError: If a selector matches no object at that time.
         """
-        result = SearchResult(gaps=[point.gap] if point.gap else [])
         with self._timeline.open_state(point, scratch=self._scratch) as state:
             roots: dict[ObjectKey, Role] = {}
             for selector in selectors:
@@ -123,8 +108,7 @@ class HistorySearch:
                 if not (keys := [key for key in map(parse_object_key, stored) if key]):
                     raise _make_absent_error(str(selector), point, selector.suggestion)
                 _add_roots(roots, selector, keys)
-            self._collect(result, point, state, roots, {})
-        return result
+            return self._collect_at(point, state, roots)
 
     def read_before_deletion(self, selectors: Sequence[ObjectSelector], *, now: datetime) -> SearchResult:
         """Return the selected objects and their dependents as they were before their latest deletion began.
@@ -150,52 +134,85 @@ class HistorySearch:
     def read_cluster_uid(self, *, now: datetime) -> str:
         """Return the latest recorded UID of `CLUSTER_IDENTITY`, or "" if it is unknown. Nothing is decoded."""
         with self._timeline.open_state(self._timeline.resolve("latest", now=now), scratch=self._scratch) as state:
-            return _read_cluster_uid(state)
+            return read_stored_cluster_uid(state)
 
-    def _find_incident(self, scope: Scope, since: Bound, now: datetime) -> SearchResult:
-        doubt = self._timeline.check_time(since) if isinstance(since, datetime) else None
-        starts = [since] if since is not None else [now - period if period else None for period in _SEARCH_PERIODS]
-        for start in starts:
-            result = SearchResult(gaps=[doubt] if doubt else [])
-            deletions, uninstalls = self._reader.read_deletions(start, scope.may_contain, result.gaps)
-            roles, chosen = self._reader.select_deleted(scope, deletions)
-            if since is None:
-                chosen = choose_last_command(chosen, [each for each in uninstalls if each.key in roles])
-                # A command that began before the period has been seen only in part.
-                if isinstance(start, datetime) and any(each.time < start + NEARBY for each in chosen):
-                    continue
-            if chosen:
-                result.may_lack_deletions = since is not None and any(gap.loses_changes for gap in result.gaps)
-                result.first_revision = 0 if since is None else min(chosen, key=lambda each: each.position).revision
-                self._read_incident(result, chosen, roles, deletions)
-                return result
-        raise _make_not_found_error(
-            f"found no deletion of {scope} in {'the recorded history' if since is None else 'that period'}", result.gaps
+    def _pin(self, result: SearchResult, *, at: TimelinePoint | None, since: Bound) -> tuple[str, ...]:
+        """Return the time options as revisions. An age would move on, and an open end would take new deletions."""
+        extent, until = self._reader.extent, self._reader.until
+        options = {"--at": at and extent.pin(at), "--since": since, "--until": until}
+        starts = [each.start for each in result.deletions]
+        # An uninstall can begin before the period, which must not grow because of that.
+        if starts and not (isinstance(since, datetime) and starts[0].time < since):
+            for name, point in (("--since", starts[0]), ("--until", starts[-1])):
+                if isinstance(options[name], datetime):
+                    options[name] = extent.pin(point)
+        return tuple(
+            word
+            for name, value in options.items()
+            if value
+            for word in (name, format_timestamp(value) if isinstance(value, datetime) else str(value))
         )
 
+    def _find_last_command(self, scope: Scope, now: datetime) -> SearchResult:
+        for start in (now - period if period else None for period in _SEARCH_PERIODS):
+            gaps: list[HistoryGap] = []
+            deletions, uninstalls = self._reader.read_deletions(start, scope.may_contain, gaps)
+            roles, chosen = self._reader.select_deleted(scope, deletions)
+            chosen = choose_last_command(chosen, [each for each in uninstalls if each.key in roles])
+            # A command that began before the period has been seen only in part.
+            if chosen and not (start and any(each.time < start + NEARBY for each in chosen)):
+                return self._read_deleted(SearchResult(), chosen, roles, deletions)
+        raise _make_not_found_error(f"found no deletion of {scope} in the recorded history", gaps)
+
+    def _find_in_period(self, scope: Scope, since: datetime | int, until: Bound) -> SearchResult:
+        gaps: list[HistoryGap] = []
+        deletions, uninstalls = self._reader.read_deletions(since, scope.may_contain, gaps)
+        if gaps and until is not None:  # A later gap hides no deletion of the period.
+            items = self._timeline.changes(since=since, until=until, select=select_no_keys)
+            gaps = [each for each in items if isinstance(each, HistoryGap) and each.loses_changes]
+        self._report_progress("reading the deleted objects")
+        roles, selected = self._reader.select_deleted(scope, deletions)
+        deleted = DeletedObjects(
+            deletions=selected,
+            documents=self._reader.read_documents(selected, deletions),
+            uninstalls=uninstalls,
+            requested={
+                each.key for each in selected if roles[each.key] is Role.NAMED or (scope.release and not each.is_pruned)
+            },
+        )
+        causes = deleted.find_causes()
+        routine = sorted(roles.keys() - causes.keys(), key=sort_key)
+        if not causes:
+            exception = f", except routine ones such as {routine[0]}, which are undone only by name" if routine else ""
+            problem = f"found no deletion of {scope} in that period{exception}"
+            raise _make_not_found_error(problem, [*self._reader.undated.values(), *gaps])
+        result = SearchResult(gaps=gaps, may_lack_deletions=any(gap.is_fault for gap in gaps))
+        self._read_deleted(result, [each for each in selected if each.key in causes], roles, deletions)
+        result.first_revision = result.deletions[0].revision
+        result.incidents = describe_incidents(deleted, scope, self._reader.extent)
+        result.routine = [key for key in routine if key not in result.candidates and key not in result.excluded]
+        result.nearby -= set(routine)
+        return result
+
+    def _read_deleted(
+        self, result: SearchResult, chosen: Sequence[Deletion], roles: Mapping[ObjectKey, Role], deletions: Deletions
+    ) -> SearchResult:
+        """Add each object to `result` as it was before the first deletion that led to its own."""
+        result.earlier = [each for deletion in chosen for each in deletions[deletion.key][:-1]]
+        with closing(self._replay(result, chosen)) as commands:
+            for collector, command, state in commands:
+                if group := [each for each in command if not _is_taken(result.candidates.get(each.key))]:
+                    values = read_last_values(group, deletions, state)
+                    collector.add(state, {key: roles[key] for key in values}, values, group)
+        return result
+
     def _read_matching(self, scope: Scope, point: TimelinePoint) -> SearchResult:
-        result = SearchResult(gaps=[point.gap] if point.gap else [])
         with self._timeline.open_state(point, scratch=self._scratch) as state:
             keys = (key for key in map(parse_object_key, state.keys(REGISTRY)) if key and scope.may_contain(key))
             values = {key: state.get(key.etcd_key) for key in keys if not self._reader.is_excluded(key)}
             if not (roots := self._reader.choose_roles(scope, values)):
                 raise _make_absent_error(str(scope), point)
-            self._collect(result, point, state, roots, {})
-        return result
-
-    def _read_incident(
-        self, result: SearchResult, chosen: Sequence[Deletion], roles: Mapping[ObjectKey, Role], deletions: Deletions
-    ) -> None:
-        """Add each object to `result` as it was before the first deletion that led to its own."""
-        result.earlier = [each for deletion in chosen for each in deletions[deletion.key][:-1]]
-        for command in group_by_command(chosen):
-            taken = {key for key, each in result.candidates.items() if _is_taken(each)}
-            if group := [each for each in command if each.key not in taken]:
-                point = self._reader.find_point_before(group[0])
-                with self._timeline.open_state(point, scratch=self._scratch) as state:
-                    values = read_last_values(group, deletions, state)
-                    result.deletions += group
-                    self._collect(result, point, state, {key: roles[key] for key in values}, values)
+            return self._collect_at(point, state, roots)
 
     def _read_before(
         self, chosen: Mapping[ObjectSelector, Sequence[Deletion]], deletions: Deletions, *, is_last_try: bool
@@ -206,80 +223,47 @@ class HistorySearch:
             _add_roots(roots, selector, [deletion.key for deletion in found])
         result = SearchResult()
         result.earlier = [each for key, role in roots.items() if role is Role.NAMED for each in deletions[key][:-1]]
-        for group in group_by_command({each.key: each for found in chosen.values() for each in found}.values()):
-            point = self._reader.find_point_before(group[0])
-            with self._timeline.open_state(point, scratch=self._scratch) as state:
-                present = read_last_values(group, deletions, state)
-                containers = {
-                    key.etcd_key for each in group for key in container_keys(each.key) if key.etcd_key in state
-                }
+        unique = {each.key: each for found in chosen.values() for each in found}
+        with closing(self._replay(result, unique.values())) as commands:
+            for collector, command, state in commands:
+                present = read_last_values(command, deletions, state)
+                containers = {key.etcd_key for each in command for key in container_keys(each.key)}
                 if not present or any(_is_terminating(value) for value in present.values()):
                     return None
-                if not is_last_try and any(_is_terminating(state.get(key)) for key in containers):
+                if not is_last_try and any(_is_terminating(state.get(key)) for key in containers if key in state):
                     return None
-                result.deletions += group
-                self._collect(result, point, state, {key: roots[key] for key in present}, present)
+                collector.add(state, {key: roots[key] for key in present}, present, command)
         return result
 
-    def _collect(
-        self,
-        result: SearchResult,
-        point: TimelinePoint,
-        state: KeyState,
-        roots: Mapping[ObjectKey, Role],
-        newer_values: Mapping[ObjectKey, StoredValue],
-    ) -> None:
-        """Add the roots, their dependents and their prerequisites to `result`."""
-        versions, snapshot = LaterVersions(point), Snapshot(state, newer_values, self._decoded)
-        changes = self._reader.read_changes(point.time - NEARBY, _widen_scope(build_scope(roots)), result.gaps)
-        deletions = find_deletions(versions.observe(changes), keep_value=lambda _: False)
-        is_unrecorded = point.chain is None  # After a full backup without deltas, any object may have been deleted.
-        roles = snapshot.find_roles(
-            roots, lambda key: (is_unrecorded or key in roots or key in deletions) and not self._reader.is_excluded(key)
-        )
-        result.excluded |= set(filter(self._reader.is_excluded, roles))
-        roles = {key: role for key, role in roles.items() if key not in result.excluded}
-        documents, errors = snapshot.read(roles)
-        result.unreadable |= _describe_unreadable(roles, errors)
-        candidates = self._reader.add_later_versions(documents, versions, result.gaps)
-        claims = {key: handler_for(key).find_volume(each.last_intact) for key, each in candidates.items()}
-        volumes = self._reader.add_later_versions(
-            snapshot.read(filter(None, claims.values()))[0], versions, result.gaps
-        )
+    def _replay(
+        self, result: SearchResult, chosen: Collection[Deletion]
+    ) -> Generator[tuple[CandidateCollector, Sequence[Deletion], KeyState], None, None]:
+        """Yield the deletions of each command with the state before it. One state is advanced through all of them."""
+        done = 0
+        for run in self._reader.split_at_gaps(chosen):
+            commands, point = group_by_command(run), self._reader.find_point_before(run[0])
+            revisions = [each[0].revision - 1 for each in commands]
+            collector = CandidateCollector(self._reader, self._decoded, result, point, [each.key for each in run])
+            with self._timeline.open_state(point, scratch=self._scratch) as base:
+                states = self._timeline.replay(base, run[0].chain, revisions, select=collector.is_in_scope)
+                for command, (state, changed) in zip(commands, states, strict=True):
+                    self._report_progress(f"reading the objects of deletion {done + 1} of {len(chosen)}")
+                    collector.index.stale |= changed
+                    yield collector, command, state
+                    done += len(command)
+                collector.finish(base)
 
-        named = [key for key, role in roots.items() if role is Role.NAMED]
-        repeated = find_repeated_deletions(
-            deletions, after_revision=state.revision, named=named, old_uids=set(map(get_uid, documents.values()))
-        )
-        # With --at, a named object can have come back before, and have done its work then.
-        repeated |= {
-            key: last.time
-            for key in named
-            for last in deletions.get(key, ())[-1:]
-            if last.create_revision > state.revision
-        }
-        first_times = _find_first_deletion_times(deletions, state.revision)
-        began = min((first_times[key] for key in named if key in first_times), default=None)
-        for key, candidate in candidates.items():
-            role, volume = roles[key], claims.get(key)
-            is_earlier = role is Role.DEPENDENT and began is not None and first_times.get(key, began) < began
-            if key not in result.candidates or not (role is Role.PREREQUISITE or is_terminating(candidate.document)):
-                result.candidates[key] = replace(
-                    candidate,
-                    role=role,
-                    revision=max(state.revision, newer_values[key].mod_revision if key in newer_values else 0),
-                    deleted_again_at=None if key in newer_values else repeated.get(key),
-                    volume=volumes[volume].last if volume and volume in volumes else None,
-                    notes=(f"was deleted separately, at {format_time(first_times[key])}",) if is_earlier else (),
-                )
-        result.points.append(point)
-        _add_nearby(result, deletions, roots, began or point.time)
-        result.cluster_uid = _read_cluster_uid(state) or _decode_cluster_uid(snapshot) or result.cluster_uid
+    def _collect_at(self, point: TimelinePoint, state: KeyState, roots: Mapping[ObjectKey, Role]) -> SearchResult:
+        result = SearchResult(gaps=[point.gap] if point.gap else [])
+        collector = CandidateCollector(self._reader, self._decoded, result, point, roots)
+        collector.add(state, roots, {}, ())
+        collector.finish(state)
+        return result
 
 
 def _make_not_found_error(problem: str, gaps: Sequence[HistoryGap]) -> NotFoundError:
     return NotFoundError(
-        problem + "".join(f"; {gap}" for gap in gaps[-2:]),
+        problem + "".join(f"; {gap}" for gap in sorted(gaps, key=lambda gap: gap.is_fault)[-3:]),
         code="deletion-not-found",
         hint=(
             "etcd-manager log --deleted lists the recorded deletions; if the history does not have this one, add "
@@ -296,53 +280,9 @@ def _make_absent_error(subject: str, point: TimelinePoint, suggestion: str = "")
     )
 
 
-def _is_taken(candidate: Candidate) -> bool:
+def _is_taken(candidate: Candidate | None) -> bool:
     """Return True if an earlier deletion explains the latest deletion of a candidate."""
-    return candidate.role is not Role.PREREQUISITE and candidate.deleted_again_at is None
-
-
-def _widen_scope(is_in_scope: Callable[[bytes], bool]) -> Callable[[bytes], bool]:
-    """Add the keys that can be nearby deletions. A GitOps tool deletes objects in any namespace."""
-
-    def is_selected(etcd_key: bytes) -> bool:
-        if (key := parse_object_key(etcd_key)) is None or handler_for(key).is_transient:
-            return False
-        return not handler_for(key).is_usually_generated or is_in_scope(etcd_key)
-
-    return is_selected
-
-
-def _add_nearby(result: SearchResult, deletions: Deletions, roots: Collection[ObjectKey], began: datetime) -> None:
-    """Add the other deletions around those of the roots, whose finalizers may have been at work for a long time."""
-    own = [each for key in roots for each in deletions.get(key, ()) if each.time >= began]
-    ended = max((each.end_time or each.time for each in own), default=began)
-    nearby = find_nearby_deletions(deletions, began, ended)
-    result.nearby = (result.nearby | nearby) - {*result.candidates, *result.unreadable, *result.excluded}
-    revisions = [each.revision for each in own] + [deletions[key][-1].revision for key in nearby]
-    result.nearby_revision = min(filter(None, (result.nearby_revision, *revisions)), default=0)
-
-
-def _describe_unreadable(
-    roles: Mapping[ObjectKey, Role], errors: Mapping[ObjectKey, AgentError]
-) -> dict[ObjectKey, str]:
-    """Return the errors of the candidates as text. Raise the error of an object that the command cannot do without."""
-    for key, error in errors.items():
-        if roles.get(key) in {Role.NAMED, Role.PREREQUISITE}:
-            raise error
-    return {key: str(error) for key, error in errors.items() if key in roles}
-
-
-def _read_cluster_uid(state: KeyState) -> str:
-    key = CLUSTER_IDENTITY.etcd_key
-    return identity.uid if key in state and (identity := read_metadata(state.get(key).value)) else ""
-
-
-def _decode_cluster_uid(snapshot: Snapshot) -> str:
-    """Return the UID if Namespaces are encrypted at rest. If it is unreadable, raise instead of skipping the check."""
-    documents, errors = snapshot.read([CLUSTER_IDENTITY])
-    if errors:
-        raise errors[CLUSTER_IDENTITY]
-    return get_uid(documents[CLUSTER_IDENTITY]) if documents else ""
+    return candidate is not None and candidate.role is not Role.PREREQUISITE and candidate.deleted_again_at is None
 
 
 def _add_roots(roots: dict[ObjectKey, Role], selector: ObjectSelector, keys: Sequence[ObjectKey]) -> None:
@@ -351,14 +291,6 @@ def _add_roots(roots: dict[ObjectKey, Role], selector: ObjectSelector, keys: Seq
         raise SpecError(f"{selector} is ambiguous: found {found}", code="usage", hint="add --namespace NAMESPACE")
     for key in keys:
         roots[key] = Role.NAMED if selector.name else roots.get(key, Role.MATCHED)
-
-
-def _find_first_deletion_times(deletions: Deletions, after_revision: int) -> dict[ObjectKey, datetime]:
-    return {
-        key: min(times)
-        for key, found in deletions.items()
-        if (times := [each.time for each in found if each.revision > after_revision])
-    }
 
 
 def _is_terminating(stored: StoredValue) -> bool:

@@ -10,7 +10,7 @@ from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, ObjectKey, parse_object_key
 from etcdmanager.object_history.timeline.model import KeyState
 from etcdmanager.object_history.undelete._decoding import DecodedValues
-from etcdmanager.object_history.undelete._dependents import Ownership, find_cascade, strip_ordinal
+from etcdmanager.object_history.undelete._dependents import DependentIndex, Ownership
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import (
     Document,
@@ -22,9 +22,19 @@ from etcdmanager.object_history.undelete.model import (
 
 
 class Snapshot:
-    """The objects at one revision. `newer_values` overrides those that changed between then and their own deletion."""
+    """The objects at one revision. `newer_values` overrides those that changed between then and their own deletion.
 
-    def __init__(self, state: KeyState, newer_values: Mapping[ObjectKey, StoredValue], decoded: DecodedValues) -> None:
+    `index` is shared with the snapshots of earlier revisions. Without it, all objects are read to build one.
+    """
+
+    def __init__(
+        self,
+        state: KeyState,
+        newer_values: Mapping[ObjectKey, StoredValue],
+        decoded: DecodedValues,
+        index: DependentIndex | None = None,
+    ) -> None:
+        self._index = index
         self._state, self._newer_values, self._decoded = state, newer_values, decoded
 
     def __contains__(self, key: ObjectKey) -> bool:
@@ -47,9 +57,23 @@ class Snapshot:
 
         The owners of an encrypted object are known only after it is decoded, which is done only if it `was_deleted`.
         """
-        stored = filter(None, map(parse_object_key, filter(build_scope(roots), self._state.keys(REGISTRY))))
+        if (index := self._index) is None:
+            index = DependentIndex()
+            index.stale.update(filter(build_scope(roots), self._state.keys(REGISTRY)))
+        self._refresh(index, {*roots, *filter(None, map(parse_object_key, index.stale))}, was_deleted)
+        index.stale = {key.etcd_key for key in self._newer_values}
+        cascade = index.find_cascade(roots)
+        numbered = filter(was_deleted, index.find_numbered(self._list_name_prefixes(cascade)))
+        roles = {key: roots.get(key, Role.DEPENDENT) for key in (*cascade, *numbered)}
+        # A deleted CRD does not bring back the namespaces of its objects, but a named object needs its namespace.
+        needed = {each for key in roles for each in container_keys(key) if key in roots or not scope_namespace(each)}
+        return {key: Role.PREREQUISITE for key in needed if key in self} | roles
+
+    def _refresh(
+        self, index: DependentIndex, keys: Collection[ObjectKey], was_deleted: Callable[[ObjectKey], bool]
+    ) -> None:
         ownership = {}
-        for key in {*roots, *stored}:
+        for key in filter(self.__contains__, keys):
             metadata = read_metadata(self._get(key).value)
             owner_uids = tuple(owner.uid for owner in metadata.owner_references) if metadata else ()
             ownership[key] = Ownership(uid=metadata.uid if metadata else "", owner_uids=owner_uids)
@@ -57,18 +81,13 @@ class Snapshot:
         for key, document in documents.items():
             owners = document["metadata"].get("ownerReferences") or ()
             ownership[key] = Ownership(uid=get_uid(document), owner_uids=tuple(owner["uid"] for owner in owners))
-        cascade = find_cascade(roots, ownership)
-        numbered = self._find_numbered(cascade, filter(was_deleted, ownership))
-        roles = {key: roots.get(key, Role.DEPENDENT) for key in (*cascade, *numbered)}
-        # A deleted CRD does not bring back the namespaces of its objects, but a named object needs its namespace.
-        needed = {each for key in roles for each in container_keys(key) if key in roots or not scope_namespace(each)}
-        return {key: Role.PREREQUISITE for key in needed if key in self} | roles
+        for key in keys:
+            index.update(key, ownership.get(key))
 
-    def _find_numbered(self, selected: Iterable[ObjectKey], deleted: Iterable[ObjectKey]) -> list[ObjectKey]:
-        """Return the deleted objects that belong to the selected ones by name, such as the claims of a StatefulSet."""
+    def _list_name_prefixes(self, selected: Iterable[ObjectKey]) -> set[ObjectKey]:
+        """Return the prefixes of objects that belong to the selected ones by name, such as a StatefulSet's claims."""
         owners, _ = self.read(key for key in selected if handler_for(key).has_numbered_dependents)
-        prefixes = {each for key in owners for each in handler_for(key).list_numbered_dependents(key, owners[key])}
-        return [key for key in deleted if strip_ordinal(key) in prefixes] if prefixes else []
+        return {each for key in owners for each in handler_for(key).list_numbered_dependents(key, owners[key])}
 
     def _get(self, key: ObjectKey) -> StoredValue:
         return self._newer_values.get(key) or self._state.get(key.etcd_key)

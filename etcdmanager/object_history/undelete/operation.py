@@ -143,14 +143,15 @@ class Undelete:
 
     def _is_selected(self, key: ObjectKey, terminating: Document | None) -> bool:
         """The labels of an object that is gone are unknown until the search has read them."""
-        scope, since = self._request.scope, self._request.since
+        scope, since, until = self._request.scope, self._request.since, self._request.until
         if is_excluded(key, self._request.excluded):
             return False
         if terminating is None:
             return scope.may_contain(key) and not scope.needs_content
         began = datetime.fromisoformat(terminating["metadata"]["deletionTimestamp"])
         is_earlier = isinstance(since, datetime) and began < since.replace(microsecond=0)
-        return not is_earlier and scope.choose_role(key, terminating) is not None
+        is_later = isinstance(until, datetime) and began > until
+        return not (is_earlier or is_later) and scope.choose_role(key, terminating) is not None
 
     def _retain(self, volumes: Sequence[ObjectKey]) -> None:
         retain_volumes(self._client, volumes)

@@ -40,6 +40,7 @@ class UndeleteOptions:
     may_rerun: bool
     will_finish_deletion: bool
     wait: str
+    until: str = ""
 
 
 def build_request(options: UndeleteOptions, client: ParallelClient | None, *, now: Callable[[], datetime]) -> Request:
@@ -63,6 +64,7 @@ def build_request(options: UndeleteOptions, client: ParallelClient | None, *, no
         excluded=[resolve_selector(text, namespace="", custom_resources=list_definitions) for text in excluded],
         at=options.at,
         since=parse_bound(options.since, now=now(), option="--since") if options.since else None,
+        until=parse_bound(options.until, now=now(), option="--until") if options.until else None,
         may_replace=options.may_replace,
         may_rerun=options.may_rerun,
         will_finish_deletion=options.will_finish_deletion,

@@ -196,7 +196,7 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
     ]
     if len(succeeded) < len(outcomes):
         lines.append("Fix the causes, and run the same command again. It continues with the missing objects.")
-        lines += [f"Use --since {found.first_revision} to select the same deletions."] if found.first_revision else []
+        lines += [f"Add {' '.join(found.pinned_options)} to select the same objects."] if found.pinned_options else []
     return "\n".join(lines[1:])
 
 
@@ -277,7 +277,7 @@ def _format_differences(plan: Plan) -> list[str]:
 def _format_nearby(found: SearchResult) -> list[str]:
     commands = _shorten([format_command([key]) for key in sorted(found.nearby, key=sort_key)])
     if len(commands) > 1:
-        commands.append(f"or, for every deletion from then on: etcd-manager undelete --since {found.nearby_revision}")
+        commands.append(f"or, for all of them: etcd-manager undelete {' '.join(found.nearby_options)}")
     return _section("Deleted separately at about the same time, and not included. To bring them back", commands)
 
 

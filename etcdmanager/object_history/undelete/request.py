@@ -35,6 +35,8 @@ class Request:
     at: str = ""
     #: The beginning of the period whose deletions are undone, or None for only the latest deletion.
     since: Bound = None
+    #: Deletions that began after this point are not undone. None is the end of the history.
+    until: Bound = None
     may_replace: bool = False
     may_rerun: bool = False
     will_finish_deletion: bool = False
@@ -53,6 +55,7 @@ class RecordedHistory:
     now: Callable[[], datetime]
     #: The error for a request without --at if changes are not being recorded, or None if they are.
     no_deltas: NotFoundError | None = None
+    report_progress: Callable[[str], None] = lambda _: None
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
@@ -62,27 +65,28 @@ class RecordedHistory:
                 raise self.no_deltas
             request = replace(request, at=began)
         if client is not None:
+            self.report_progress("waiting for the latest changes to be recorded")
             # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
             self.await_revision(client, read_revision(client))
         now = self.now()
         with self._open_search(request.excluded) as search:
             point = self.timeline.resolve(request.at, now=now) if request.at else None
             if point is not None:
-                return self._find_at(search, request.scope, point, is_time_given=is_time_given)
+                return self._find_at(search, request, point, is_time_given=is_time_given)
             try:
-                return search.find(request.scope, at=None, since=request.since, now=now)
+                return search.find(request.scope, at=None, since=request.since, until=request.until, now=now)
             except NotFoundError:
                 # The history does not show that the deletion of an encrypted object has begun, but the object does.
                 if request.since or not client or not (began := _read_deletion_start(client, request.scope)):
                     raise
-                return self._find_at(search, request.scope, self.timeline.resolve(began, now=now), is_time_given=False)
+                return self._find_at(search, request, self.timeline.resolve(began, now=now), is_time_given=False)
 
     def _find_at(
-        self, search: HistorySearch, scope: Scope, point: TimelinePoint, *, is_time_given: bool
+        self, search: HistorySearch, request: Request, point: TimelinePoint, *, is_time_given: bool
     ) -> SearchResult:
         """Return the objects at a point. If they are absent and omitting --at cannot help, suggest earlier backups."""
         try:
-            return search.find(scope, at=point, since=None, now=self.now())
+            return search.find(request.scope, at=point, since=None, until=request.until, now=self.now())
         except NotFoundError as error:
             has_deltas = self.no_deltas is None and point.chain is not None
             if error.code == "key-not-found" and not (is_time_given and has_deltas):
@@ -117,7 +121,13 @@ class RecordedHistory:
     @contextmanager
     def _open_search(self, excluded: Sequence[ObjectSelector]) -> Iterator[HistorySearch]:
         with self.open_decoder() as decoder:
-            yield HistorySearch(self.timeline, decoder.decode, scratch=self.scratch, excluded=excluded)
+            yield HistorySearch(
+                self.timeline,
+                decoder.decode,
+                scratch=self.scratch,
+                excluded=excluded,
+                report_progress=self.report_progress,
+            )
 
 
 def omit_present(found: SearchResult, client: ParallelClient) -> SearchResult:

@@ -39,6 +39,10 @@ class Scope:
         """Whether an object must be decoded to find out if it is selected."""
         return bool(self.labels or self.release)
 
+    def names(self, key: ObjectKey) -> bool:
+        """Return True if an object is selected by its name."""
+        return any(each.name and each.matches(key.etcd_key) for each in self.selectors)
+
     def may_contain(self, key: ObjectKey, value: bytes | None = None) -> bool:
         """Return False if an object's key, or its stored value, is enough to rule it out."""
         if self.release and value is not None and not (parse_record_key(key) or _may_have_release(value)):
@@ -54,8 +58,7 @@ class Scope:
         if not (self.may_contain(key) and self._matches_content(key, document)):
             return None
         if self.selectors:
-            is_named = any(each.name and each.matches(key.etcd_key) for each in self.selectors)
-            return Role.NAMED if is_named else Role.MATCHED
+            return Role.NAMED if self.names(key) else Role.MATCHED
         has_owner = document["metadata"].get("ownerReferences")
         may_be_handwritten = handler_for(key).may_be_handwritten
         if is_routine(key) and (has_owner or not may_be_handwritten):

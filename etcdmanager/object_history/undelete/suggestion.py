@@ -1,76 +1,94 @@
-"""Choose the arguments of `undelete` that reverse the deletions in a log. No I/O."""
+"""Summarize incidents, and choose the arguments of `undelete` that undo each of them. No I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
-from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.objects.writes import DeletionTracker, WriteAction
-from etcdmanager.object_history.timeline.model import TimedChange
-from etcdmanager.object_history.undelete._deletions import Deletion, group_by_command
-from etcdmanager.object_history.undelete._helm import parse_record_key
-from etcdmanager.object_history.undelete.model import container_keys
+from etcdmanager.object_history.timeline.extent import HistoryExtent
+from etcdmanager.object_history.undelete._deletions import is_noteworthy
+from etcdmanager.object_history.undelete._incidents import DeletedObjects, Incident, count_types
+from etcdmanager.object_history.undelete.scope import Scope
+
+#: A command with more names than this is too long to review.
+_MAX_NAMES = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Suggestion:
-    """The arguments that undo one command."""
+class IncidentSummary:
+    """An incident as the operator sees it. The fields appear in JSON output."""
 
-    #: The most significant of the deleted objects.
-    key: ObjectKey
-    #: A phrase for what comes back.
+    time: datetime
+    revision: int
+    #: A phrase for what was deleted directly.
     subject: str
-    arguments: tuple[str, ...]
+    namespaces: Sequence[str]
+    #: The Helm release that was uninstalled, or "".
+    release: str
+    #: The number of deleted objects of each type.
+    resources: Mapping[str, int]
+    #: True if all objects that controllers do not generate were created again.
+    is_recreated: bool
+    #: The arguments of `undelete`. They select the same deletions at any later time.
+    arguments: Sequence[str]
 
 
-class UndeleteSuggester:
-    """Follows the writes of a log. Use a new instance after a gap, during which objects may have come back."""
-
-    def __init__(self) -> None:
-        self._tracker = DeletionTracker()
-        self._deletions: dict[ObjectKey, Deletion] = {}
-        #: The Helm records that were written and still exist.
-        self._records: set[ObjectKey] = set()
-
-    def record(self, key: ObjectKey, action: WriteAction, change: TimedChange) -> None:
-        """Record the next write."""
-        self._tracker.record(key, action)
-        if key in self._tracker:
-            deletion = Deletion(key=key, revision=change.revision, time=change.time, chain=change.chain)
-            self._deletions.setdefault(key, deletion)
-            self._records.discard(key)
-            return
-        self._deletions.pop(key, None)
-        if parse_record_key(key):
-            self._records.add(key)
-
-    def suggest(self, *, namespace: str, may_widen: bool) -> Suggestion | None:
-        """Return None if nothing is missing. `may_widen` allows --since, which selects all types in `namespace`."""
-        if (key := self._tracker.most_significant) is None:
-            return None
-        command = next(each for each in group_by_command(self._deletions.values()) if self._deletions[key] in each)
-        others = [each.key for each in command if each.key != key and key not in container_keys(each.key)]
-        # The log does not show which objects belong to a release. Those of other namespaces usually do not.
-        is_wider = may_widen and any(each.namespace not in {"", key.namespace} for each in others)
-        if self._ends_uninstall(key, others) and not is_wider:
-            release = parse_record_key(key)
-            arguments: tuple[str, ...] = ("--release", release, "--namespace", key.namespace)
-            return Suggestion(key=key, subject=f"the Helm release {release}", arguments=arguments)
-        if may_widen and others:
-            arguments = ("--since", str(command[0].revision), *_select_namespace(namespace))
-            return Suggestion(key=key, subject=f"{key} and the objects deleted with it", arguments=arguments)
-        return Suggestion(key=key, subject=str(key), arguments=(str(key), *_select_namespace(key.namespace)))
-
-    def _ends_uninstall(self, key: ObjectKey, others: Sequence[ObjectKey]) -> bool:
-        """An uninstall ends with the records of one release. An upgrade deletes an old record too, but adds one."""
-        releases = _list_releases([key, *others])
-        return bool(parse_record_key(key)) and len(releases) == 1 and not releases & _list_releases(self._records)
+def describe_incidents(deleted: DeletedObjects, scope: Scope, extent: HistoryExtent) -> list[IncidentSummary]:
+    """Return the incidents among the deletions that `scope` has selected, oldest first."""
+    return [
+        IncidentSummary(
+            time=each.deletions[0].time,
+            revision=each.deletions[0].revision,
+            subject=_describe_subject(each),
+            namespaces=each.namespaces,
+            release=each.release[1] if each.release else "",
+            resources=count_types(each.deletions),
+            is_recreated=all(
+                one.is_recreated for one in each.deletions if is_noteworthy(one.key) or one.key in deleted.requested
+            ),
+            arguments=(*_select_objects(each, deleted, scope), *_select_period(each, deleted, extent)),
+        )
+        for each in deleted.find_incidents()
+    ]
 
 
-def _list_releases(keys: Collection[ObjectKey]) -> set[tuple[str, str]]:
-    return {(key.namespace, release) for key in keys if (release := parse_record_key(key))}
+def _describe_subject(incident: Incident) -> str:
+    if incident.release:
+        return f"Helm release {incident.release[1]}"
+    first, *others = incident.roots
+    return f"{first.key} and {len(others)} more" if others else str(first.key)
 
 
-def _select_namespace(namespace: str) -> tuple[str, ...]:
-    return ("--namespace", namespace) if namespace else ()
+def _select_objects(incident: Incident, deleted: DeletedObjects, scope: Scope) -> list[str]:
+    keys = [each.key for each in incident.roots]
+    namespaces = {key.namespace for key in keys}
+    namespace = keys[0].namespace if len(namespaces) == 1 else scope.namespace
+    # A name alone would miss a dependent that was deleted just before its owner.
+    is_single = len(keys) == 1 and (
+        incident.deletions[0].position == incident.roots[0].position or deleted.began_earlier(keys[0])
+    )
+    # The owners of objects that cannot be decrypted are unknown. If they have any, only names select them.
+    is_opaque = len(namespaces) == 1 and len(keys) <= _MAX_NAMES and not any(key in deleted.documents for key in keys)
+    if release := (scope.namespace, scope.release) if scope.release else incident.release:
+        namespace, words = release[0], ["--release", release[1]]
+    elif is_single or is_opaque or any(each.name for each in scope.selectors):
+        words = list(dict.fromkeys(map(str, keys)))
+    else:
+        words = [",".join(sorted({key.qualified_resource for key in keys}))] if scope.selectors else []
+    options = {"--namespace": namespace, "--selector": scope.labels}
+    return words + [word for option in options.items() if option[1] for word in option]
+
+
+def _select_period(incident: Incident, deleted: DeletedObjects, extent: HistoryExtent) -> list[str]:
+    """Omit --since if the beginning is unknown. `undelete` then finds it, from the latest deletion up to --until."""
+    first, last = incident.deletions[0], incident.roots[-1]
+    if incident.release:
+        # An uninstall ends with its records, unless it keeps them or has not finished.
+        ends = [each.end for each in incident.roots if each.end_revision]
+        is_finished = len(ends) == len(incident.roots)
+        until = extent.pin(max(ends, key=lambda end: end.revision)) if is_finished else str(extent.last_revision)
+        is_start_known = is_finished and any(each.position == first.position for each in deleted.uninstalls)
+    else:
+        until, is_start_known = extent.pin(last.start), not deleted.began_earlier(last.key)
+    return ["--since", extent.pin(first.start), "--until", until] if is_start_known else ["--until", until]

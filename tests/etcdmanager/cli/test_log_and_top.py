@@ -103,11 +103,11 @@ def test_custom_resource_is_found_by_the_short_name_of_its_deleted_definition(st
     assert "etcd-manager undelete widgets.example.com/blue --namespace shop" in output.err
 
 
-def test_deleted_lists_only_deletions_and_suggests_an_object_that_is_still_missing(store, capsys) -> None:
+def test_deleted_lists_only_deletions_and_suggests_the_command_for_the_incident(store, capsys) -> None:
     assert run_command_line(["log", "-n", "blog", "--deleted", *store]) == 0
     output = capsys.readouterr()
     assert [row.split()[2] for row in output.out.splitlines()[1:]] == ["deleting", *["deleted"] * 5]
-    assert "undelete configmap/gone --namespace blog" in output.err
+    assert "hint: to undo it, run: etcd-manager undelete --namespace blog --since " in output.err
 
 
 def test_deleted_with_diff_shows_the_last_version(store, capsys) -> None:
@@ -119,11 +119,11 @@ def test_deleted_with_diff_shows_the_last_version(store, capsys) -> None:
 def test_log_does_not_suggest_undeleting_generated_or_recreated_objects(store, capsys, name: str) -> None:
     assert run_command_line(["log", name, "-n", "blog", "--deleted", *store]) == 0
     output = capsys.readouterr()
-    assert output.err == ""
+    assert "hint:" not in output.err
     # The same holds if the range ends before the object was recreated.
     revision = output.out.splitlines()[-1].split()[1]
     assert run_command_line(["log", name, "-n", "blog", "--until", revision, *store]) == 0
-    assert capsys.readouterr().err == ""
+    assert "hint:" not in capsys.readouterr().err
 
 
 def test_top_counts_only_the_named_objects(store, capsys) -> None:
@@ -177,7 +177,7 @@ def test_log_ends_quietly_if_the_reader_closes_the_pipe(store) -> None:
 def test_corrupt_delta_is_reported_as_a_gap(history, tmp_path: Path, capsys, command: str) -> None:
     copy = shutil.copytree(history[0], tmp_path / "store")
     max(copy.glob("deltas/*/[!.]*")).write_bytes(b"corrupt")
-    assert run_command_line([command, "--json", "--backup-store", f"file://{copy}"]) in {0, 2}
+    assert run_command_line([command, "--json", "--backup-store", f"file://{copy}"]) == 2
     assert "unreadable" in [gap["kind"] for gap in json.loads(capsys.readouterr().out)["gaps"]]
 
 

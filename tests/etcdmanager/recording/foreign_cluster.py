@@ -92,7 +92,7 @@ def delete_and_recover_namespace(operator: Operator, api: KubeApi, *, kubectl: P
 
     log = operator.run("log", "--deleted", "-n", "shop")
     assert "secret/db" in log
-    assert f"etcd-manager undelete namespace/shop --backup-store {operator.directory}/prod" in log
+    assert re.search(rf"undelete namespace/shop --since \d+ --until \d+ --backup-store {operator.directory}/prod", log)
     assert "No changes" in operator.run("log", "events", "-n", "nowhere")
     assert "configmaps" in operator.run("top")
     assert "color: green" in operator.run("get", "cm/settings", "-n", "shop", "-o", "yaml", at, *operator.decoding)

@@ -126,7 +126,7 @@ def test_log_of_a_namespace_shows_its_deletion_and_how_to_reverse_it(cluster, ed
     ]
     assert rows[2] == [str(edited_at), "updated", "shop", "secret/db", "rotator"]
     assert rows[3][-1] == "–"
-    assert "run: etcd-manager undelete namespace/shop --backup-store" in output.err
+    assert "hint: to undo it, run: etcd-manager undelete namespace/shop --since " in output.err
 
 
 @pytest.mark.usefixtures("edited_at")

@@ -18,7 +18,7 @@ from etcdmanager.object_history.undelete._deletions import (
     find_nearby_deletions,
     find_repeated_deletions,
 )
-from etcdmanager.object_history.undelete._dependents import Ownership, find_cascade
+from etcdmanager.object_history.undelete._dependents import DependentIndex, Ownership
 
 START = datetime(2026, 11, 20, tzinfo=UTC)
 CHAIN = DeltaChainId(started_at=START, cluster_id=1)
@@ -144,6 +144,11 @@ def test_cascade_follows_owners_namespaces_crds_and_the_endpoints_of_services() 
     service, endpoints = (ObjectKey(resource, "", "shop-staging", "web") for resource in ("services", "endpoints"))
     objects = {key: Ownership(uid=str(key)) for key in (SHOP, A, definition, widget, endpoints)}
     objects[service] = Ownership(uid="service", owner_uids=(str(widget),))
+    index = DependentIndex()
+    for key, ownership in objects.items():
+        index.update(key, ownership)
 
-    assert find_cascade([SHOP], objects) == {SHOP, A}
-    assert find_cascade([definition], objects) == {definition, widget, service, endpoints}
+    assert index.find_cascade([SHOP]) == {SHOP, A}
+    assert index.find_cascade([definition]) == {definition, widget, service, endpoints}
+    index.update(service, Ownership(uid="service"))
+    assert index.find_cascade([definition]) == {definition, widget}

@@ -122,6 +122,8 @@ def test_options_select_the_objects_as_they_were_before_the_incident(
         (("--release", "books"), 3),
         (("--since", "10m", "-l", ""), 3),
         (("--since", "now"), 3),
+        (("--since", "5m", "--until", "10m"), 3),
+        (("--since", "5m", "--until", ""), 3),
         (("--since", "10m", "--at", "5m"), 3),
         (("-l", "app in blog"), 3),
         (("--release", "books", "-n", "blog"), 5),
@@ -141,7 +143,7 @@ def test_invalid_or_empty_selection_writes_nothing(
         ("--since {before}", "undelete --since "),
         ("-n shop", "undelete --release books --namespace shop "),
         ("-n blog", "undelete configmap/posts --namespace blog "),
-        ("--since {before} --until {pruned}", "undelete secret/key --namespace keys "),
+        ("--since {before} --until {pruned}", "undelete --since "),
     ],
 )
 def test_log_suggests_the_command_that_undoes_the_incident(
