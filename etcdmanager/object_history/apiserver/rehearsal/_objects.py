@@ -36,6 +36,8 @@ class ReadResult:
 
     objects: int = 0
     resources: int = 0
+    #: The number of objects that fit into one page, by the path of each resource that was read.
+    page_sizes: dict[str, int] = field(default_factory=dict)
     unreadable: list[UnreadableObjects] = field(default_factory=list)
     #: The custom resources with objects that only a conversion webhook can convert to a served version.
     need_conversion: list[str] = field(default_factory=list)
@@ -88,6 +90,7 @@ class ObjectReader:
             else:
                 result.objects += len(objects)
                 result.resources += 1
+                result.page_sizes[f"{version}/{first.resource}"] = limit
         return result
 
     def is_any_readable(self, names: Sequence[ObjectKey]) -> bool:

@@ -5,17 +5,28 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError, SpecError, TransientError
+from agents.errors import (
+    AccessError,
+    AgentError,
+    DeadlineError,
+    NotFoundError,
+    RefusedError,
+    SpecError,
+    TransientError,
+    none_on_error,
+)
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
+from agents.values.names import format_names
 from agents.values.sizes import format_size
+from agents.values.versions import Version
 from etcdmanager.backups.restoring.scratch_etcd import SCRATCH_CLIENT_URL
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
 from etcdmanager.object_history.apiserver.configuration import build_files
@@ -36,7 +47,8 @@ from etcdmanager.object_history.apiserver.rehearsal._objects import (
     group_by_resource,
     is_built_in,
 )
-from etcdmanager.object_history.apiserver.rehearsal._report import RehearsalReport, UnreadableObjects
+from etcdmanager.object_history.apiserver.rehearsal._older_api import ApiVersion, compare_apis, describe_api
+from etcdmanager.object_history.apiserver.rehearsal._report import RehearsalReport
 from etcdmanager.object_history.apiserver.rehearsal._sandbox import build_root, enter_sandbox
 from etcdmanager.object_history.apiserver.static_pod import ENCRYPTION_FLAG, ComponentContainer
 from etcdmanager.object_history.apiserver.view import READY_PATH, write_scratch_database
@@ -87,7 +99,9 @@ class RehearsalSetup:
 def rehearse(
     setup: RehearsalSetup, state: KeyState, *, scratch: Path, open_live_api: Callable[[], KubeApi]
 ) -> RehearsalReport:
-    """Rehearse a control plane on a copy of `state`. The live cluster is only asked for objects that are unreadable.
+    """Rehearse a control plane on a copy of `state`.
+
+    The live cluster is asked for objects that are unreadable, and for all built-in objects if its version is later.
 
     Raises:
         RefusedError: If the machine has too little free memory or disk space.
@@ -104,14 +118,15 @@ def rehearse(
     report = RehearsalReport(not_checked=list_unchecked_features(setup.api_server.container))
     report.not_checked += ["aggregated APIs"] if len(served) < len(state) else []
     report.not_checked += ["admission webhooks"] if len(keys) < len(served) else []
+    live_version = none_on_error(AgentError, lambda: _read_version(open_live_api))
     with (
         blocking_scratch_directory(scratch) as work_dir,
         write_scratch_database(state, keys, work_dir),
         enter_sandbox(scratch) as sandbox,
     ):
-        rehearsal = _Rehearsal(setup, state, group_by_resource(keys), work_dir, sandbox, report)
-        unreadable = asyncio.run(rehearsal.run())
-    _compare_with_live_cluster(unreadable, open_live_api, report)
+        rehearsal = _Rehearsal(setup, state, group_by_resource(keys), work_dir, sandbox, report, live_version)
+        result = asyncio.run(rehearsal.run())
+    _compare_with_live_cluster(result, rehearsal.older_api, open_live_api, report)
     return report
 
 
@@ -125,8 +140,12 @@ class _Rehearsal:
     work_dir: Path
     sandbox: Path
     report: RehearsalReport
+    #: None if the live cluster does not respond.
+    live_version: Version | None
+    #: Filled if the rehearsed server has an earlier minor version than the live cluster.
+    older_api: dict[str, ApiVersion] = field(default_factory=dict)
 
-    async def run(self) -> list[UnreadableObjects]:
+    async def run(self) -> ReadResult:
         container = self.setup.api_server.container
         command = [*self._build_root(self.setup.api_server), *build_rehearsal_flags(container)]
         access, log_path = self._write_credentials(), self.work_dir / f"{container.program}.log"
@@ -143,22 +162,24 @@ class _Rehearsal:
                     await asyncio.wait_for(process.wait(), 1)
                 if process.returncode is not None and process.returncode > 0:
                     self.report.problems.append(f"kube-apiserver does not start: {read_failure_reason(log_path)}")
-                    return []
+                    return ReadResult()
                 server.require_running()
                 if not isinstance(error, DeadlineError):
                     raise
                 self.report.problems.append(f"kube-apiserver does not become ready: {error.__cause__}")
-                return []
+                return ReadResult()
 
-    async def _check(self, server: ScratchApiServer) -> list[UnreadableObjects]:
+    async def _check(self, server: ScratchApiServer) -> ReadResult:
         await server.wait_for("/livez/ping")
         if _ABSTRACT_SOCKET in (self._read_flag_file(ENCRYPTION_FLAG) or b""):
             self.report.passed.append("kube-apiserver accepts its flags and files")
             self.report.not_checked.append("all objects, because a KMS plugin listens on an abstract socket")
-            return []
+            return ReadResult()
         await self._wait_until_ready(server)
-        with KubeApi(server.access) as api:
+        with KubeApi(server.access, timeout=_REQUEST_TIMEOUT) as api:
             version = api.get("/version")["gitVersion"]
+            if self.live_version and Version.parse(version).minor < self.live_version.minor:
+                self.older_api.update(describe_api(api))
         self.report.passed.append(f"kube-apiserver {version} accepts its flags and files, and becomes ready")
         result, _ = await asyncio.gather(
             asyncio.to_thread(self._read, server, self.resources),
@@ -166,7 +187,8 @@ class _Rehearsal:
         )
         self.report.passed.append(f"read {result.objects} objects of {result.resources} resources")
         self.report.not_checked.extend(f"{name}, which need a conversion webhook" for name in result.need_conversion)
-        return result.unreadable
+        self.report.is_compared = self.live_version is not None
+        return result
 
     async def _wait_until_ready(self, server: ScratchApiServer) -> None:
         """Wait until the server is ready. If it never is, report the unreadable objects that may be the cause."""
@@ -180,7 +202,9 @@ class _Rehearsal:
         try:
             await server.wait_for(READY_PATH)
         except (DeadlineError, SpecError):
-            self.report.problems.extend(str(objects) for objects in early.unreadable if objects.error)
+            for objects in early.unreadable:
+                if objects.error:
+                    self.report.add_unreadable(objects)
             raise
 
     def _read(self, server: ScratchApiServer, resources: Sequence[StoredObjects]) -> ReadResult:
@@ -235,21 +259,36 @@ class _Rehearsal:
         return path.read_bytes() if path.is_file() else None
 
 
+def _read_version(open_api: Callable[[], KubeApi]) -> Version:
+    with open_api() as api:
+        return Version.parse(api.get("/version")["gitVersion"])
+
+
 def _compare_with_live_cluster(
-    unreadable: Sequence[UnreadableObjects], open_live_api: Callable[[], KubeApi], report: RehearsalReport
+    result: ReadResult, older: Mapping[str, ApiVersion], open_live_api: Callable[[], KubeApi], report: RehearsalReport
 ) -> None:
-    """Report unreadable objects as problems, unless the live cluster cannot return them either."""
-    if not unreadable:
+    """Report unreadable objects as problems, unless the live cluster cannot return them either.
+
+    `older` is the API of the rehearsed server if the live cluster has a later minor version, and is otherwise empty.
+    """
+    if not (result.unreadable or older):
         return
     known = []
     try:
         with open_live_api() as api:
             reader = ObjectReader(api)
-            known = [objects for objects in unreadable if not reader.is_any_readable(objects.examples)]
+            known = [objects for objects in result.unreadable if not reader.is_any_readable(objects.examples)]
+            if older:
+                compare_apis(older, api, result.page_sizes, report)
     except AgentError as error:
-        report.not_checked.append(f"whether the live cluster can read the unreadable objects ({error})")
+        report.is_compared = False
+        report.not_checked.append(f"whether the live cluster can read more than this server ({error})")
     report.warnings += [f"already the case in the live cluster: {objects}" for objects in known]
-    report.problems += [str(objects) for objects in unreadable if objects not in known]
+    for objects in result.unreadable:
+        if objects in known or (older and objects.are_generated):
+            report.losses[f"stored {objects.resource}"] = format_names(objects.names)
+        else:
+            report.add_unreadable(objects)
 
 
 def _require_free_memory(data_bytes: int, other_components: int) -> None:
