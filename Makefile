@@ -106,7 +106,7 @@ test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and node remo
 		tests/etcdmanager/object_history/undelete/test_real_cluster.py \
 		tests/etcdmanager/object_history/undelete/test_never_destroys.py \
 		tests/etcdmanager/object_history/undelete/test_next_deploy.py \
-		tests/nodeup/cluster/rollout/*/test_real_api_server.py tests/nodeup/cluster/removal/test_real_api_server.py \
+		tests/nodeup/cluster/rollout/*/test_real_*.py tests/nodeup/cluster/removal/test_real_api_server.py \
 		tests/nodeup/cluster/rotation/test_real_*.py \
 		tests/protokube/restores/test_real_restores.py tests/etcdmanager/test_restore_ends_controllers.py \
 		tests/etcdmanager/recovery/test_real_api_server.py \

@@ -160,6 +160,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         # Reboot the nodes whose security updates need it, early on Saturday
         nodeup rollout --reboot-if-needed --window 'Sat 02:00-05:00 Europe/Berlin'
 
+        # After setting the previous kubernetesVersion, show the way back
+        nodeup rollout --allow-downgrade
+
         # Watch each canary for ten minutes, and drain the only worker although that interrupts CoreDNS
         nodeup rollout --soak 10m --ignore-budget kube-system/kube-dns
 

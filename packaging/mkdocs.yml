@@ -36,6 +36,7 @@ nav:
       - docs/how-to/inspect-nodes.md
       - docs/how-to/rollouts.md
       - docs/how-to/reboots.md
+      - docs/how-to/undo-upgrade.md
       - docs/how-to/upgrade-kops.md
       - docs/how-to/rotation.md
       - docs/how-to/remove-nodes.md

@@ -86,5 +86,6 @@ def _refuse_downgrade(running: NodeSpec | None, stored: NodeSpec) -> None:
             f"the stored configuration has Kubernetes {new}, which may not read what this API server ({old}) has "
             "written, so nothing was changed",
             code="stored-config-downgrade",
-            hint="correct kubernetesVersion and run kops update cluster --yes; on bare metal, enroll the machine again",
+            hint="correct kubernetesVersion and run kops update cluster --yes; on bare metal, enroll the machine "
+            "again; to undo an upgrade, use nodeup rollout",
         )

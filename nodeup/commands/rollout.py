@@ -19,7 +19,9 @@ from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 
 _DETACH_HELP = "return at once instead of following the rollout"
-_SUGGESTED_COMMAND = re.compile(r"(?m)nodeup rollout( (status|pause|resume|abort)( --force| --watch)?|$)")
+_SUGGESTED_COMMAND = re.compile(
+    r"(?m)nodeup rollout( (status|pause|resume|abort)( --force| --watch)?| --allow-downgrade|$)"
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -146,6 +148,11 @@ def _add_plan_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--skip-rehearsal", action="store_true", help="do not try the new API server on a copy of a backup first"
+    )
+    parser.add_argument(
+        "--allow-downgrade",
+        action="store_true",
+        help="undo the last minor upgrade of Kubernetes, if the older API server can read today's data",
     )
     add_confirmation_options(parser, subject="to update")
     parser.add_argument(

@@ -36,6 +36,7 @@ from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
 from nodeup.cluster.removal.identity import require_named_cluster
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
+from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
 from nodeup.cluster.rollout.client.groups import compute_plan_digest
 from nodeup.cluster.rollout.client.pending_addons import wait_for_addons
 from nodeup.cluster.rollout.client.plan import RolloutPlan, compute_disruption_digest, find_refusal, format_rollout_id
@@ -59,6 +60,7 @@ log = logging.getLogger(__name__)
 _ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
 #: The options that decide what a rollout does. The command that confirms a plan repeats them.
 _REPEATED_OPTIONS = (
+    "--allow-downgrade",
     "--instance-group",
     "--reboot",
     "--reboot-if-needed",
@@ -164,6 +166,7 @@ def _make_proposal(
         drain_timeout=_parse_timeout(arguments.drain_timeout, "--drain-timeout", DEFAULT_DRAIN_TIMEOUT),
         needs_rehearsal=not arguments.skip_rehearsal,
         machines=() if previous is None else previous.machines,
+        last_upgrade=None if previous is None else previous.last_upgrade,
         soak_time=parse_human_duration(arguments.soak, where="--soak") if arguments.soak else DEFAULT_SOAK_TIME,
         ignored_budgets=_parse_budget_names(arguments.ignore_budget),
         selected_groups=tuple(arguments.instance_group),
@@ -175,6 +178,10 @@ def _make_proposal(
         survey = _confirm_unsealed_groups(arguments, draft, survey)
     with _interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
+        plan = rehearse_downgrade(api, clock, replace(plan, allows_downgrade=arguments.allow_downgrade), survey)
+    repeated = (option for option in repeat_options(arguments, _REPEATED_OPTIONS) if option != "--allow-downgrade")
+    command = " ".join(("nodeup rollout --allow-downgrade", *repeated))
+    plan = add_restore_steps(plan, state=source.rpartition("/")[0], command=command, environment=environment)
     if draft.keys_only:
         plan = restrict_to_keys(plan, arguments.rotated_keys)
     elif pending_addons:
@@ -184,7 +191,9 @@ def _make_proposal(
     # Drains also depend on the cluster's pods and addons. The revision from an earlier release lacks this part.
     digest += compute_disruption_digest(plan)
     if any(group.may_drain for group in plan.rollout.groups) and not digest.startswith(arguments.revision or ""):
-        raise _build_revision_error("the drains or reboots", arguments.revision)
+        raise _build_revision_error(
+            "the drains or dropped fields" if plan.findings else "the drains or reboots", arguments.revision
+        )
     return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
 
 

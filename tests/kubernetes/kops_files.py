@@ -15,7 +15,7 @@ from tests.kubernetes import assets
 from tests.kubernetes.assets import REGISTRY, RUNTIME, all_images, kubernetes_version, unpack_debian_packages
 from tests.kubernetes.images import Image, Members, pack, save
 from tests.kubernetes.programs import containerd_programs, kops_programs, kubernetes_programs
-from tests.support.etcd_binaries import VERSION, etcd_binaries
+from tests.support.etcd_binaries import VERSION, etcd_binaries, versions_present
 
 CONTAINERD, RUNC, PLUGINS = "containerd-linux-amd64.tar.gz", "runc.amd64", "cni-plugins-linux-amd64.tgz"
 #: The image archives at kops' base URL, and the program that each contains.
@@ -36,7 +36,10 @@ def image(reference: str, programs: Path | None = None) -> Image | None:
     if found := known.get(name):
         return replace(found, reference=reference)
     if name == "etcd":
-        binaries: Members = {f"usr/local/bin/{path.name}": path for path in etcd_binaries(VERSION).iterdir()}
+        # Each of kops' default images has the latest cached release up to the same minor version.
+        tag = reference.rpartition(":v")[2]
+        version = tag if tag == VERSION else [each for each in versions_present() if each[:3] <= tag[:3]][-1]
+        binaries: Members = {f"usr/local/bin/{path.name}": path for path in etcd_binaries(version).iterdir()}
         return Image(reference=reference, file="etcd-amd64.tar", entry_point="/usr/local/bin/etcd", members=binaries)
     program = (kops_programs() or Path()) / name
     return (

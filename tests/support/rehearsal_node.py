@@ -34,7 +34,7 @@ class RehearsalNode:
     config: NodeConfig
 
     def rehearse(
-        self, edit: Edit, etcd_manager: Sequence[str], secrets: Mapping[str, bytes] | None = None
+        self, edit: Edit, etcd_manager: Sequence[str], secrets: Mapping[str, bytes] | None = None, task: Task = TASK
     ) -> RehearsalOutcome:
         """Rehearse the node's configuration after `edit` has changed it."""
         document = load_yaml(self.config.content, where="config")
@@ -45,7 +45,7 @@ class RehearsalNode:
             secrets={**self.config.secrets, **{name: Secret(value) for name, value in (secrets or {}).items()}},
         )
         options = SessionOptions(conf=str(self.conf), environment={}, root=self.root)
-        return rehearse(options, TASK, config, lambda _step: None, etcd_manager=etcd_manager)
+        return rehearse(options, task, config, lambda _step: None, etcd_manager=etcd_manager)
 
 
 def create_node(

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from agents.values.names import format_names
+from agents.values.versions import Version
 from nodeup.cluster.rollout.client._versions import GATED_AGENTS_VERSION, list_ignored_settings
 from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, NodeMetadata
 
@@ -120,6 +121,53 @@ def _check_impossible_budgets(plan: RolloutPlan) -> Finding:
         code="rollout-budget",
         hint="add a node or change the budget, or accept that its pods are down with "
         + " ".join(f"--ignore-budget {name}" for name in names),
+    )
+
+
+def _check_downgrade_rehearsal(plan: RolloutPlan) -> Finding:
+    unreadable = plan.findings.unreadable if plan.findings else ()
+    return Finding(
+        items=unreadable or ([plan.rehearsal_problem] if plan.rehearsal_problem else ()),
+        heading="The older API server cannot read these objects:" if unreadable else "The rehearsal failed:",
+        advice=("To keep all other writes, delete them and plan again.", *plan.restore_steps) if unreadable else (),
+        refusal="the older API server cannot read {first}" if unreadable else "the rehearsal failed: {first}",
+        code="rollout-downgrade-blocked",
+        hint="see the plan; to stay, set the newer kubernetesVersion again and run kops update cluster --yes",
+    )
+
+
+def _check_downgrade(plan: RolloutPlan) -> Finding:
+    downgrade, findings = plan.rollout.downgrade, plan.findings
+    if downgrade is None or plan.violations or plan.rehearsal_problem:
+        return Finding(items=(), heading="")
+    items = ["the older API server is rehearsed once the other checks pass"]
+    if findings is not None:
+        items = [
+            "the older API server has read a copy of today's data, so no restore is needed",
+            *([f"dropped: {name} ({objects})" for name, objects in findings.losses.items()] or ["no field is dropped"]),
+            *(f"no longer served: {line}" for line in findings.removed_types),
+        ]
+    return Finding(
+        items=items,
+        heading=f"This is a downgrade to {downgrade.version}. Kubernetes does not promise that it works:",
+        advice=["Features that the newer version enables by default are off again. The rehearsal does not list them."],
+        refusal="" if plan.allows_downgrade and findings else "a downgrade needs --allow-downgrade",
+        code="rollout-downgrade",
+        hint="review the plan, and repeat the command with --allow-downgrade",
+    )
+
+
+def _check_etcd_downgrade(plan: RolloutPlan) -> Finding:
+    lines = (
+        f"{name}: {running} -> {target}"
+        for cohort in plan.included_cohorts
+        if cohort.preview and not plan.violations
+        for name, running in cohort.preview.etcd_versions.items()
+        if (target := plan.etcd_versions.get(name)) and Version.parse(target).minor < Version.parse(running).minor
+    )
+    return Finding(
+        items=list(dict.fromkeys(lines)),
+        heading="etcd-manager takes etcd back too, without a restore. Follow it with etcd-manager status:",
     )
 
 
@@ -250,6 +298,9 @@ _CHECKS = (
     _check_edited_specs,
     _check_held_back_groups,
     _check_new_machines,
+    _check_downgrade_rehearsal,
+    _check_downgrade,
+    _check_etcd_downgrade,
     _check_forbidden_drains,
     _check_ignored_settings,
     _check_skipped_nodes,

@@ -21,12 +21,13 @@ from nodeup.cluster.rollout.client.selection import Cohort
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, read_task_id, withdraw_task
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
-from nodeup.cluster.rollout.objects.task import Preview, Task, TaskKind
+from nodeup.cluster.rollout.objects.task import DataFindings, Preview, Task, TaskKind
 
 log = logging.getLogger(__name__)
 
 #: The number of nodes of a cohort to try in turn, so that one broken node does not prevent every plan.
 _MAX_NODES_ASKED = 2
+_REHEARSAL_TIMEOUT = timedelta(minutes=30)
 _RETRY_DELAY = timedelta(seconds=1)
 
 
@@ -69,6 +70,25 @@ def collect_previews(  # noqa: PLR0913
                 status = _wait_for_status(api, clock, tasks[index], deadline)
                 previews[index] = _read_preview(api, cohorts[index], node, status, timeout)
     return tuple(previews[index] for index in range(len(cohorts)))
+
+
+def request_rehearsal(
+    api: KubeApi, clock: Clock, draft: Rollout, group: StoredGroup, node: ClusterNode
+) -> tuple[str, DataFindings]:
+    """Have a control-plane node rehearse a downgrade. Return the first problem or "", and the findings."""
+    log.info("rehearsing Kubernetes %s on node %s with a copy of today's data", group.kubernetes_version, node.name)
+    task = replace(_build_task(draft, group, node, ()), kind=TaskKind.REHEARSE, accepted_losses=())
+    try:
+        deliver_task(api, task, group.config, node_uid=node.uid, recipient=node.sealing_key)
+        status = _wait_for_status(api, clock, task, clock.monotonic() + _REHEARSAL_TIMEOUT.total_seconds())
+        result = read_result(api, task.id, node_uid=node.uid)
+    finally:
+        _withdraw_preview(api, node, task)
+    if status is None:
+        return f"node {node.name} did not finish within {format_age(_REHEARSAL_TIMEOUT)}", DataFindings()
+    if result is None or result.findings is None:
+        return status.message or "its result is missing; another plan may be running", DataFindings()
+    return status.message, result.findings
 
 
 def _describe_keyless(draft: Rollout, cohort: Cohort, keyless: Sequence[ClusterNode]) -> CohortPreview:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import reduce
 
 from agents.values.versions import Version
 from nodeup.cluster.rollout.client.groups import StoredGroup, parse_settings
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.cluster.rollout.objects.record import Rollout
+from nodeup.cluster.rollout.objects.record import Downgrade, Rollout, Upgrade
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.cluster.rollout.rehearsal.versions import KubernetesVersions, find_etcd_violation, find_skew_violations
 from nodeup.spec.boot import Role
@@ -52,7 +53,10 @@ def list_ignored_settings(preview: Preview) -> tuple[str, ...]:
 
 
 def find_kubernetes_violations(
-    stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], reconfigured: Collection[str]
+    stored: Mapping[str, StoredGroup],
+    nodes: Sequence[ClusterNode],
+    reconfigured: Collection[str],
+    last_upgrade: Upgrade | None = None,
 ) -> tuple[str, ...]:
     """Return the violations of the version skew policy. `reconfigured` names the nodes that get a new configuration.
 
@@ -72,7 +76,7 @@ def find_kubernetes_violations(
         found.append(
             KubernetesVersions(
                 subject=f"instance group {node.group}" if is_like_group else f"node {node.name}",
-                has_api_server=node.is_control_plane or node.is_api_server,
+                has_api_server=node.has_api_server,
                 current=current,
                 target=target,
             )
@@ -80,7 +84,32 @@ def find_kubernetes_violations(
     versions = list(dict.fromkeys(found))
     servers = sorted({item.target for item in versions if item.has_api_server})
     others = (text for name in groups for text in _check_components(name, components[name], servers))
-    return (*find_skew_violations(versions), *others)
+    previous = Version.parse(last_upgrade.previous_version) if last_upgrade else None
+    return (*find_skew_violations(versions, previous=previous), *others)
+
+
+def record_minor_change(
+    rollout: Rollout, stored: Mapping[str, StoredGroup], nodes: Sequence[ClusterNode], reconfigured: Collection[str]
+) -> Rollout:
+    """Record in a rollout whether it starts an upgrade of the API servers, or takes any of them back."""
+    servers = [node for node in nodes if node.has_api_server and node.minor_version]
+    for node in (node for node in servers if node.name in reconfigured):
+        group = stored[node.group]
+        target = _read_component_versions(group).get(_API_SERVER, group.kubernetes_version)
+        if target.minor < node.minor_version:
+            return replace(rollout, downgrade=Downgrade(version=str(target)))
+        # If an API server already has the new version, this rollout's backup may have that version's data.
+        if all(target.minor > server.minor_version for server in servers):
+            return replace(rollout, last_upgrade=Upgrade(previous_version=node.kubelet_version, rollout=rollout.id))
+    return rollout
+
+
+def find_downgrade_violations(rollout: Rollout, nodes: Sequence[ClusterNode]) -> Iterator[str]:
+    """Yield a violation for a downgrade without a rehearsal, or under a coordinator that would ignore its order."""
+    if rollout.downgrade and not rollout.needs_rehearsal:
+        yield "a downgrade must be rehearsed: include a control-plane node that goes back, and omit --skip-rehearsal"
+    if rollout.downgrade and not all(node.sealing_key for node in nodes if node.is_control_plane):
+        yield "a downgrade needs agents later than 0.4.0 on all control-plane nodes"
 
 
 def find_etcd_violations(group: StoredGroup, preview: Preview) -> Iterator[str]:

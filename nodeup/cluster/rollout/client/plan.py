@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from textwrap import shorten
 
@@ -27,11 +27,13 @@ from nodeup.cluster.rollout.client._machines import (
 from nodeup.cluster.rollout.client._node_metadata import plan_node_metadata
 from nodeup.cluster.rollout.client._scheduling import NodeMarks
 from nodeup.cluster.rollout.client._versions import (
+    find_downgrade_violations,
     find_etcd_violations,
     find_held_back_groups,
     find_kubernetes_violations,
     find_missing_executables,
     has_old_agents,
+    record_minor_change,
 )
 from nodeup.cluster.rollout.client.groups import StoredGroup, may_drain
 from nodeup.cluster.rollout.client.selection import NOT_READY_FIX, SkippedNodes
@@ -39,7 +41,7 @@ from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, count
 from nodeup.cluster.rollout.coordinator.progress import order_groups
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
-from nodeup.cluster.rollout.objects.task import Preview
+from nodeup.cluster.rollout.objects.task import DataFindings, Preview
 from nodeup.cluster.rollout.unsafe import UNSAFE_PREFIX
 from nodeup.spec.boot import Role
 
@@ -134,6 +136,14 @@ class RolloutPlan:
     misplaced_pods: tuple[str, ...] = ()
     #: Mismatches between kops and the release of the agents. They do not prevent the rollout.
     warnings: tuple[str, ...] = ()
+    #: The version that the state store has for each etcd cluster.
+    etcd_versions: Mapping[str, str] = field(default_factory=dict)
+    allows_downgrade: bool = False
+    #: The outcome of rehearsing a downgrade. `findings` is None if that was not tried.
+    findings: DataFindings | None = None
+    rehearsal_problem: str = ""
+    #: The lines that describe the path through the backup, if objects prevent a downgrade.
+    restore_steps: tuple[str, ...] = ()
 
     @property
     def included_cohorts(self) -> tuple[CohortPreview, ...]:
@@ -177,15 +187,18 @@ def build_plan(  # noqa: PLR0913
     cohorts = [(stored[group.target.name], cohort) for group in included for cohort in group.cohorts]
     updated = {name: item.preview for _, item in cohorts for name in item.nodes}
     reconfigured = {name for group, item in cohorts if item.revision != group.target.revision for name in item.nodes}
+    rollout = record_minor_change(rollout, stored, nodes, reconfigured)
+    order = order_groups((group.target for group in groups), is_downgrade=bool(rollout.downgrade))
     violations = (
-        *find_kubernetes_violations(stored, nodes, reconfigured),
+        *find_kubernetes_violations(stored, nodes, reconfigured, draft.last_upgrade),
+        *find_downgrade_violations(rollout, nodes),
         *(text for group, item in cohorts if item.preview for text in find_etcd_violations(group, item.preview)),
         *find_missing_executables(rollout, nodes),
     )
     invalidates_tokens = drops_token_key(stored, nodes, updated)
     plan = RolloutPlan(
         rollout=rollout,
-        groups=groups,
+        groups=tuple(sorted(groups, key=lambda group: order.index(group.target))),
         skipped=(*skipped, *unreachable, *find_unfinished_key_changes(stored, nodes)),
         violations=tuple(dict.fromkeys(violations)),
         held_back=() if draft.reboot_if_needed else find_held_back_groups(stored),
@@ -195,6 +208,7 @@ def build_plan(  # noqa: PLR0913
         ),
         invalidates_tokens=invalidates_tokens,
         edited_specs=() if draft.reboot_if_needed else edited,
+        etcd_versions={name: str(version) for group, _ in cohorts for name, version in group.etcd_versions.items()},
         old_coordinators=tuple(
             node.name for node in nodes if included and node.is_control_plane and has_old_agents(node)
         ),
@@ -223,15 +237,16 @@ def find_refusal(plan: RolloutPlan) -> RefusedError | None:
 
 
 def compute_disruption_digest(plan: RolloutPlan) -> str:
-    """Return a digest of the groups that are drained or rebooted, or "" if the plan could not find that out."""
+    """Return a digest of the drains, the reboots and a downgrade's losses, or "" if the plan could not find them."""
     cohorts = plan.included_cohorts
+    losses = sorted(plan.findings.losses) if plan.findings else ()
     drains = {
         (item.group, bool(item.preview and item.preview.reboot_reasons)) for item in cohorts if item.drain_reasons
     }
     return (
         ""
         if any(item.is_deferred for item in cohorts)
-        else hashlib.sha256(repr(sorted(drains)).encode()).hexdigest()[:8]
+        else hashlib.sha256(repr([*sorted(drains), *losses]).encode()).hexdigest()[:8]
     )
 
 

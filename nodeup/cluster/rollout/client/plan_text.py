@@ -129,7 +129,11 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
         state = "is open now" if window.is_open(rollout.started) else f"opens on {window.openings[0].label}"
         yield f"Nodes start only within the window {window.text}, which {state}."
     if rollout.needs_rehearsal:
-        yield "First, a backup is taken, and control-plane components that change are rehearsed on a copy of it."
+        yield (
+            "Workers go first. A backup and a rehearsal precede each node with an API server, and follow the last."
+            if rollout.downgrade
+            else "First, a backup is taken, and control-plane components that change are rehearsed on a copy of it."
+        )
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."

@@ -97,4 +97,5 @@ def _build_task(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> Task:
         agents=rollout.agents,
         reboot=active.reboots or needs_requested_reboot(nodes[active.name], rollout),
         health_timeout=rollout.health_timeout,
+        accepted_losses=rollout.downgrade.accepted_losses if rollout.downgrade else None,
     )

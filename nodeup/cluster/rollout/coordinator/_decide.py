@@ -31,7 +31,7 @@ from nodeup.cluster.rollout.coordinator._steps import (
     Wait,
 )
 from nodeup.cluster.rollout.coordinator._window import wait_for_window
-from nodeup.cluster.rollout.coordinator.admission import admit_nodes, choose_rehearsal_node
+from nodeup.cluster.rollout.coordinator.admission import Admission, admit_nodes, choose_rehearsal_node
 from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase
 from nodeup.spec.boot import Role
 
@@ -76,7 +76,7 @@ def _pass_gate(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: d
         return _wait_at_gate(rollout, problems, gate)
     if rollout.active:
         return replace(rollout, message="")
-    if rollout.needs_rehearsal:
+    if rollout.needs_rehearsal and not rollout.downgrade:
         return _start_rehearsal(rollout, cluster.nodes, now)
     return _continue(rollout, cluster, gate, now)
 
@@ -107,9 +107,18 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
     if admission.skipped:
         return _wait_or_stop(rollout, Fail(f"cannot update {'; '.join(admission.skipped)}"))
     if not admission.is_finished and rollout.is_outside_window(now):
-        return wait_for_window(rollout, now)
+        return wait_for_window(replace(rollout, needs_rehearsal=bool(rollout.downgrade)), now)
     if admission.stuck_advice and gate.open_for >= rollout.drain_timeout:
         return _wait_or_stop(rollout, Fail(f"timed out {admission.message}", (admission.stuck_advice,)))
+    return _start_admitted(rollout, admission, cluster.nodes, now)
+
+
+def _start_admitted(rollout: Rollout, admission: Admission, nodes: NodeIndex, now: datetime) -> Rollout:
+    if rollout.downgrade and (admission.is_finished or any(node.has_api_server for node in admission.nodes)):
+        if rollout.needs_rehearsal:
+            return _start_rehearsal(rollout, nodes, now)
+        # Clients can write what the older version cannot read until the last newer API server has stopped.
+        rollout = replace(rollout, needs_rehearsal=not admission.is_finished)
     for node in admission.nodes:
         rollout = start_node(rollout, node, NodeStep.PREPARING, now)
     return replace(rollout, message=admission.message, is_cleaning_up=admission.is_finished)
@@ -132,8 +141,9 @@ def _start_rehearsal(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Rollo
     if not any(group.role is Role.CONTROL_PLANE for group in rollout.groups):
         report = ("skipped, because the rollout includes no control-plane group",)
         return replace(rollout, needs_rehearsal=False, rehearsal_report=report)
-    # The rehearsal's backup and its verdict must be recent when the first node changes.
-    if rollout.is_outside_window(now):
+    # The rehearsal's backup and its verdict must be recent when the first node changes. A downgrade has already
+    # waited for the window, unless only its last rehearsal remains.
+    if rollout.is_outside_window(now) and not rollout.downgrade:
         return wait_for_window(rollout, now)
     if (node := choose_rehearsal_node(nodes)) is None:
         return replace(rollout, message="waiting for a Ready control-plane node that can run the rehearsal")

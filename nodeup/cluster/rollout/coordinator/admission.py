@@ -13,22 +13,26 @@ These rules hold for every record that a coordinator writes:
    exception: if all unavailable nodes are lost (see `_is_lost`), one node may be active, so that a dead machine cannot
    block the rollout. `kops rolling-update` fails validation in that case, but it can replace the machine.
 
+A downgrade changes the first two rules. Workers come first, then API servers once no worker has a newer kubelet, then
+control planes. A rehearsal precedes each node with an API server, and follows the last one.
+
 The health gate (`_gate.py`) applies in addition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import islice
 
 from agents.values.names import format_names
+from agents.values.versions import Version
 from nodeup.cluster.rollout.coordinator._cluster import list_disrupted, was_changed
 from nodeup.cluster.rollout.coordinator._gate import list_retries
 from nodeup.cluster.rollout.coordinator._node_index import GroupNodes, NodeIndex
 from nodeup.cluster.rollout.objects.nodes import LOST_AFTER, ClusterNode
-from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
+from nodeup.cluster.rollout.objects.record import Downgrade, GroupTarget, Rollout
 from nodeup.spec.boot import Role
 
 #: Limits the size of the record, which lists every active node and is written after every step.
@@ -84,6 +88,8 @@ def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: 
     """
     if rollout.active:
         return Admission()
+    if rollout.downgrade and (earlier := _admit_downgrade(rollout, rollout.downgrade, nodes, troubled, now)):
+        return earlier
     control_planes = (node for node in nodes.control_planes.values() if node.uid not in rollout.failed_repairs)
     if outdated := [node for node in control_planes if nodes.needs_update(node)]:
         if leaving := [node for node in outdated if node.is_scaling_down]:
@@ -92,23 +98,52 @@ def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: 
         node = min(outdated, key=lambda node: (node.is_ready, node.name not in rollout.health.changed, node.name))
         message = _check_other_control_planes(rollout, nodes, node)
         return Admission(nodes=() if message else (node,), message=message)
-    if (repairs := _admit_repairs(rollout, nodes, troubled, now)) is not None:
+    admission = _admit_groups(rollout, nodes, nodes.groups, troubled, now)
+    return admission or Admission(is_finished=True, skipped=tuple(_describe_skipped(rollout, nodes)))
+
+
+def _admit_downgrade(
+    rollout: Rollout, downgrade: Downgrade, nodes: NodeIndex, troubled: Collection[str], now: datetime
+) -> Admission | None:
+    """Return None once it is the turn of the control planes."""
+
+    def admit(role: Role) -> Admission | None:
+        groups = {name: group for name, group in nodes.groups.items() if group.target.role is role}
+        return _admit_groups(rollout, nodes, groups, troubled, now)
+
+    if workers := admit(Role.NODE):
+        return workers
+    minor = Version.parse(downgrade.version).minor
+    if newer := [node for node in nodes if not node.has_api_server and node.minor_version > minor]:
+        message = f"waiting for {_format_nodes(newer)} to run kubelet {downgrade.version}"
+        return Admission(message=message, stuck_advice="repair or remove these nodes, and plan the rollout again")
+    return admit(Role.API_SERVER)
+
+
+def _admit_groups(
+    rollout: Rollout, nodes: NodeIndex, groups: Mapping[str, GroupNodes], troubled: Collection[str], now: datetime
+) -> Admission | None:
+    """Return None if these groups have no node left to update."""
+    if (repairs := _admit_repairs(rollout, nodes, groups, troubled, now)) is not None:
         return repairs
-    for group in nodes.groups.values():
+    for group in groups.values():
         waiting = (node for node in group.not_ready.values() if not _is_lost(rollout, nodes, node, now))
         if group.outdated or any(map(nodes.needs_update, waiting)):
             is_canary = group.target.name not in rollout.passed_canaries
             healthy = (name for name in group.outdated if is_canary and name not in troubled)
             return _fill_slots(rollout, nodes, group, list(islice(healthy, 1)) or group.outdated, now)
-    return Admission(is_finished=True, skipped=tuple(_describe_skipped(rollout, nodes)))
+    return None
 
 
-def _admit_repairs(rollout: Rollout, nodes: NodeIndex, troubled: Collection[str], now: datetime) -> Admission | None:
-    for group in nodes.groups.values():
+def _admit_repairs(
+    rollout: Rollout, nodes: NodeIndex, groups: Mapping[str, GroupNodes], troubled: Collection[str], now: datetime
+) -> Admission | None:
+    for group in groups.values():
         if broken := sorted(name for name, node in group.not_ready.items() if _needs_repair(rollout, nodes, node, now)):
             size = min(count_budget(group.target, group.size), _count_batch_limit(rollout, group))
             return Admission(nodes=tuple(nodes[name] for name in broken[:size]))
-    if not (retries := sorted(list_retries(rollout, nodes), key=lambda node: node.name not in troubled)):
+    candidates = (node for node in list_retries(rollout, nodes) if node.group in groups)
+    if not (retries := sorted(candidates, key=lambda node: node.name not in troubled)):
         return None
     names = [node.name for node in retries if node.group == retries[0].group]
     return _fill_slots(rollout, nodes, nodes.groups[retries[0].group], names, now)

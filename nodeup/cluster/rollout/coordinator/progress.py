@@ -32,14 +32,18 @@ class GroupProgress:
         return self.updated + self.active + self.pending + self.skipped
 
 
-def order_groups(groups: Iterable[GroupTarget]) -> list[GroupTarget]:
-    """Return the groups in the order of `kops rolling-update`: control planes, API servers, workers, each by name."""
-    return sorted(groups, key=lambda group: (_ROLE_ORDER.get(group.role, len(_ROLE_ORDER)), group.name))
+def order_groups(groups: Iterable[GroupTarget], *, is_downgrade: bool = False) -> list[GroupTarget]:
+    """Return the groups in the order of `kops rolling-update`: control planes, API servers, workers, each by name.
+
+    A downgrade reverses the roles.
+    """
+    sign = -1 if is_downgrade else 1
+    return sorted(groups, key=lambda group: (sign * _ROLE_ORDER.get(group.role, len(_ROLE_ORDER)), group.name))
 
 
 def summarize_groups(rollout: Rollout, nodes: Iterable[ClusterNode]) -> tuple[GroupProgress, ...]:
     """Return the progress of each group, in the order in which the groups are updated."""
-    groups = {group.name: group for group in order_groups(rollout.groups)}
+    groups = {group.name: group for group in order_groups(rollout.groups, is_downgrade=bool(rollout.downgrade))}
     active = {node.uid for node in rollout.active}
     counts: Counter[tuple[str, str]] = Counter()
     for node in nodes:

@@ -23,6 +23,8 @@ def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
     _require_resumable(rollout, "resume")
     if rollout.phase is RolloutPhase.RUNNING:
         return rollout
+    if rollout.downgrade:
+        rollout = replace(rollout, needs_rehearsal=True)
     health = replace(rollout.health, is_resumed=True)
     return replace(rollout, phase=RolloutPhase.RUNNING, failure=None, health=health, failed_repairs=())
 

@@ -126,7 +126,8 @@ class OwnNode:
         """Store the result, then set the final status and the node's configuration in a single patch."""
         status = TaskStatus(task=task_id, phase=outcome.phase, message=sanitize_message(outcome.message, self.secrets))
         log.info("task %s: %s %s", task_id, status.phase.value, status.message)
-        result = TaskResult(task=task_id, preview=preview, details=sanitize_details(outcome.details, self.secrets))
+        details = sanitize_details(outcome.details, self.secrets)
+        result = TaskResult(task=task_id, preview=preview, details=details, findings=outcome.findings)
         annotations = {TASK_STATUS_ANNOTATION: format_annotation(status)}
         if applied is not None:
             annotations[CONFIGURATION_ANNOTATION] = format_annotation(applied)

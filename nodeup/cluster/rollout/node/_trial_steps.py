@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from agents.kube.node_annotations import TaskPhase
-from nodeup.cluster.rollout.objects.task import Task
+from nodeup.cluster.rollout.objects.task import DataFindings, Task
 
 #: The maximum number of starts of a trial. A configuration that crashes the machine must not be tried forever.
 MAX_ATTEMPTS = 3
@@ -72,6 +72,7 @@ class Outcome:
     phase: TaskPhase
     message: str = ""
     details: tuple[str, ...] = ()
+    findings: DataFindings | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,9 +11,18 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 
 from agents.clock import Clock, SystemClock
-from agents.errors import AccessError, NotFoundError, RefusedError, SpecError, VerificationError
+from agents.errors import (
+    AccessError,
+    AgentError,
+    NotFoundError,
+    RefusedError,
+    SpecError,
+    VerificationError,
+    none_on_error,
+)
 from agents.host.protocol import Host
 from agents.kube.api import Document
 from agents.kube.node_annotations import (
@@ -24,9 +33,10 @@ from agents.kube.node_annotations import (
     parse_task_status,
 )
 from agents.redaction import is_credential_name
-from nodeup.approval import keep_approved_authorities, pin_saved_config, read_origin
+from nodeup.approval import keep_approved_authorities, load_running_spec, pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.cluster.rollout.node._checkpoints import remove_newer_checkpoints
 from nodeup.cluster.rollout.node._etcd_gate import find_etcd_obstacle
 from nodeup.cluster.rollout.node._health import measure_baseline
 from nodeup.cluster.rollout.node._heartbeat import report_while_running
@@ -198,11 +208,12 @@ class _Executor:
         from nodeup.cluster.rollout.rehearsal.run import rehearse
 
         outcome = rehearse(self.options, task, config, self._reporter(task))
-        if outcome.problems:
-            return Outcome(
-                phase=TaskPhase.FAILED, message=outcome.problems[0], details=(*outcome.problems, *outcome.report)
-            )
-        return Outcome(phase=TaskPhase.SUCCEEDED, details=outcome.report)
+        return Outcome(
+            phase=TaskPhase.FAILED if outcome.problems else TaskPhase.SUCCEEDED,
+            message=next(iter(outcome.problems), ""),
+            details=(*outcome.problems, *outcome.report),
+            findings=outcome.findings,
+        )
 
     def _apply(self, task: Task, config: NodeConfig, node_uid: str) -> Journal:
         def wait(reason: str) -> None:
@@ -216,7 +227,10 @@ class _Executor:
             with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_PATIENCE, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
-                    pin_saved_config(self.host, open_config_source(self.host, self.options), config)
+                    source = open_config_source(self.host, self.options)
+                    pin_saved_config(self.host, source, config)
+                    if current := none_on_error(AgentError, partial(load_running_spec, self.host, source)):
+                        remove_newer_checkpoints(self.host, current, decode_node_config(source.boot, config))
                     baseline = measure_baseline(self.host, self.clock, self.node)
                     packed = pack_configuration(config)
                     return self._run_trial(

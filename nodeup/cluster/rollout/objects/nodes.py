@@ -18,6 +18,7 @@ from agents.kube.node_annotations import (
     parse_applied_configuration,
     parse_task_status,
 )
+from agents.values.versions import Version
 from nodeup.cluster.rollout.objects.marks import is_cordoned_by_rollout
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 
@@ -79,6 +80,16 @@ class ClusterNode:
     volumes_in_use: int = 0
     #: Whether installed updates wait for a reboot, or None if the node does not know or does not report it.
     is_reboot_pending: bool | None = None
+
+    @property
+    def has_api_server(self) -> bool:
+        """True if the node runs kube-apiserver."""
+        return self.is_control_plane or self.is_api_server
+
+    @property
+    def minor_version(self) -> int:
+        """The kubelet's minor version, or 0 if it reports none."""
+        return version.minor if (version := Version.try_parse(self.kubelet_version)) else 0
 
     @property
     def sealing_key(self) -> str:

@@ -187,6 +187,24 @@ class RolloutFailure:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Upgrade:
+    """An upgrade of the API servers to the next minor version."""
+
+    previous_version: str
+    #: The ID of the rollout that started the upgrade, and so took the last backup of the previous version.
+    rollout: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Downgrade:
+    """A return of the API servers to the previous minor version."""
+
+    version: str
+    #: The keys of `DataFindings.losses` that the plan showed. Any other loss stops the rollout.
+    accepted_losses: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rollout:
     """A rollout that a cluster administrator approved."""
 
@@ -205,8 +223,12 @@ class Rollout:
     keys_only: bool = False
     health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
     drain_timeout: timedelta = DEFAULT_DRAIN_TIMEOUT
-    #: True until the rehearsal has passed. No node is changed before that.
+    #: True until the rehearsal has passed. No node is changed before that, except the workers in a downgrade.
     needs_rehearsal: bool = False
+    #: The upgrade that a downgrade may undo, or None if there was none. Each record inherits it from the previous one.
+    last_upgrade: Upgrade | None = None
+    #: None unless this rollout takes API servers back.
+    downgrade: Downgrade | None = None
     machines: tuple[MachineSettings, ...] = ()
     #: How long the cluster must stay healthy after each canary, and after the last node.
     soak_time: timedelta = timedelta()
@@ -254,3 +276,8 @@ class Rollout:
     def is_outside_window(self, now: datetime) -> bool:
         """Return True if no node may start at this time."""
         return self.window is not None and not self.window.is_open(now)
+
+
+def format_backup_label(rollout_id: str) -> str:
+    """Return the label of the backups that a rollout's rehearsals take."""
+    return f"before rollout {rollout_id}"

@@ -52,6 +52,8 @@ class Task:
     health_timeout: timedelta = DEFAULT_HEALTH_TIMEOUT
     #: The keysets that a preview compares with what the node's running servers trust and present.
     checked_keysets: tuple[str, ...] = ()
+    #: See `Downgrade.accepted_losses`. None if the task is not part of a downgrade or of its plan.
+    accepted_losses: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +99,18 @@ class Preview:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DataFindings:
+    """The parts of the cluster's data that an older API server cannot use. Only names are included, never values."""
+
+    #: The objects that it cannot read, with one line for each resource. They prevent a downgrade.
+    unreadable: tuple[str, ...] = ()
+    #: The fields and resources that it ignores, each with some of its objects.
+    losses: Mapping[str, str] = field(default_factory=dict)
+    #: The types that it does not serve, with one line for each API version.
+    removed_types: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskResult:
     """The details of a finished task. Unlike the task's status, they are not visible to other nodes."""
 
@@ -105,3 +119,5 @@ class TaskResult:
     preview: Preview | None = None
     #: Lines for the operator: what a rehearsal checked and found, or the log lines that explain a failure.
     details: tuple[str, ...] = ()
+    #: Set by REHEARSE for a downgrade.
+    findings: DataFindings | None = None

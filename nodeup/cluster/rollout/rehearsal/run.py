@@ -25,7 +25,8 @@ from agents.host.os_errors import translate_os_errors
 from agents.kube.options import NODE_ADMIN_KUBECONFIG
 from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.etcd_manager_cli import INSTALLED_COMMAND, run_on_node
-from nodeup.cluster.rollout.objects.task import Task
+from nodeup.cluster.rollout.objects.record import format_backup_label
+from nodeup.cluster.rollout.objects.task import DataFindings, Task
 from nodeup.cluster.rollout.rehearsal._binaries import fetch_binary
 from nodeup.cluster.rollout.rehearsal._components import API_SERVER, find_components
 from nodeup.cluster.rollout.rehearsal._files import stage_changed_files
@@ -51,6 +52,8 @@ class RehearsalOutcome:
     problems: tuple[str, ...]
     #: The name of the backup, and what was and was not checked.
     report: tuple[str, ...]
+    #: None unless the rehearsal of a downgrade has run.
+    findings: DataFindings | None = None
 
 
 def rehearse(
@@ -66,36 +69,51 @@ def rehearse(
     A rehearsal that cannot run has the reason as its problem.
     """
     lines: list[str] = []
+    is_downgrade = task.accepted_losses is not None
     try:
         with _create_work_directory(options) as work_dir, ThreadPoolExecutor(1) as pool:
             report("taking a backup")
-            label = f"--label=before rollout {task.rollout}"
-            backup = pool.submit(_run_etcd_manager, etcd_manager, "backup-now", label, f"--keep={_KEEP_BACKUP}")
+            pin = (f"--label={format_backup_label(task.rollout)}", f"--keep={_KEEP_BACKUP}") if task.rollout else ()
+            backup = pool.submit(_run_etcd_manager, etcd_manager, "backup-now", *pin)
             try:
                 session = open_session(replace(options, candidate=config))
             except SpecError as error:
                 return RehearsalOutcome((_describe("the configuration is invalid", str(error), error.hint),), ())
-            arguments = _prepare_arguments(session, work_dir)
+            arguments = _prepare_arguments(session, work_dir, even_if_unchanged=is_downgrade)
             name = backup.result()["name"]
-            lines.append(f"took backup {name}, which is kept for {_KEEP_BACKUP}")
+            lines.append(f"took backup {name}" + (f", which is kept for {_KEEP_BACKUP}" if pin else ""))
             if not arguments:
                 return RehearsalOutcome((), (*lines, "no control plane component changes, so none was started"))
             report(f"starting the new {API_SERVER} on a copy of backup {name}")
             result = _run_etcd_manager(etcd_manager, "rehearse", name, *arguments)
     except AgentError as error:
         # The hint for a full disk names an option of etcd-manager.
-        hint = "" if "--scratch" in error.hint else error.hint
-        return RehearsalOutcome((_describe("cannot rehearse", str(error), hint, _SKIP_HINT),), tuple(lines))
+        hints = ("" if "--scratch" in error.hint else error.hint, "" if is_downgrade else _SKIP_HINT)
+        return RehearsalOutcome((_describe("cannot rehearse", str(error), *hints),), tuple(lines))
     lines += [*result["passed"], *(f"warning: {line}" for line in result["warnings"])]
     lines += [f"not checked: {line}" for line in result["notChecked"]]
-    return RehearsalOutcome(tuple(result["problems"]), tuple(lines))
+    if not is_downgrade:
+        return RehearsalOutcome(tuple(result["problems"]), tuple(lines))
+    findings = DataFindings(
+        unreadable=tuple(result["unreadable"]), losses=result["losses"], removed_types=tuple(result["removedTypes"])
+    )
+    return RehearsalOutcome(tuple(result["problems"] or _find_downgrade_problems(task, result)), tuple(lines), findings)
 
 
-def _prepare_arguments(session: NodeSession, work_dir: Path) -> list[str]:
+def _find_downgrade_problems(task: Task, result: dict[str, Any]) -> Iterator[str]:
+    """Yield the losses that the operator has not seen in the plan. A plan's own rehearsal only collects them."""
+    if not result["isCompared"]:
+        yield f"cannot compare the older {API_SERVER} with the live one; not checked: {'; '.join(result['notChecked'])}"
+    for name, objects in result["losses"].items():
+        if task.rollout and name not in (task.accepted_losses or ()):
+            yield f"written since the plan, and unknown to the older {API_SERVER}: {name} ({objects})"
+
+
+def _prepare_arguments(session: NodeSession, work_dir: Path, *, even_if_unchanged: bool = False) -> list[str]:
     """Write the new files and binaries. Return the options for `etcd-manager rehearse`, or none if nothing changes."""
     root, components = work_dir / "root", find_components(session.planned)
     changed = stage_changed_files(session, components, root)
-    if not changed:
+    if not (changed or even_if_unchanged):
         return []
     kubeconfig = session.host.local_path(NODE_ADMIN_KUBECONFIG)
     arguments = [f"--root={root}", f"--scratch={work_dir}", f"--kubeconfig={kubeconfig}"]

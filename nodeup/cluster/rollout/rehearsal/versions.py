@@ -34,15 +34,16 @@ class KubernetesVersions:
         return _count_minors(self.current, self.target) != 0
 
 
-def find_skew_violations(nodes: Sequence[KubernetesVersions]) -> tuple[str, ...]:
-    """Return the violations of the version skew policy during or after a rollout that updates API servers first.
+def find_skew_violations(nodes: Sequence[KubernetesVersions], *, previous: Version | None = None) -> tuple[str, ...]:
+    """Return the violations of the version skew policy during or after a rollout.
 
-    `nodes` must cover the whole cluster, including the nodes that the rollout skips.
+    `nodes` must cover the whole cluster, including the nodes that the rollout skips. API servers are updated first,
+    or last if they go back to the minor version of `previous`, from which the cluster was upgraded.
     """
     servers = [item for item in nodes if item.has_api_server]
     if not servers:
         return ()
-    found = [violation for server in servers for violation in _check_api_server(server, servers)]
+    found = [violation for server in servers for violation in _check_api_server(server, servers, previous)]
     found += [violation for item in nodes if not item.has_api_server for violation in _check_kubelet(item, servers)]
     return tuple(dict.fromkeys(found))
 
@@ -66,13 +67,20 @@ def find_etcd_violation(cluster: str, current: Version, target: Version, availab
     return ""
 
 
-def _check_api_server(server: KubernetesVersions, servers: Sequence[KubernetesVersions]) -> Iterator[str]:
+def _check_api_server(
+    server: KubernetesVersions, servers: Sequence[KubernetesVersions], previous: Version | None
+) -> Iterator[str]:
     if not server.changes_minor:
         return
     prefix = f"the API server of {server.subject} cannot go from {server.current} to {server.target}"
     distance, oldest = _count_minors(server.current, server.target), min(servers, key=lambda item: item.current)
     if distance < 0:
-        yield f"{prefix}: Kubernetes does not support a downgrade to an earlier minor version"
+        if previous is None:
+            yield f"{prefix}: Kubernetes does not support a downgrade, and no rollout has recorded an upgrade to undo"
+        elif _count_minors(previous, server.target) != 0:
+            yield f"{prefix}: only the last upgrade can be undone, which started from {previous}"
+        elif any(_count_minors(previous, max(item.current, item.target)) > 1 for item in servers):
+            yield f"{prefix}: the cluster can go back by only one minor version"
     elif distance > 1:
         yield f"{prefix}: {_advise_next_minor(server.current)}"
     elif _count_minors(oldest.current, server.target) > 1:
@@ -80,18 +88,22 @@ def _check_api_server(server: KubernetesVersions, servers: Sequence[KubernetesVe
 
 
 def _check_kubelet(nodes: KubernetesVersions, servers: Sequence[KubernetesVersions]) -> Iterator[str]:
-    oldest = min(servers, key=lambda item: item.target)
+    oldest = min(servers, key=lambda item: (item.target.minor, -item.current.minor))
     if nodes.changes_minor and _count_minors(oldest.target, nodes.target) > 0:
         yield (
             f"the kubelet of {nodes.subject} cannot go to {nodes.target}: a kubelet must not be newer than any API "
             f"server, and {oldest.subject} would run {oldest.target}"
         )
+    elif oldest.target.minor < min(oldest.current.minor, nodes.target.minor):
+        yield f"the kubelet of {nodes.subject} runs {nodes.current}, and must go back before any API server does"
     for server in sorted(servers, key=lambda item: item.target, reverse=True):
         # An upgraded API server meets the kubelet's current version, because the control plane is updated first.
-        versions = [nodes.current] * server.changes_minor + [nodes.target] * nodes.changes_minor
-        if versions and _count_minors(min(versions), server.target) > _MAX_KUBELET_SKEW:
+        is_upgraded = _count_minors(server.current, server.target) > 0
+        versions = [nodes.current] * is_upgraded + [nodes.target] * nodes.changes_minor
+        newest = max(server.current, server.target) if server.changes_minor else server.target
+        if versions and _count_minors(min(versions), newest) > _MAX_KUBELET_SKEW:
             yield (
-                f"the kubelet of {nodes.subject} would run {min(versions)} with API server {server.target}: "
+                f"the kubelet of {nodes.subject} would run {min(versions)} with API server {newest}: "
                 f"a kubelet may be at most {_MAX_KUBELET_SKEW} minor versions older"
             )
             return

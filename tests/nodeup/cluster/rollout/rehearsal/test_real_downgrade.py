@@ -1,0 +1,69 @@
+"""Rehearse the previous minor version of kube-apiserver on the data of the one in KUBE_APISERVER."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nodeup.cluster.rollout.rehearsal.run import RehearsalOutcome
+from tests.kubernetes.programs import older_kubernetes_programs
+from tests.nodeup.cluster.rollout.rehearsal.test_real_api_server import ETCD_MANAGER, add_custom_resource, write_images
+from tests.support.kube_api_server import PROGRAM, require_program
+from tests.support.recorded_cluster import recorded_cluster
+from tests.support.rehearsal_node import TASK, api_server, create_node, script_command
+
+pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
+
+HOSTNAME = "field PodTemplate.template.spec.hostnameOverride"
+RULES = "field PodTemplate.template.spec.containers[].restartPolicyRules"
+
+
+def test_older_server_reports_dropped_fields_and_unreadable_objects(tmp_path: Path) -> None:
+    require_program(PROGRAM, "Kubernetes' API server")
+    images = write_images(tmp_path, older_kubernetes_programs())
+
+    def edit(document: dict[str, Any]) -> None:
+        document["images"] = {"amd64": images, "arm64": images}
+        # Like 1.32, this server lacks the types of the default ServiceCIDR and its IPAddresses.
+        api_server(document).update(
+            serviceClusterIPRange="100.64.0.0/16",
+            featureGates={"MultiCIDRServiceAllocator": "false"},
+            runtimeConfig={f"networking.k8s.io/v1/{name}": "false" for name in ("ipaddresses", "servicecidrs")},
+        )
+
+    node, gates = create_node(tmp_path, edit), "--feature-gates=HostnameOverride=true,ContainerRestartRules=true"
+    with recorded_cluster(tmp_path, api_server_arguments=[gates]) as cluster, cluster.open_api() as api:
+        shutil.copy(cluster.kubeconfig, node.root / "var/lib/kubectl/kubeconfig")
+
+        def rehearse(**fields: Any) -> RehearsalOutcome:
+            options = [f"--backup-store={cluster.store_url}", f"--binaries={cluster.etcd.binaries}"]
+            paths = {"root": str(node.root), "project": str(Path.cwd())}
+            source = ETCD_MANAGER.format(backup=cluster.back_up(), options=options, **paths)
+            command = ["unshare", "--mount", *script_command(tmp_path / "etcd-manager", source)]
+            return node.rehearse(lambda _: None, command, task=replace(TASK, **fields))
+
+        add_custom_resource(api, "widgets")
+        rule = {"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}
+        container = {"name": "web", "image": "web", "restartPolicy": "Never", "restartPolicyRules": [rule]}
+        template = {"spec": {"hostnameOverride": "web", "containers": [container]}}
+        api.create("/api/v1/namespaces/default/podtemplates", {"metadata": {"name": "web"}, "template": template})
+        generated = [f"stored {name}.networking.k8s.io" for name in ("ipaddresses", "servicecidrs")]
+
+        outcome = rehearse(accepted_losses=(HOSTNAME, *generated))
+
+        (problem,) = outcome.problems
+        assert problem == f"written since the plan, and unknown to the older kube-apiserver: {RULES} (default/web)"
+        assert set(outcome.findings.losses) == {HOSTNAME, RULES, *generated}
+        assert "storage.k8s.io/v1: VolumeAttributesClass" in outcome.findings.removed_types
+
+        api.create("/apis/resource.k8s.io/v1/deviceclasses", {"metadata": {"name": "gpu"}, "spec": {}})
+
+        outcome = rehearse(rollout="", accepted_losses=())
+
+        assert outcome.findings.unreadable == ("deviceclasses.resource.k8s.io: gpu",)
+        assert len(outcome.problems) == 1
+    shutil.rmtree(tmp_path)
