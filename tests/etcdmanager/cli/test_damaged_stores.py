@@ -60,6 +60,7 @@ COMMANDS = {
     "doctor --read-only": "key backup deltas",
     "list-backups": "key backup deltas",
     "history": "",
+    "log --deleted --since 3": "key deltas",
     "top": "key backup pages deltas",
     "get /key": "key backup pages deltas",
     "get /key --at 0s": "key backup pages deltas",
@@ -120,7 +121,7 @@ def test_command_succeeds_only_if_the_data_that_it_depends_on_is_intact(store, d
 def test_log_and_top_do_not_mistake_a_stopped_recorder_for_a_quiet_cluster(store, capsys):
     lock = next(store.glob("control/*lock*"))
     lock.write_text(json.dumps(json.loads(lock.read_text()) | {"holder": ""}))
-    for command in ("top",):
+    for command in ("log", "top"):
         assert run_command_line([command, "--since", "0s"]) == 2
         assert "no recorder has reported" in "".join(capsys.readouterr())
 
