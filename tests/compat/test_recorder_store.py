@@ -44,6 +44,8 @@ def test_store_of_released_recorder_is_continued_and_its_late_times_get_a_warnin
             (*undelete, "--since", at, f"--output={tmp_path}/since"),
         ):
             done = site.run(*words)
-            assert done.returncode == 0, done.stderr
+            # The recorder has stopped, so a range without an end may lack deletions.
+            assert done.returncode == (2 if "--since" in words else 0), done.stdout + done.stderr
             assert "recorded a pause" in done.stdout + done.stderr, words
         assert "recording was stopped or delayed" in done.stdout
+        assert "no recorder has reported" in done.stdout
