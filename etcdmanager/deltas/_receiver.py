@@ -51,6 +51,11 @@ class ChangeReceiver:
         #: False if an error has left the buffer torn, so that it must not be stored.
         self.is_intact = True
 
+    @property
+    def written_revision(self) -> int:
+        """The last revision that has been written to the store."""
+        return (self.unsent or self.buffer).first - 1
+
     async def run_watch(self, *, merges_batches: bool) -> None:
         """Fill the buffer until the watch fails."""
         await self._poll()

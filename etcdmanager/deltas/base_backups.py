@@ -1,6 +1,6 @@
 """Find the full backups that deltas can be applied to, and request one if a delta chain has none.
 
-    no full backup ──request──▶ waiting ──check every 5 s──▶ found ──check every 15 min─▶ if gone, request again
+    no full backup ──request──▶ waiting ──check every 5 s──▶ found ──check every 30 s──▶ if gone, request again
                                    └── request again after 10 min, doubling up to one hour
 
 Deltas cannot be restored without a full backup. All functions block, like the methods of `Store`.
@@ -15,15 +15,17 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 from agents.clock import Clock
-from agents.errors import AccessError
+from agents.errors import AccessError, NotFoundError
 from agents.retry import compute_delay
+from agents.values.backup_layout import DELTAS, SNAPSHOT, format_delta_key
 from etcdmanager.backups.formats.manifest import BackupManifest
 from etcdmanager.backups.storage.listing import is_verified_and_intact
 from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import MANIFEST_READ_CONCURRENCY, BackupStore, ListedBackup
 from etcdmanager.control.backup_request import REASON_DELTAS, BackupRequest
 from etcdmanager.control.store import ControlStore
-from etcdmanager.deltas.chain import BaseBackup, DeltaChainId, backup_belongs_to_chain
+from etcdmanager.deltas.chain import BaseBackup, DeltaChainId, backup_belongs_to_chain, last_reachable_revision
+from etcdmanager.deltas.store import DeltaStore
 
 log = logging.getLogger(__name__)
 
@@ -31,14 +33,20 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_WITHOUT_BASE = timedelta(seconds=5)
 #: The resolution of the timestamps in backup names, and therefore in the names of delta chains.
 NAME_RESOLUTION = timedelta(seconds=1)
-#: Interval between checks that a delta chain's full backup still exists. Retention, a bucket lifecycle rule or an
-#: operator may delete the backup. Each check lists the whole store.
-CHECK_INTERVAL_WITH_BASE = timedelta(minutes=15)
+#: Interval between checks that a chain's full backup and one of its deltas still exist, which take two reads. A cleanup
+#: job, a bucket lifecycle rule or an operator may delete them.
+CHECK_INTERVAL_WITH_BASE = timedelta(seconds=30)
+#: Interval between checks of all the chain's files, which list the whole store.
+_LISTING_INTERVAL = timedelta(minutes=15)
 #: Initial delay before repeating a request that produced no backup, for example for lack of disk space or quorum, or
 #: because the store rejects writes.
 INITIAL_REQUEST_BACKOFF = timedelta(minutes=10)
 #: Upper limit of the backoff, so that a backup that can never be verified is not retaken every ten minutes.
 MAX_REQUEST_BACKOFF = timedelta(hours=1)
+
+
+class DeltasLostError(NotFoundError):
+    """The store has lost deltas without which the later ones of their chain cannot be restored."""
 
 
 def iter_base_backups(
@@ -114,7 +122,7 @@ def request_base_backup(control: ControlStore, reason: str, *, by: str, now: dat
 
 
 class BaseBackupMonitor:
-    """Tracks whether the current delta chain has a full backup, and requests one if it has none.
+    """Tracks whether the current delta chain can be restored, and requests a full backup if it has none.
 
     The `ask` callback requests a full backup, with the reason as its argument. The methods must not be called
     concurrently.
@@ -125,35 +133,40 @@ class BaseBackupMonitor:
         self._request_backup = ask
         self._clock = clock
         self._lineage: DeltaChainId | None = None
-        self._has_base = False
+        self._base: BaseBackup | None = None
+        #: The keys whose existence is checked between listings.
+        self._sampled_keys: list[str] = []
+        self._listed_at = 0.0
+        #: The time at which a chain last lost its full backup or its deltas, or None if that has not happened.
+        self.lost_at: datetime | None = None
         self._requested_at: float | None = None
         self._request_count = 0
 
     def has_base_backup(self, lineage: DeltaChainId) -> bool:
         """Return whether the last check found a full backup for the given delta chain."""
-        return self._has_base and lineage == self._lineage
+        return self._base is not None and lineage == self._lineage
 
     @property
     def poll_delay(self) -> timedelta:
         """The delay before the next check."""
         if self._lineage is not None and self._is_about_to_start(self._lineage):
             return NAME_RESOLUTION
-        return CHECK_INTERVAL_WITH_BASE if self._has_base else CHECK_INTERVAL_WITHOUT_BASE
+        return CHECK_INTERVAL_WITH_BASE if self._base else CHECK_INTERVAL_WITHOUT_BASE
 
-    def check(self, lineage: DeltaChainId) -> None:
+    def check(self, lineage: DeltaChainId, *, written_revision: int = 0) -> None:
         """Check for a full backup of a chain, and request one if there is none and the backoff has elapsed.
 
-        Store errors are propagated.
+        A chain that has lost only its full backup continues, so that its history is whole if the backup is brought
+        back. Raise DeltasLostError if its deltas no longer reach `written_revision`. Store errors are propagated.
         """
         if lineage != self._lineage:
-            self._lineage, self._has_base, self._requested_at, self._request_count = lineage, False, None, 0
-        full = find_newest_base(self._backups, lineage)
-        if full is not None:
-            if not self._has_base:
-                log.info("delta chain %s is based on full backup %s", lineage, full.name)
-            self._has_base, self._requested_at, self._request_count = True, None, 0
+            self._lineage, self._base, self._requested_at, self._request_count = lineage, None, None, 0
+        is_recent = self._clock.monotonic() - self._listed_at < _LISTING_INTERVAL.total_seconds()
+        if not (self._base and is_recent and all(map(self._backups.store.exists, self._sampled_keys))):
+            self._refresh(lineage, written_revision)
+        if self._base is not None:
+            self._requested_at, self._request_count = None, 0
             return
-        self._has_base = False
         if self._is_about_to_start(lineage):
             return
         now = self._clock.monotonic()
@@ -163,6 +176,30 @@ class BaseBackupMonitor:
         ):
             self._request_backup(f"delta chain {lineage} has no full backup to apply its deltas to")
             self._requested_at, self._request_count = now, self._request_count + 1
+
+    def _refresh(self, lineage: DeltaChainId, written_revision: int) -> None:
+        """Find the chain's newest full backup, and note any loss since the previous listing."""
+        previous, full = self._base, find_newest_base(self._backups, lineage)
+        if (base := full or previous) is None:
+            return
+        deltas = DeltaStore(self._backups.store)
+        spans = deltas.list().get(lineage, ())
+        if last_reachable_revision(spans, after=base.revision) < written_revision:
+            # A listing during a merge can miss both the merged delta and its originals.
+            spans += deltas.list().get(lineage, ())
+        has_gap = last_reachable_revision(spans, after=base.revision) < written_revision
+        # A new chain is never judged, because a backup that a fast clock has dated would end each one at once.
+        if previous and (has_gap or (written_revision and not full and not spans)):
+            self._base, self.lost_at = None, self._clock.now()
+            raise DeltasLostError(f"its deltas were deleted from {self._backups.url}")
+        self._base, self._listed_at = full, self._clock.monotonic()
+        self._sampled_keys = [f"{DELTAS}/{format_delta_key(str(lineage), s.first, s.last)}" for s in spans[-1:]]
+        self._sampled_keys.append(f"{base.name}/{SNAPSHOT}")
+        if full is None:
+            log.warning("full backup %s of delta chain %s was deleted or is unreadable", base.name, lineage)
+            self.lost_at = self._clock.now()
+        elif previous is None:
+            log.info("delta chain %s is based on full backup %s", lineage, full.name)
 
     def _is_about_to_start(self, lineage: DeltaChainId) -> bool:
         """Return whether the delta chain's start time is up to one second in the future.

@@ -9,9 +9,9 @@ An upload that fails temporarily is retried, because a new watch would get the c
 Heartbeats wait longer (see `deltas.buffer`). The buffer is also written when the manager stops or loses leadership.
 
 If the collector dies, only its buffer is lost, and etcd still has those changes until the next compaction (five minutes
-with Kubernetes). If they were compacted, if etcd's history has forked from the chain (see `deltas._forks`), or if no
-chain exists yet, a new delta chain starts at the current revision. A chain cannot be restored until it has a full
-backup (see `deltas.base_backups`). If two collectors run at once, they write the same changes.
+with Kubernetes). If they were compacted, if etcd's history has forked from the chain (see `deltas._forks`), if the
+store has lost deltas, or if no chain exists yet, a new delta chain starts at the current revision. A chain cannot be
+restored until it has a full backup (see `deltas.base_backups`). Two collectors that run at once write the same changes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.deltas._change_clock import ChangeClock
 from etcdmanager.deltas._forks import differs_from_backup, differs_from_changes, read_last_changes, read_last_manifests
-from etcdmanager.deltas.base_backups import BaseBackupMonitor, find_newest_base
+from etcdmanager.deltas.base_backups import BaseBackupMonitor, DeltasLostError, find_newest_base
 from etcdmanager.deltas.buffer import FLUSH_BYTES as FLUSH_BYTES  # noqa: PLC0414 - a released name
 from etcdmanager.deltas.chain import DeltaChainId, last_reachable_revision
 from etcdmanager.deltas.segment import Change, DeltaSegment, RevisionTime
@@ -76,6 +76,8 @@ class DeltaCollectorStatus:
     current_at: datetime | None = None
     #: The time since which the chain has had no full backup. None if it has one, or if this manager is not the leader.
     unanchored_since: datetime | None = None
+    #: The time at which the store was last found to have lost a chain's full backup or deltas, or None if never.
+    lost_at: datetime | None = None
     #: The reason that collection has stopped. Empty while deltas are being collected.
     problem: str = ""
     problem_code: str = ""
@@ -167,15 +169,18 @@ class DeltaCollector:
         await self._time.start()
         status = await read_linearized_status(client)
         start = await asyncio.to_thread(self._find_start, status.cluster_id, status.revision)
-        try:
-            await self._watch_with_fallback(client, start, status)
-        except (NotFoundError, TransientError) as error:
-            if error.code not in _CHAIN_BREAKING_CODES:
-                raise
-            log.warning("delta chain %s cannot be continued: %s; starting a new chain", start.lineage, error)
+        is_replacement = False
+        while True:
+            try:
+                return await self._watch_with_fallback(client, start, status)
+            except (NotFoundError, TransientError) as error:
+                # If etcd also breaks the new chain, the caller retries after a delay.
+                is_broken = error.code in _CHAIN_BREAKING_CODES and not is_replacement
+                if not is_broken and not isinstance(error, DeltasLostError):
+                    raise
+                log.warning("delta chain %s cannot be continued: %s; starting a new chain", start.lineage, error)
             revision = (await read_linearized_status(client)).revision
-            new_start = await asyncio.to_thread(self._start_new_chain, status.cluster_id, revision)
-            await self._watch(client, new_start, status)
+            start, is_replacement = await asyncio.to_thread(self._start_new_chain, status.cluster_id, revision), True
 
     async def _watch_with_fallback(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
         try:
@@ -207,7 +212,7 @@ class DeltaCollector:
             receiver.run_polls(),
             receiver.run_lease_reads(),
             self._upload_deltas(start.lineage, receiver),
-            self._monitor_base_backup(start.lineage),
+            self._monitor_base_backup(start.lineage, receiver),
             self._monitor_clock(),
             self._poll_revision(client, heard),
         )
@@ -237,7 +242,7 @@ class DeltaCollector:
         """
         has_base, previous = self._base_monitor.has_base_backup(lineage), self.news
         before = previous if previous.lineage == lineage else DeltaCollectorStatus()
-        current_at, written_revision = before.current_at, (receiver.unsent or receiver.buffer).first - 1
+        current_at, written_revision = before.current_at, receiver.written_revision
         # Keep reporting the previous problem until a new delta is written. Restarting the watch is not enough, because
         # the next write may fail in the same way.
         is_progressing = not previous.problem or written_revision > previous.written_revision
@@ -250,6 +255,7 @@ class DeltaCollector:
             written_revision=written_revision,
             current_at=current_at if has_base else None,
             unanchored_since=None if has_base else before.unanchored_since or self._clock.now(),
+            lost_at=self._base_monitor.lost_at,
             problem="" if is_progressing else previous.problem,
             problem_code="" if is_progressing else previous.problem_code,
             problem_since=None if is_progressing else previous.problem_since,
@@ -265,11 +271,15 @@ class DeltaCollector:
             heard.append(RevisionTime(at=at, revision=(await read_linearized_status(client)).revision))
             await asyncio.sleep(self._flush_after.total_seconds())
 
-    async def _monitor_base_backup(self, lineage: DeltaChainId) -> None:
-        """Check periodically that the chain has a full backup, until canceled. Store errors are retried."""
+    async def _monitor_base_backup(self, lineage: DeltaChainId, receiver: ChangeReceiver) -> None:
+        """Check periodically that the chain can be restored, until canceled. Store errors are retried."""
         while True:
             try:
-                await asyncio.to_thread(self._base_monitor.check, lineage)
+                await asyncio.to_thread(self._base_monitor.check, lineage, written_revision=receiver.written_revision)
+            except DeltasLostError:
+                # Report the loss at once, because a store that rejects writes also prevents a new chain.
+                self.news = self._build_status(lineage, receiver, deque())
+                raise
             except AgentError as error:
                 log.debug("cannot check whether delta chain %s has a full backup: %s", lineage, error)
             await asyncio.sleep(self._base_monitor.poll_delay.total_seconds())

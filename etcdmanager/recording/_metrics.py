@@ -8,12 +8,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 
 from agents.service.metrics import EndpointResponse, MetricsServer
 from etcdmanager.etcd.responses import MemberStatus, parse_alarms
-from etcdmanager.recording._state import RecorderState
+from etcdmanager.recording._state import RecorderState, list_problems
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +38,7 @@ _GAUGES: dict[str, tuple[str, _Reader]] = {
     ),
     "last_delta_revision": ("highest revision covered by the deltas", lambda state: state.deltas.written_revision),
     "recovery_point_timestamp_seconds": ("time up to which changes can be restored", lambda s: s.recovery_point),
+    "history_lost_timestamp_seconds": ("time at which backups or deltas were last found missing", lambda s: s.lost_at),
     "last_backup_timestamp_seconds": ("time of the newest backup", lambda s: s.backup.taken_at if s.backup else None),
     "last_backup_revision": (
         "revision of the newest backup",
@@ -60,7 +61,10 @@ _GAUGES: dict[str, tuple[str, _Reader]] = {
         "number of backups missing from the secondary store",
         lambda state: state.copies.last.missing_backups if state.copies.last else None,
     ),
-    "waits": ("number of problems; the status subcommand lists them", lambda state: len(state.problems)),
+    "waits": (
+        "number of problems; the status subcommand lists them",
+        lambda s: len(list_problems(s, datetime.now(UTC))),
+    ),
 }
 _CERTIFICATES = "etcd_manager_certificate_expiry_timestamp_seconds"
 

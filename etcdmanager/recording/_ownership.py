@@ -50,18 +50,42 @@ class LiveCluster:
         return self.kubernetes_uid or self.cluster_id
 
 
+class UnclaimedBackupsError(RefusedError):
+    """A store holds backups, but is not the primary store of any cluster. `adopt_store` can take it over."""
+
+
 def claim_store(store: Store, environment: Mapping[str, str]) -> None:
     """Mark a store as written by recorders. Raise RefusedError if it holds anything that retention must not delete."""
-    require_no_manager(store)
     control = store.child(CONTROL)
-    if control.exists(RECORDER_KEY):
+    if not (is_marked := control.exists(RECORDER_KEY)):
+        _require_no_manager_above(store.url, environment)
+    require_no_manager(store)
+    if is_marked:
         return
-    _require_no_manager_above(store.url, environment)
     # Another recorder writes the marker before its first backup, so the marker is checked again after the listing.
     if BackupStore(store).list() and not control.exists(RECORDER_KEY) and not _has_recorder_status(control):
-        raise _build_store_refusal(store.url, "it holds backups that no recorder took", beside=store.url)
+        raise _build_store_refusal(
+            store.url, "it holds backups that were not recorded there", beside=store.url, kind=UnclaimedBackupsError
+        )
     with suppress(ConflictError):
         control.create(RECORDER_KEY, render_protojson(RecordedCluster()))
+
+
+def adopt_store(store: Store, refusal: UnclaimedBackupsError, live: LiveCluster, *, adopted: str) -> None:
+    """Make a copy the primary store of `live` if that cluster is `adopted`. Otherwise, raise `refusal`.
+
+    Only the operator knows whether a copy is an archive, from which retention must not delete anything.
+    """
+    if adopted != live.id:
+        refusal.hint = (
+            f"if these are this cluster's backups and nothing else writes there, pass --adopt-cluster {live.id} once, "
+            f"which lets them expire; otherwise, {refusal.hint}"
+        )
+        raise refusal
+    log.warning("adopting the backups in %s for cluster %s", store.url, live.id)
+    if store.exists(COPY_OF):
+        store.delete(COPY_OF)
+    remember_cluster(store, RecordedCluster(), live, is_encrypted=True)
 
 
 def require_no_manager(store: Store) -> None:
@@ -69,7 +93,9 @@ def require_no_manager(store: Store) -> None:
     if has_manager_files(store):
         raise _build_store_refusal(store.url, "it is the backup store of an etcd-manager", beside=store.url)
     if store.exists(COPY_OF):
-        raise _build_store_refusal(store.url, "it is the secondary store of a cluster", beside=store.url)
+        raise _build_store_refusal(
+            store.url, "it is the secondary store of a cluster", beside=store.url, kind=UnclaimedBackupsError
+        )
 
 
 async def observe_cluster(client: EtcdClient) -> LiveCluster:
@@ -169,9 +195,11 @@ def _require_no_manager_above(url: str, environment: Mapping[str, str]) -> None:
             raise _build_store_refusal(url, f"it is inside {parent}, the store of an etcd-manager", beside=parent)
 
 
-def _build_store_refusal(url: str, reason: str, *, beside: str) -> RefusedError:
+def _build_store_refusal(
+    url: str, reason: str, *, beside: str, kind: type[RefusedError] = RefusedError
+) -> RefusedError:
     is_bucket = "/" not in beside.partition("://")[2] and "://" in beside
     example = "another bucket" if is_bucket else f"--backup-store {beside}-recorded"
-    return RefusedError(
+    return kind(
         f"cannot record to {url}: {reason}", code=STORE_IN_USE, hint=f"use a separate prefix, such as {example}"
     )

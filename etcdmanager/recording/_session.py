@@ -20,6 +20,7 @@ from agents.clock import Clock
 from agents.errors import AgentError, ConflictError, NotFoundError, SpecError, TransientError, none_on_error
 from agents.retry import compute_delay
 from agents.service.ticks import sleep_until_tick
+from agents.values.backup_layout import SNAPSHOT
 from etcdmanager.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_request import BackupRequest
@@ -95,6 +96,8 @@ class RecordingSession:
             if not all(isinstance(error, AgentError) for error in group.exceptions):
                 raise
             raise group.exceptions[0] from None
+        finally:
+            self._parts.state.earlier_loss_at = self._collector.news.lost_at or self._parts.state.earlier_loss_at
 
     async def _wait_for_newest_backup_time(self) -> None:
         """Wait until this clock has passed the newest backup and chain, which a faster clock may have dated.
@@ -140,6 +143,8 @@ class RecordingSession:
                 requests = await asyncio.to_thread(
                     lambda: none_on_error(AgentError, self._full_backups.read_requests) or ()
                 )
+            if self._collector.news.unanchored_since is not None:
+                await asyncio.to_thread(none_on_error, AgentError, self._forget_deleted_backup)
             last = state.backup
             is_due = (
                 self._needs_base
@@ -150,6 +155,11 @@ class RecordingSession:
             if (requests or (is_due and clock.monotonic() >= retry_at)) and not await self._back_up(chain, requests):
                 delay = compute_delay(state.failed_backups, first=_FIRST_BACKUP_RETRY, cap=_MAX_BACKUP_RETRY)
                 retry_at = clock.monotonic() + delay.total_seconds()
+
+    def _forget_deleted_backup(self) -> None:
+        state, backups = self._parts.state, self._parts.backups
+        if state.backup is not None and not backups.store.exists(f"{state.backup.name}/{SNAPSHOT}"):
+            state.backup = next(iter_base_backups(backups), None)
 
     async def _back_up(self, chain: DeltaChainId, requests: tuple[BackupRequest, ...]) -> bool:
         """Take one backup, and return whether that succeeded."""

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from agents.errors import AgentError
 from agents.service.status import AgentStatus, WaitingEntry, build_status_document
 from agents.values.durations import format_age
+from agents.values.timestamps import format_timestamp
 from etcdmanager.control.drills import DrillResult
 from etcdmanager.control.recorder import RECORDER_AGENT
 from etcdmanager.deltas.chain import BaseBackup
@@ -36,6 +37,8 @@ class RecorderState:
     copies: SecondaryStoreStatus = field(default_factory=SecondaryStoreStatus)
     #: The expiry time of each certificate, by path and role.
     certificates: dict[tuple[str, str], datetime] = field(default_factory=dict)
+    #: The last `lost_at` of the sessions that have ended, or None if they found no loss.
+    earlier_loss_at: datetime | None = None
     failed_backups: int = 0
     #: The current problem of each activity: recording, backup or cleanup.
     problems: dict[str, WaitingEntry] = field(default_factory=dict)
@@ -49,6 +52,11 @@ class RecorderState:
     def recovery_point(self) -> datetime | None:
         """The time up to which all changes can be restored, or None if it is unknown."""
         return self.deltas.current_at or (self.backup.taken_at if self.backup else None)
+
+    @property
+    def lost_at(self) -> datetime | None:
+        """The time at which this process last found backups or deltas missing, or None if it never did."""
+        return self.deltas.lost_at or self.earlier_loss_at
 
     def set_problem(self, activity: str, error: AgentError, now: datetime) -> bool:
         """Record an activity's error, and return whether it is a new kind of error."""
@@ -67,7 +75,8 @@ class RecorderState:
         if "recording" in self.problems:
             return self.problems["recording"].reason
         if self.is_active:
-            return f"recording from {self.endpoint}"
+            loss = f"; found backups or deltas missing at {format_timestamp(self.lost_at)}" if self.lost_at else ""
+            return f"recording from {self.endpoint}{loss}"
         return f"standing by: {self.holder} is recording" if self.holder else "starting"
 
 

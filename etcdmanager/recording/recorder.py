@@ -93,7 +93,7 @@ class _Recorder:
         with suppress(TransientError, DeadlineError):  # The first attempt to record reports an outage.
             await asyncio.to_thread(settings.keys)
             # A short timeout keeps an outage from delaying the readiness notification.
-            await asyncio.to_thread(self._claim_store, _open_store(settings, _CONTROL_TIMEOUT))
+            await self._claim_store(_open_store(settings, _CONTROL_TIMEOUT))
         loops: list[Coroutine[None, None, None]] = [
             self._record_or_stand_by(),
             self._publish_status(daemon),
@@ -113,8 +113,14 @@ class _Recorder:
         finally:
             await asyncio.to_thread(none_on_error, AgentError, self._lock.release)
 
-    def _claim_store(self, store: Store) -> None:
-        _ownership.claim_store(store, self._settings.environment)
+    async def _claim_store(self, store: Store) -> None:
+        settings = self._settings
+        try:
+            await asyncio.to_thread(_ownership.claim_store, store, settings.environment)
+        except _ownership.UnclaimedBackupsError as refusal:
+            async with (await self._endpoints.connect()).client as client:
+                live = await _ownership.observe_cluster(client)
+            await asyncio.to_thread(_ownership.adopt_store, store, refusal, live, adopted=settings.adopted_cluster)
         self._is_store_claimed = True
 
     async def _record_or_stand_by(self) -> None:
@@ -155,7 +161,7 @@ class _Recorder:
     async def _record_if_possible(self) -> None:
         """Record until an error occurs, or return if another recorder is active."""
         if not self._is_store_claimed:
-            await asyncio.to_thread(self._claim_store, self._backups.store)
+            await self._claim_store(self._backups.store)
         self._is_lock_available = False
         self._is_lock_available = await asyncio.to_thread(self._lock.is_available)
         self._note_holder()

@@ -143,6 +143,10 @@ GAUGES: dict[str, tuple[str, GaugeReader]] = {
         "time up to which changes can be restored, or 0 if unknown",
         _recovery_point_timestamp,
     ),
+    "etcd_manager_history_lost_timestamp_seconds": (
+        "time at which backups or deltas were last found missing from the store, or 0",
+        lambda p: _to_unix_seconds(p.deltas.lost_at),
+    ),
     "etcd_manager_members": (
         "number of entries in etcd's member list, as seen by the leader",
         _cluster_gauge(lambda v: len(v.members or ())),

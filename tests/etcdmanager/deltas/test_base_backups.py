@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,6 +12,7 @@ from hypothesis import strategies as st
 from agents.errors import TransientError
 from agents.stores.local import LocalStore
 from agents.stores.memory import MemoryStore
+from agents.values.backup_layout import format_delta_key
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_request import BackupResponse
 from etcdmanager.control.store import ControlStore
@@ -20,6 +22,7 @@ from etcdmanager.deltas.base_backups import (
     INITIAL_REQUEST_BACKOFF,
     MAX_REQUEST_BACKOFF,
     BaseBackupMonitor,
+    DeltasLostError,
     iter_base_backups,
     request_backoff,
     request_base_backup,
@@ -176,6 +179,7 @@ def test_store_error_does_not_reset_known_base_backup(world: MonitorHarness) -> 
     monitor = BaseBackupMonitor(BackupStore(store), world.requests.append, world.clock)
     world.back_up(FIRST_CHAIN)
     monitor.check(FIRST_CHAIN)
+    world.clock.advance(timedelta(minutes=15))
     store.plan.add(Fault(method="list", times=1))
     with pytest.raises(TransientError):
         monitor.check(FIRST_CHAIN)
@@ -198,3 +202,29 @@ def test_base_backup_search_does_not_read_backups_taken_before_first_delta() -> 
 @given(st.integers(1, 10_000))
 def test_request_backoff_increases_up_to_maximum(times: int) -> None:
     assert INITIAL_REQUEST_BACKOFF <= request_backoff(times) <= request_backoff(times + 1) <= MAX_REQUEST_BACKOFF
+
+
+@pytest.mark.parametrize(
+    ("deleted", "noticed_after", "needs_new_chain"),
+    [
+        ("*.*", CHECK_INTERVAL_WITH_BASE, True),
+        ("*.delta", CHECK_INTERVAL_WITH_BASE, True),
+        ("*.gz", CHECK_INTERVAL_WITH_BASE, False),
+        ("*0100.delta", timedelta(minutes=15), True),
+        ("*.meta", timedelta(minutes=15), False),
+    ],
+)
+def test_loss_is_reported_and_ends_the_chain_only_if_deltas_are_gone(world, deleted, noticed_after, needs_new_chain):
+    world.back_up(FIRST_CHAIN)
+    for first, last in ((1, 100), (101, 200)):
+        world.backups.store.write(f"deltas/{format_delta_key(str(FIRST_CHAIN), first, last)}", b"delta")
+    world.monitor.check(FIRST_CHAIN, written_revision=200)
+    assert world.monitor.lost_at is None
+    for path in list(world.directory.rglob(deleted)):
+        path.unlink()
+    world.clock.advance(noticed_after)
+
+    with pytest.raises(DeltasLostError) if needs_new_chain else nullcontext():
+        world.monitor.check(FIRST_CHAIN, written_revision=200)
+
+    assert (world.monitor.has_base_backup(FIRST_CHAIN), world.monitor.lost_at) == (False, world.clock.now())

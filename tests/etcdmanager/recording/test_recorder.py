@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -294,3 +295,31 @@ def test_recorder_merges_old_deltas_and_then_expires_them(site: RecordingSite) -
     restart_after(3)
     assert site.run(*export).returncode == ExitCode.NOT_FOUND
     assert "after 3 h" in _get(site, "/key", "latest")
+
+
+def test_recorder_adopts_a_copy_and_starts_a_new_chain_when_that_store_is_deleted(site: RecordingSite) -> None:
+    etcd = UnmanagedEtcd(site, "one").start()
+    recorder = site.record(etcd.url)
+    recorder.wait_for_backup()
+    etcd.put("/key", "copied")
+    recorder.stop()
+    assert site.run("copy-backups", f"--to={site.directory}/copy").returncode == 0
+    site.store = site.directory / "copy"
+
+    refused = site.record(etcd.url)
+    assert refused.process.wait(60) == ExitCode.REFUSED
+    recorder = site.record(etcd.url, *re.search(r"--adopt-cluster \w+", refused.log.read_text())[0].split())
+    recorder.wait_for_log("is based on full backup")
+    ((old_chain, values),) = site.read_chains().items()
+    assert values == [b"copied"]
+    taken_at = recorder.wait_for_backup()
+
+    shutil.rmtree(site.store.rename(site.directory / "deleted"))
+
+    wait_until(lambda: recorder.metrics()["history_lost_timestamp_seconds"] > 0, "a report of the loss")
+    recorder.wait_for_backup(after=taken_at)
+    etcd.put("/key", "later")
+    wait_until(lambda: site.run("status").returncode == 0, "a healthy status")
+    recorder.stop()
+    assert old_chain not in site.read_chains()
+    assert "later" in site.run("get", "/key").stdout

@@ -19,7 +19,14 @@ from etcdmanager.control.store import ControlStore
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.recording._lock import LIFETIME, RecorderLock
 from etcdmanager.recording._metrics import render_metrics
-from etcdmanager.recording._ownership import LiveCluster, claim_store, remember_cluster, require_same_cluster
+from etcdmanager.recording._ownership import (
+    LiveCluster,
+    UnclaimedBackupsError,
+    adopt_store,
+    claim_store,
+    remember_cluster,
+    require_same_cluster,
+)
 from etcdmanager.recording._state import RecorderState
 from etcdmanager.status.gauges import all_metric_names
 from tests.fakes.unconditional_store import UnconditionalStore
@@ -131,3 +138,18 @@ def test_every_metric_of_a_recorder_is_also_one_of_a_manager() -> None:
 
     assert "etcd_manager_is_leader" in names
     assert names <= set(all_metric_names())
+
+
+def test_secondary_store_becomes_primary_only_for_the_adopted_cluster(tmp_path: Path) -> None:
+    store = open_store(str(tmp_path), environment={})
+    store.write("_copy_of.json", b"{}")
+    with pytest.raises(UnclaimedBackupsError) as refusal:
+        claim_store(store, {})
+    with pytest.raises(RefusedError):
+        adopt_store(store, refusal.value, _KUBERNETES, adopted="other")
+    assert store.exists("_copy_of.json")
+
+    adopt_store(store, refusal.value, _KUBERNETES, adopted="uid")
+
+    claim_store(store, {})
+    assert require_same_cluster(store, _KUBERNETES, adopted="").kubernetes_uid == "uid"
