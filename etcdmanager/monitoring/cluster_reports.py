@@ -16,7 +16,7 @@ from etcdmanager.status.read import ClusterReport, ReportedProblem, build_empty_
 from etcdmanager.status.store_damage import find_store_damage
 from etcdmanager.target.latest_report import read_latest_report, read_local_problems
 from etcdmanager.target.lookup import select_in_state_store
-from etcdmanager.target.node_settings import list_local_etcd_clusters
+from etcdmanager.target.node_settings import list_local_etcd_clusters, read_recorder_settings
 from etcdmanager.target.selection import ClusterSelection
 from etcdmanager.target.target import Target
 
@@ -59,7 +59,8 @@ def _select_etcd_clusters(selection: ClusterSelection, etcd: str) -> tuple[tuple
     """Return the etcd clusters to read, and whether all of them are expected to exist."""
     if etcd or selection.backup_store or (selection.config_path and not select_in_state_store(selection, os.environ)):
         return (etcd or "main",), True
-    local_clusters = () if select_in_state_store(selection, os.environ) else list_local_etcd_clusters()
+    recorded = tuple(row.kops_name for row in KOPS_CLUSTERS if read_recorder_settings(row.kops_name)[0])
+    local_clusters = () if select_in_state_store(selection, os.environ) else list_local_etcd_clusters() or recorded
     return (local_clusters, True) if local_clusters else (tuple(row.kops_name for row in KOPS_CLUSTERS), False)
 
 

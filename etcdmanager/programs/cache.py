@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ from agents.host.os_errors import convert_os_error
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
 from etcdmanager.etcd.binaries import PLATFORM
 from etcdmanager.etcd.binary_trust import find_trust_problem, get_current_user
-from etcdmanager.programs.releases import Release, make_missing_error, parse_release_version
+from etcdmanager.programs.releases import ETCD, Release, make_missing_error, parse_release_version
 
 log = logging.getLogger(__name__)
 
@@ -66,6 +67,13 @@ class ProgramCache:
             elif version := parse_release_version(path.parent.name.removeprefix(f"{program}-")):
                 found[version] = path
         return found
+
+    def find_etcd_tool(self, tool: str, version: str) -> str | None:
+        """Return the command that runs etcdutl or etcdctl from the cache or PATH, or None if neither has it."""
+        etcd = self.list_binaries(ETCD).get(version)
+        if etcd is not None and etcd.with_name(tool).exists():
+            return str(etcd.with_name(tool))
+        return tool if shutil.which(tool, path=self.environment.get("PATH")) else None
 
     def provide(self, missing: Sequence[Release], *, may_download: bool, purpose: str) -> dict[str, Path]:
         """Download the missing releases, and return the binary of each program.

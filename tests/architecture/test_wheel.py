@@ -30,7 +30,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 
 def test_wheel_contains_only_the_four_packages(wheel: list[str]) -> None:
     folders = {name.split("/")[0] for name in wheel}
-    assert {folder for folder in folders if not folder.endswith(".dist-info")} == {
+    assert {folder for folder in folders if not folder.endswith((".dist-info", ".data"))} == {
         "agents",
         "nodeup",
         "protokube",
@@ -47,6 +47,11 @@ def test_wheel_contains_every_module_and_data_file(wheel: list[str]) -> None:
         if path.is_file() and path.suffix != ".pyc"
     }
     assert modules | data <= set(wheel)
+
+
+def test_wheel_installs_the_unit_where_the_guide_copies_it_from(wheel: list[str]) -> None:
+    (unit,) = (name.partition(".data/data/")[2] for name in wheel if ".data/" in name)
+    assert f"cp /opt/node-agents/{unit} " in (ROOT / "docs/getting-started/record.md").read_text()
 
 
 def test_wheel_declares_entry_points(wheel: list[str]) -> None:

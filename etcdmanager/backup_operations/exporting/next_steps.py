@@ -12,6 +12,8 @@ from etcdmanager.backup_operations.exporting.snapshot import ExportedSnapshot
 from etcdmanager.backup_operations.exporting.to_file import ExportedFile
 from etcdmanager.backups.formats.bolt import StoredMember
 from etcdmanager.backups.verifying.survey import DatabaseSettings, build_restore_warnings
+from etcdmanager.etcd.binaries import PLATFORM
+from etcdmanager.programs.releases import ETCD, Release
 from etcdmanager.status.upstream import RESTART_STEP
 
 #: etcd's default for --quota-backend-bytes.
@@ -40,7 +42,15 @@ def plan_file_restore(exported: ExportedFile, *, etcd_version: str, bump: int, n
         )
     version = Version.parse(etcd_version)
     tool, since = ("etcdutl", "3.5.10") if version.at_least(3, 5) else ("etcdctl", "3.4.27")
-    common = (tool, "snapshot", "restore", str(exported.path), f"--bump-revision={bump}", "--mark-compacted")
+    installed = exported.tools.get(tool)
+    common = (
+        installed or tool,
+        "snapshot",
+        "restore",
+        str(exported.path),
+        f"--bump-revision={bump}",
+        "--mark-compacted",
+    )
     # A new token gives the cluster a new ID, so that a member with the old data cannot join it.
     token = f"--initial-cluster-token=restored-{now:%Y%m%dT%H%M%S}"
     commands = tuple(
@@ -48,6 +58,9 @@ def plan_file_restore(exported: ExportedFile, *, etcd_version: str, bump: int, n
         for options in _list_member_options(exported.members)
     )
     after = "then replace each member's data directory with etcd-restored, and start etcd and the API servers"
+    if not installed:
+        release = Release(program=ETCD, version=str(version), platform=PLATFORM)
+        after += f"\n{tool} is not installed on this machine; it is in {release.url}"
     if not version.at_least(3, 6) and version < Version.parse(since):
         after += (
             f"\n--bump-revision and --mark-compacted need {tool} {since} or later; "

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from agents.errors import NotFoundError, RefusedError, SpecError
@@ -15,6 +16,7 @@ from etcdmanager.backups.formats.keyspace import open_keyspace
 from etcdmanager.backups.scratch_directory import blocking_scratch_directory
 from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.backup_name import IMPORTED_SUFFIX
+from etcdmanager.programs.cache import ProgramCache
 
 #: These distributions keep the key PROGRAM/apiaddresses (AddressKey in k3s' pkg/etcd/etcd.go).
 _DISTRIBUTIONS = ("k3s", "rke2")
@@ -31,6 +33,8 @@ class ExportedFile:
     distribution: str
     #: The members to restore on. Machines may have been replaced since the time of the data. Empty if they are unknown.
     members: tuple[StoredMember, ...]
+    #: The commands for etcdutl and etcdctl on this machine. A tool that is not installed has None.
+    tools: Mapping[str, str | None] = field(default_factory=dict)
 
 
 def require_usable_path(path: Path, *, overwrite: bool) -> None:
@@ -71,7 +75,10 @@ def export_to_file(job: ExportJob, path: Path, *, overwrite: bool) -> ExportedFi
             require_usable_path(path, overwrite=overwrite)
             temporary.rename(path)
         sync_directory(path.parent)
-    return ExportedFile(path=path, snapshot=snapshot, distribution=distribution, members=members or snapshot.members)
+    tools = {tool: ProgramCache(os.environ).find_etcd_tool(tool, job.etcd_version) for tool in ("etcdutl", "etcdctl")}
+    return ExportedFile(
+        path=path, snapshot=snapshot, distribution=distribution, members=members or snapshot.members, tools=tools
+    )
 
 
 def _find_newest_members(backups: BackupStore) -> tuple[StoredMember, ...]:
