@@ -95,17 +95,23 @@ class AuditLog:
         except AgentError as error:
             log.warning("failed to record %s by %s (%s) in the history: %s", event.what, event.by, event.text, error)
 
-    def read_events(self, *, since: datetime | None = None) -> tuple[AuditEvent, ...]:
-        """Return the events, oldest first. Invalid lines are skipped, and unreadable days are logged and skipped."""
+    def read_events(self, *, since: datetime | None = None, skipped: list[str] | None = None) -> tuple[AuditEvent, ...]:
+        """Return the events, oldest first. `skipped` receives a message for each unreadable or corrupt day."""
+        report = log.warning if skipped is None else skipped.append
         collected: list[AuditEvent] = []
         first = f"{since.astimezone(UTC):%Y-%m-%d}" if since is not None else ""
         for entry in self._store.list():
             if entry.key.endswith(_SUFFIX) and entry.key >= first:
+                day = entry.key.removesuffix(_SUFFIX)
                 try:
-                    collected += _parse_events(self._store.read(entry.key))
+                    content = self._store.read(entry.key)
                 except AccessError as error:
                     raise_if_reads_are_denied(self._backup_store, error)
-                    log.warning("cannot read the history for %s: %s", entry.key.removesuffix(_SUFFIX), error)
+                    report(f"cannot read the history for {day}: {error}")
+                    continue
+                collected += (events := list(_parse_events(content)))
+                if len(events) < sum(map(bool, content.splitlines())):
+                    report(f"the history for {day} has invalid lines")
         return tuple(
             sorted((event for event in collected if since is None or event.at >= since), key=lambda event: event.at)
         )
