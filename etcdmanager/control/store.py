@@ -20,22 +20,21 @@ from agents.values.backup_layout import (
     BACKUP_REQUESTS_DIR,
     CLAIM_FILE,
     COMMAND_FILE,
+    CONTROL,
+    CREATED_KEY,
     FAILED_FILE,
     FORMATION_KEY,
     INCARNATIONS_DIR,
+    LEADER_KEY,
+    LOCK_KEY,
     PAUSE_KEY,
     PROGRESS_FILE,
     RECEIPT_FILE,
     REQUEST_FILE,
     RESPONSE_SUFFIX,
+    SPEC_KEY,
     UNHEALTHY_KEY,
 )
-from agents.values.backup_layout import CONTROL as CONTROL  # noqa: PLC0414 - a released name
-from agents.values.backup_layout import CREATED_KEY as CREATED_KEY  # noqa: PLC0414 - a released name
-from agents.values.backup_layout import LEADER_KEY as LEADER_KEY  # noqa: PLC0414 - a released name
-from agents.values.backup_layout import LOCK_KEY as LOCK_KEY  # noqa: PLC0414 - a released name
-from agents.values.backup_layout import SPEC_KEY as SPEC_KEY  # noqa: PLC0414 - a released name
-from agents.values.backup_layout import STATUS_KEY as STATUS_KEY  # noqa: PLC0414 - a released name
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.access_errors import raise_if_reads_are_denied
 from etcdmanager.control.backup_name import require_valid_name

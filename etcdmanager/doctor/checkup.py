@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from agents.diagnostics.diagnosis import Diagnosis, Observed, Unknown, try_observe
 from agents.errors import NotFoundError
 from agents.host.local import LocalHost
+from agents.values.backup_layout import CONTROL
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.control.url_hints import hint_for_empty_store
 from etcdmanager.doctor.examine import collect_doctor_view, run_diagnosis
@@ -92,7 +93,7 @@ def _require_nonempty_store(target: Target) -> None:
 
     An empty store that no manager on this node uses probably means that the store URL was mistyped.
     """
-    contents = try_observe(lambda: target.store.child("control").list() or target.backups.list())
+    contents = try_observe(lambda: target.store.child(CONTROL).list() or target.backups.list())
     if not isinstance(contents, Unknown) and not contents:
         raise NotFoundError(
             f"no etcd cluster or backup found in {target.store.url}", hint=hint_for_empty_store(target.store)

@@ -14,9 +14,10 @@ from agents.diagnostics.diagnosis import Diagnosis, Observed, Unknown
 from agents.errors import ConflictError
 from agents.host.protocol import Host
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, SPEC_KEY
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.control.protojson import render_protojson
-from etcdmanager.control.store import CONTROL, SPEC_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.doctor.view import CreatedMarkerState, DoctorView
 from etcdmanager.status.advice import CONFIGURE_CLUSTER_COMMAND
 

@@ -32,6 +32,7 @@ from agents.host.reading import walk_regular_files
 from agents.project_version import get_project_version
 from agents.redaction import is_credential_name
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL
 from etcdmanager.config.identity import resolve_data_directory
 from etcdmanager.config.spec import ManagerConfig, manager_unit_name
 from etcdmanager.member.storage.layout import MemberLayout
@@ -90,7 +91,7 @@ def find_data_directory(config: ManagerConfig) -> str:
 def collect_store_parts(store: Store) -> Iterator[SupportBundlePart]:
     """Yield a listing of the backup store and the newest documents in the control store."""
     yield SupportBundlePart(name="store/listing.txt", content=collect_or_describe_error(lambda: _list_store(store)))
-    control = store.child("control")
+    control = store.child(CONTROL)
     try:
         entries = sorted(control.list(), key=lambda entry: entry.modified, reverse=True)[:_MAX_DOCUMENTS]
     except (AgentError, OSError) as error:
@@ -100,7 +101,7 @@ def collect_store_parts(store: Store) -> Iterator[SupportBundlePart]:
         return
     for entry in entries:
         content = collect_or_describe_error(lambda key=entry.key: control.read(key)[-MAX_FILE_BYTES:])  # type: ignore[misc]
-        yield SupportBundlePart(name=f"store/control/{entry.key}", content=content)
+        yield SupportBundlePart(name=f"store/{CONTROL}/{entry.key}", content=content)
 
 
 def collect_subcommand_parts(

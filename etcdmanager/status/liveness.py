@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from agents.stores.protocol import Store
-from etcdmanager.control.store import LOCK_KEY
+from agents.values.backup_layout import CONTROL, LOCK_KEY
 from etcdmanager.election.lock_record import RENEW_INTERVAL, LockRecord
 from etcdmanager.status._lost_majority import has_lost_majority
 from etcdmanager.status.read import ClusterReport, read_lock, read_report
@@ -78,7 +78,7 @@ def _check_apparently_invalid_lock(
 
 def _measure_offset_if_fresh(store: Store, lock: LockRecord, now: datetime) -> timedelta | None:
     """Return how far the leader's clock is ahead of this computer's, or None if the lock has expired in the store."""
-    modified = next((entry.modified for entry in store.child("control").list() if entry.key == LOCK_KEY), None)
+    modified = next((entry.modified for entry in store.child(CONTROL).list() if entry.key == LOCK_KEY), None)
     if modified is None or now > modified + lock.lifetime:
         return None
     return lock.renewed_at - min(modified, now)
@@ -105,6 +105,6 @@ def _wait_for_lock_change(store: Store, lock: LockRecord) -> LockRecord | None:
     deadline = time.monotonic() + _LOCK_WATCH_TIMEOUT.total_seconds()
     while time.monotonic() < deadline:
         time.sleep(_POLL_INTERVAL.total_seconds())
-        if (current := read_lock(store.child("control"))) != lock:
+        if (current := read_lock(store.child(CONTROL))) != lock:
             return current
     return None

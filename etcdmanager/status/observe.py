@@ -13,10 +13,10 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from agents.service.ticks import sleep_until_tick
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL
 from etcdmanager.config.identity import ManagerIdentity
 from etcdmanager.config.spec import ManagerConfig, manager_unit_name
 from etcdmanager.control.drills import DrillFile, DrillResult
-from etcdmanager.control.store import CONTROL
 from etcdmanager.election.controller import LockController
 from etcdmanager.election.method import Election
 from etcdmanager.leader.delta_controller import DeltaController

@@ -22,8 +22,9 @@ from agents.host.protocol import Host
 from agents.service.metrics import EndpointResponse, Metrics, MetricsServer
 from agents.service.status import AgentStatus, write_status
 from agents.service.ticks import sleep_until_tick
+from agents.values.backup_layout import CONTROL
 from etcdmanager.config.spec import ManagerConfig
-from etcdmanager.control.store import CONTROL, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.leader.decide import is_cluster_idle
 from etcdmanager.status._lost_majority import mark_stored_report
 from etcdmanager.status.counters import ManagerCounters

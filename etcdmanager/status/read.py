@@ -10,11 +10,10 @@ from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.errors import AccessError, NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, CREATED_KEY, LOCK_KEY, STATUS_KEY
 from agents.values.durations import format_age
 from etcdmanager.control.pause import LeaderPause, PauseFile
 from etcdmanager.control.recorder import RECORDER_AGENT, is_recorder_store
-from etcdmanager.control.store import LOCK_KEY
-from etcdmanager.control.store import STATUS_KEY as STATUS_KEY  # noqa: PLC0414 - re-exported
 from etcdmanager.control.url_hints import has_cluster, hint_for_empty_store
 from etcdmanager.election.lock import decode_lock_record as decode_lock
 from etcdmanager.election.lock_record import LockRecord
@@ -188,8 +187,8 @@ def read_report(store: Store, etcd: str) -> ClusterReport:
     Raises:
         NotFoundError: If the store has never held a cluster.
     """
-    control = store.child("control")
-    created = control.exists("etcd-cluster-created")
+    control = store.child(CONTROL)
+    created = control.exists(CREATED_KEY)
     # Ignore errors from reading the pause file. If the file is invalid, the leader ignores it too. If this client is
     # not allowed to read it, the pause still appears in the leader's report.
     lock, pause = (

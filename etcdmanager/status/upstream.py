@@ -21,11 +21,12 @@ from enum import Enum
 
 from agents.errors import AccessError, NotFoundError, SpecError, TransientError, none_on_error
 from agents.stores.protocol import Store
+from agents.values.backup_layout import CONTROL, CREATED_KEY, LEADER_KEY, LOCK_KEY, STATUS_KEY
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.control.backup_request import REASON_UPSTREAM
 from etcdmanager.control.restore_command import RestoreCommand
-from etcdmanager.control.store import CREATED_KEY, LEADER_KEY, LOCK_KEY, STATUS_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.status.advice import insert_cluster_name
 from etcdmanager.status.model import ClusterStatus, DesiredClusterSpec, LastBackup
 from etcdmanager.status.read import ClusterReport, ReportedProblem, UpstreamCluster, build_empty_report, read_report
@@ -75,7 +76,7 @@ def _read_report_if_needed(store: Store, etcd: str) -> ClusterReport | None:
 
 def has_native_manager_led(store: Store) -> bool:
     """Return whether one of this project's managers has ever been the leader. If not, either kind may come first."""
-    return any(map(store.child("control").exists, (LOCK_KEY, LEADER_KEY, STATUS_KEY)))
+    return any(map(store.child(CONTROL).exists, (LOCK_KEY, LEADER_KEY, STATUS_KEY)))
 
 
 def is_created_by_upstream(store: Store) -> bool:
@@ -84,7 +85,7 @@ def is_created_by_upstream(store: Store) -> bool:
     Upstream marks a cluster as created before it starts any restore, and takes its first backup only afterward.
     """
     # This project's leader takes the lock before it writes the marker, so the marker must be read first.
-    return store.child("control").exists(CREATED_KEY) and not has_native_manager_led(store)
+    return store.child(CONTROL).exists(CREATED_KEY) and not has_native_manager_led(store)
 
 
 def find_rollback_evidence(store: Store, etcd: str) -> RollbackEvidence:

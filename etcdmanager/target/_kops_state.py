@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from agents.errors import NotFoundError, SpecError
 from agents.stores.url import open_store
+from agents.values.backup_layout import KOPS_STORES
 
 #: kops requires a DNS name. Other tools name their clusters with ARNs, URLs or underscores.
 _CLUSTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]*")
@@ -85,4 +86,4 @@ def find_backup_store_in_state(state: str, cluster: str, etcd: str, environment:
 
 def default_store_url(state: str, cluster: str, etcd: str) -> str:
     """Return the location in which kops stores the backups unless the spec names another."""
-    return f"{state.rstrip('/')}/{cluster}/backups/etcd/{etcd}"
+    return f"{state.rstrip('/')}/{cluster}/{KOPS_STORES}/{etcd}"

@@ -23,6 +23,7 @@ from datetime import timedelta
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, none_on_error
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
 from agents.stores.url import open_store
+from agents.values.backup_layout import CONTROL
 from etcdmanager.config.spec import KOPS_CLUSTERS, kops_cluster_from_url, lookup_kops_etcd_cluster, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
 from etcdmanager.control.backup_store import open_backup_store
@@ -218,7 +219,7 @@ def _read_reported_cluster_name(store: Store, typed: str) -> str:
     from agents.codec.documents import as_mapping, load_json
     from etcdmanager.status.read import STATUS_KEY, parse_report
 
-    content = store.child("control").read(STATUS_KEY)
+    content = store.child(CONTROL).read(STATUS_KEY)
     members = parse_report(content, where=STATUS_KEY, etcd="", created=True, leader="").members
     if any(INTERNAL_DNS_PREFIX in url for member in members for url in member.client_urls):
         return ""

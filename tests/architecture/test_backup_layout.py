@@ -8,7 +8,7 @@ import pytest
 from agents.values import backup_layout as layout
 from tests.architecture.test_imports import PACKAGES, ROOT
 
-_EXEMPT = ("agents/compat/", "agents/values/backup_layout.py", *(f"etcdmanager/{n}/" for n in ("status", "doctor", "target")))  # fmt: skip  # noqa: E501
+_EXEMPT = ("agents/compat/", "agents/values/backup_layout.py")
 _FILES = {*layout._ROLES, layout.SNAPSHOT, layout.META, layout.COPY_OF, layout.KOPS_STORES}
 _NAME = re.compile(
     rf"(^|[/|)])({'|'.join(map(re.escape, _FILES))})($|[/|$])"

@@ -100,10 +100,7 @@ def _create_cipher_from_header(start: bytes, keys: BackupKeys, where: str) -> tu
         raise AccessError(
             f"{where} is encrypted with key {key_id.hex()}, and {available}",
             code="backup-key-missing",
-            hint=(
-                "pass the file or URL that holds this key with --key-file FILE, "
-                "or with --backup-encryption-key-file on managers"
-            ),
+            hint="pass the file or URL that holds this key with --key-file FILE",
         )
     return _FileCipher(key, header), chunk_bytes
 

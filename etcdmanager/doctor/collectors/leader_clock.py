@@ -12,8 +12,8 @@ from datetime import datetime, timedelta
 from agents.codec.documents import as_mapping, as_str, load_json
 from agents.errors import NotFoundError
 from agents.stores.protocol import Store
+from agents.values.backup_layout import LOCK_KEY
 from agents.values.timestamps import parse_timestamp
-from etcdmanager.control.store import LOCK_KEY
 from etcdmanager.election.lock import decode_lock_record
 from etcdmanager.election.lock_record import LockRecord
 from etcdmanager.status.read import STALE_AFTER, STATUS_KEY

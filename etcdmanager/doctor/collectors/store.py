@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, Value, try_observe, value_or_none
 from agents.errors import AccessError, AgentError, NotFoundError, VerificationError, none_on_error
 from agents.stores.protocol import STORE_FULL, STORE_READ_ONLY, Store
+from agents.values.backup_layout import CONTROL, CREATED_KEY, DOCTOR_DIR, LOCK_KEY
 from etcdmanager.backups.storage.deleted import count_deleted_backups
 from etcdmanager.backups.storage.freshness import (
     BackupFreshnessInfo,
@@ -26,7 +27,7 @@ from etcdmanager.backups.storage.store import BackupStore
 from etcdmanager.control.audit_log import ELECTED_SUFFIX, AuditLog
 from etcdmanager.control.created_marker import parse_created_marker
 from etcdmanager.control.drills import DrillFile
-from etcdmanager.control.store import CONTROL, CREATED_KEY, LOCK_KEY, ControlStore
+from etcdmanager.control.store import ControlStore
 from etcdmanager.doctor.collectors.leader_clock import measure_leader_clock_offset
 from etcdmanager.doctor.time_limit import TIMED_OUT, TimeLimit
 from etcdmanager.doctor.view import CreatedMarkerState, ProbeFailureKind, StoreProbeStep, StoreView
@@ -40,7 +41,6 @@ from etcdmanager.status.versions import build_reported_versions
 
 #: Maximum age of the newest backup: twice kops' backup interval of 15 minutes, plus the time that a large backup takes.
 MAX_BACKUP_AGE = timedelta(minutes=40)
-_PROBE_PREFIX = "_doctor"
 _ABANDONED_PROBE_AGE = timedelta(hours=1)
 
 
@@ -148,7 +148,7 @@ def _probe_store(
     If the write succeeds, all other steps run even if some of them fail. Return the result of each step and how far the
     local clock is ahead of the store's.
     """
-    key, content = f"{_PROBE_PREFIX}/{secrets.token_hex(8)}", secrets.token_bytes(16)
+    key, content = f"{DOCTOR_DIR}/{secrets.token_hex(8)}", secrets.token_bytes(16)
     ahead: list[timedelta] = []
     #: Test objects left behind by interrupted doctor runs.
     abandoned: list[str] = []
@@ -158,7 +158,7 @@ def _probe_store(
             raise VerificationError("the test object was read back with different content")
 
     def check_listing() -> None:
-        entries = control.list(_PROBE_PREFIX)
+        entries = control.list(DOCTOR_DIR)
         abandoned.extend(
             entry.key for entry in entries if entry.key != key and written_at - entry.modified > _ABANDONED_PROBE_AGE
         )
@@ -183,7 +183,7 @@ def _probe_store(
         )
     )
     if not steps[0].error:
-        lock_test = ("hold a lock", lambda: check_conditional_writes(control.child(_PROBE_PREFIX)))
+        lock_test = ("hold a lock", lambda: check_conditional_writes(control.child(DOCTOR_DIR)))
         steps += _run_probe_steps([("delete", delete)] if timer.is_slow else [("delete", delete), lock_test])
     return tuple(steps), ahead[0] if ahead else NOT_CHECKED
 

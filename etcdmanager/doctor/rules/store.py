@@ -15,6 +15,7 @@ from agents.diagnostics.diagnosis import (
     warning_problem,
 )
 from agents.stores.protocol import STORE_FULL
+from agents.values.backup_layout import CONTROL, CREATED_KEY, LOCK_KEY, SPEC_KEY
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.backups.storage.deleted import describe_deleted_backups, format_recovery_hint
@@ -177,7 +178,7 @@ def check_leader_exists(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that no manager holds the leader lock, or that the lock is corrupt."""
     lock, report = view.store.lock, view.store.report
     if isinstance(lock, Unknown):
-        if "_lock.json" in lock.reason:
+        if LOCK_KEY in lock.reason:
             yield critical_problem(
                 "the leader lock is corrupt, so no manager can become the leader",
                 evidence=lock.reason,
@@ -275,7 +276,7 @@ def check_control_files(view: DoctorView) -> Iterator[DiagnosedProblem]:
                 f"control/etcd-cluster-created is {marker.value} although the cluster is running: "
                 "an upstream manager would replace it with an empty cluster"
             ),
-            evidence=f"{view.store.url}/control/etcd-cluster-created",
+            evidence=f"{view.store.url}/{CONTROL}/{CREATED_KEY}",
             fix=(
                 "etcd-manager doctor --fix recreates the file from the running cluster; "
                 "then find out what is deleting objects in the store"
@@ -288,7 +289,7 @@ def check_control_files(view: DoctorView) -> Iterator[DiagnosedProblem]:
                 "control/etcd-cluster-spec is missing although the cluster is running: "
                 "members will not be added or replaced"
             ),
-            evidence=f"{view.store.url}/control/etcd-cluster-spec",
+            evidence=f"{view.store.url}/{CONTROL}/{SPEC_KEY}",
             fix=(
                 f"etcd-manager doctor --fix, which writes the last known spec {_KOPS_UPDATE_HINT}"
                 if can_derive_spec
