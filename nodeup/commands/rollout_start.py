@@ -92,7 +92,7 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
     key = _read_release_key(arguments.public_key, arguments.agents)
     with open_cluster_api(arguments) as api:
         previous = read_rollout(api)
-        if previous is not None and not can_be_replaced(previous.rollout):
+        if previous is not None and not can_be_replaced(previous.rollout, is_unattended=arguments.reboot_if_needed):
             verify_cluster_name(get_named_cluster(arguments), previous.rollout)
             return _show_unfinished(arguments, api, clock, previous.rollout)
         last = None if previous is None else previous.rollout

@@ -163,15 +163,21 @@ class Follower:
 
 
 def _note_late_marks(rollout: Rollout, nodes: Sequence[ClusterNode]) -> Rollout:
-    """Add the nodes whose addons became outdated after the plan was made. Addons are applied at their own pace."""
+    """Add the nodes that need the rollout again, because addons and system updates arrive at their own pace."""
     marked = [
         node.name
         for node in nodes
-        if node.needs_addon_update and (node.group in rollout.selected_groups or not rollout.selected_groups)
+        if (node.is_reboot_pending if rollout.reboot_if_needed else node.needs_addon_update)
+        and (node.group in rollout.selected_groups or not rollout.selected_groups)
     ]
-    if rollout.phase is not RolloutPhase.COMPLETE or rollout.left_out or rollout.reboot_if_needed or not marked:
+    if rollout.phase is not RolloutPhase.COMPLETE or rollout.left_out or not marked:
         return rollout
-    return replace(rollout, left_out=(f"the addons of {format_names(marked)} are outdated: run nodeup rollout again",))
+    line = (
+        "a reboot is pending on {}"
+        if rollout.reboot_if_needed
+        else "the addons of {} are outdated: run nodeup rollout again"
+    )
+    return replace(rollout, left_out=(line.format(format_names(marked)),))
 
 
 def _read_lease(api: KubeApi) -> Document:

@@ -24,9 +24,13 @@ from nodeup.cluster.rollout.objects.store import (
 )
 
 
-def can_be_replaced(rollout: Rollout) -> bool:
-    """Return True if another rollout may start. A stopped rollout has nothing to clean up once its nodes are done."""
-    return rollout.phase.is_final or (rollout.phase is RolloutPhase.STOPPED and not rollout.needs_coordinator)
+def can_be_replaced(rollout: Rollout, *, is_unattended: bool = False) -> bool:
+    """Return True if another rollout may start. A stopped rollout has nothing to clean up once its nodes are done.
+
+    Only an operator may replace a stopped rollout. A timer would repeat its failure on one node after another.
+    """
+    is_stopped = rollout.phase is RolloutPhase.STOPPED and not rollout.needs_coordinator
+    return rollout.phase.is_final or (is_stopped and not is_unattended)
 
 
 def start_rollout(

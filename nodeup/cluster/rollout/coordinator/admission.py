@@ -169,7 +169,7 @@ def _needs_repair(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now: da
         return False
     if node.name in rollout.health.changed:
         return nodes.needs_update(node)
-    is_outdated = node.group in nodes.groups and node.applied.revision != nodes.groups[node.group].target.revision
+    is_outdated = nodes.needs_update(node) and node.applied.revision != nodes.groups[node.group].target.revision
     is_lasting = node.name in rollout.health.unavailable_nodes or _is_lost(rollout, nodes, node, now)
     # A NotReady node that no rollout has ever changed is more likely a dead machine.
     return is_outdated and is_lasting and (node.is_ready or bool(node.applied.rollout))

@@ -115,5 +115,6 @@ def test_untouched_node_that_must_wait_is_released_when_the_window_closes() -> N
 def test_pending_reboot_does_not_apply_a_pending_change() -> None:
     simulation = Simulation({"web": (3, "1")}, reboot=True, reboot_if_needed=True)
     simulation.set_condition("web-1", REBOOT_CONDITION)
+    simulation.set_condition("web-2", "NetworkUnavailable")
     assert simulation.run().phase is RolloutPhase.COMPLETE
     assert applied(simulation) == []

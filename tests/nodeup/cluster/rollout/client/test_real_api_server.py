@@ -259,7 +259,9 @@ def test_only_pending_reboots_are_rolled_out_and_only_within_the_window(cluster:
     assert cluster.run(*command, "--window", window, "--detach")[0] == ExitCode.OK
     wait_until(lambda: f"continues on {window[:3]}" in cluster.run("status")[1], "the window in the status")
     assert cluster.run("abort")[0] == ExitCode.OK
-    assert cluster.run(*command, "--window", "00:00-24:00 UTC")[0] == ExitCode.OK
+    code, output, _ = cluster.run(*command, "--window", "00:00-24:00 UTC")
+    # A simulated node keeps its condition. It is reported, but not rebooted again.
+    assert (code, "a reboot is pending on worker-2" in output) == (ExitCode.FINDING, True)
     assert [name for kind, name in cluster.nodes.tasks if kind is TaskKind.APPLY] == ["worker-2"]
 
 
@@ -270,6 +272,7 @@ def test_node_that_fails_after_its_reboot_is_retried_although_none_is_pending(cl
     assert "rolled back" in cluster.run("--reboot-if-needed", *YES)[2]
     set_pending_reboots(cluster)
 
+    assert "is not finished" in cluster.run("--reboot-if-needed", *YES)[2]
     assert "rolled back" in cluster.run("resume")[2]
 
 
