@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from agents.codec.documents import as_list, as_mapping, dump_json, load_json
 from agents.errors import AgentError
 from agents.stores.protocol import Store
-from etcdmanager.status.read import STATUS_KEY, ClusterReport, parse_report
+from agents.values.backup_layout import STATUS_KEY
+from etcdmanager.status.read import ClusterReport, parse_report
 
 log = logging.getLogger(__name__)
 

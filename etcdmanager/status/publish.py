@@ -22,7 +22,7 @@ from agents.host.protocol import Host
 from agents.service.metrics import EndpointResponse, Metrics, MetricsServer
 from agents.service.status import AgentStatus, write_status
 from agents.service.ticks import sleep_until_tick
-from agents.values.backup_layout import CONTROL
+from agents.values.backup_layout import CONTROL, STATUS_KEY
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.control.store import ControlStore
 from etcdmanager.leader.decide import is_cluster_idle
@@ -31,7 +31,6 @@ from etcdmanager.status.counters import ManagerCounters
 from etcdmanager.status.gauges import LabelledGauges, register_free_space_gauge, register_gauges
 from etcdmanager.status.observe import POLL_INTERVAL, ManagerObserver, StatusSources
 from etcdmanager.status.observed_state import ObservedState, is_member_ready
-from etcdmanager.status.read import STATUS_KEY
 from etcdmanager.status.report import (
     build_leader_report,
     build_manager_status_document,

@@ -217,7 +217,8 @@ def _etcd_name_from_config(etcd: str, cluster_name: str, path: str) -> str:
 def _read_reported_cluster_name(store: Store, typed: str) -> str:
     """Return the --cluster-name of the manager that last reported to the store, or "" for a kops cluster."""
     from agents.codec.documents import as_mapping, load_json
-    from etcdmanager.status.read import STATUS_KEY, parse_report
+    from agents.values.backup_layout import STATUS_KEY
+    from etcdmanager.status.read import parse_report
 
     content = store.child(CONTROL).read(STATUS_KEY)
     members = parse_report(content, where=STATUS_KEY, etcd="", created=True, leader="").members

@@ -12,11 +12,11 @@ from datetime import datetime, timedelta
 from agents.codec.documents import as_mapping, as_str, load_json
 from agents.errors import NotFoundError
 from agents.stores.protocol import Store
-from agents.values.backup_layout import LOCK_KEY
+from agents.values.backup_layout import LOCK_KEY, STATUS_KEY
 from agents.values.timestamps import parse_timestamp
 from etcdmanager.election.lock import decode_lock_record
 from etcdmanager.election.lock_record import LockRecord
-from etcdmanager.status.read import STALE_AFTER, STATUS_KEY
+from etcdmanager.status.read import STALE_AFTER
 
 #: Maximum number of attempts to read the lock and the status without a concurrent write. About a hundred reads fit
 #: between two lock renewals, so more than two attempts overlap with a write only if the store is very slow.
