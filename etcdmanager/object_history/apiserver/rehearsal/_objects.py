@@ -156,6 +156,9 @@ class ObjectReader:
             # The key of a built-in type that is newer than this program does not reveal its group.
             if group["name"] == name.group or (not is_known and _is_kubernetes_group(group["name"])):
                 paths += [f"/apis/{version['groupVersion']}" for version in group["versions"]]
+        if not paths:
+            # An older server of the same cluster removes the groups that it lacks from /apis.
+            paths = [path for path in self._discover("/").get("paths", ()) if path.startswith(f"/apis/{name.group}/")]
         for path in paths:
             try:
                 served = self._discover(path).get("resources") or ()

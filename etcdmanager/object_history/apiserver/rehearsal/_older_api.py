@@ -5,6 +5,7 @@ Reading an object does not reveal them. The older server skips unknown fields, a
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -16,8 +17,9 @@ from agents.values.names import format_names
 from etcdmanager.object_history.apiserver.rehearsal._report import RehearsalReport
 
 _API_SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
-#: Selects the API versions that are compiled into kube-apiserver.
-_BUILT_IN = "kube-aggregator.kubernetes.io/automanaged=onstart"
+#: Selects the API versions of custom resources and aggregated servers.
+_EXTENSIONS = "kube-aggregator.kubernetes.io/automanaged!=onstart"
+_VERSION_PATH = re.compile(r"/(api|apis/[^/]+)/[^/]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,9 +67,10 @@ def compare_apis(
 
 def _discover(api: KubeApi) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield the path of each built-in API version, and the kind of each of its resources."""
-    for spec in [service["spec"] for service in api.iter_objects(_API_SERVICES, labels=_BUILT_IN)]:
-        path = f"/apis/{spec['group']}/{spec['version']}" if spec.get("group") else "/api/v1"
-        # A server of another version may have registered the APIService.
+    specs = (service["spec"] for service in api.iter_objects(_API_SERVICES, labels=_EXTENSIONS))
+    extensions = {f"/apis/{spec.get('group')}/{spec['version']}" for spec in specs}
+    # Unlike /apis, this list does not depend on the APIServices, which a server of another version may have changed.
+    for path in sorted(set(filter(_VERSION_PATH.fullmatch, api.get("/")["paths"])) - extensions):
         if found := none_on_error(NotFoundError, partial(api.get, path)):
             yield path, {item["name"]: item["kind"] for item in found["resources"] if "/" not in item["name"]}
 

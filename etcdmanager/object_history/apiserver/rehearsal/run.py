@@ -48,6 +48,7 @@ from etcdmanager.object_history.apiserver.rehearsal._objects import (
     is_built_in,
 )
 from etcdmanager.object_history.apiserver.rehearsal._older_api import ApiVersion, compare_apis, describe_api
+from etcdmanager.object_history.apiserver.rehearsal._pod_specs import find_pod_losses
 from etcdmanager.object_history.apiserver.rehearsal._report import RehearsalReport
 from etcdmanager.object_history.apiserver.rehearsal._sandbox import build_root, enter_sandbox
 from etcdmanager.object_history.apiserver.static_pod import ENCRYPTION_FLAG, ComponentContainer
@@ -187,6 +188,9 @@ class _Rehearsal:
         )
         self.report.passed.append(f"read {result.objects} objects of {result.resources} resources")
         self.report.not_checked.extend(f"{name}, which need a conversion webhook" for name in result.need_conversion)
+        if self.older_api:
+            with KubeApi(server.access, timeout=_REQUEST_TIMEOUT) as api:
+                self.report.losses |= find_pod_losses(api, result.page_sizes)
         self.report.is_compared = self.live_version is not None
         return result
 

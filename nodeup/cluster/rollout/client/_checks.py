@@ -144,13 +144,13 @@ def _check_downgrade(plan: RolloutPlan) -> Finding:
     if findings is not None:
         items = [
             "the older API server has read a copy of today's data, so no restore is needed",
-            *([f"dropped: {name} ({objects})" for name, objects in findings.losses.items()] or ["no field is dropped"]),
+            *(f"dropped: {name} ({objects})" for name, objects in findings.losses.items()),
             *(f"no longer served: {line}" for line in findings.removed_types),
         ]
     return Finding(
         items=items,
         heading=f"This is a downgrade to {downgrade.version}. Kubernetes does not promise that it works:",
-        advice=["Features that the newer version enables by default are off again. The rehearsal does not list them."],
+        advice=["Features that the newer version enables by default are off again. Only pods were checked for them."],
         refusal="" if plan.allows_downgrade and findings else "a downgrade needs --allow-downgrade",
         code="rollout-downgrade",
         hint="review the plan, and repeat the command with --allow-downgrade",

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from agents.kube.api import KubeApi
 from nodeup.cluster.rollout.rehearsal.run import RehearsalOutcome
 from tests.kubernetes.programs import older_kubernetes_programs
 from tests.nodeup.cluster.rollout.rehearsal.test_real_api_server import ETCD_MANAGER, add_custom_resource, write_images
@@ -19,7 +20,24 @@ from tests.support.rehearsal_node import TASK, api_server, create_node, script_c
 pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(600)]
 
 HOSTNAME = "field PodTemplate.template.spec.hostnameOverride"
+LIMITS = "field spec.resources of new pods"
 RULES = "field PodTemplate.template.spec.containers[].restartPolicyRules"
+
+
+def create_stateful_set_with_pod_limits(api: KubeApi) -> None:
+    """Use a field that 1.33 knows, but enables only with a feature gate."""
+    labels, mount = {"app": "db"}, {"name": "data", "mountPath": "/data"}
+    pod = {
+        "resources": {"limits": {"cpu": "1"}},
+        "containers": [{"name": "db", "image": "db", "volumeMounts": [mount]}],
+    }
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    spec = {
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    }
+    api.create("/apis/apps/v1/namespaces/default/statefulsets", {"metadata": {"name": "db"}, "spec": spec})
 
 
 def test_older_server_reports_dropped_fields_and_unreadable_objects(tmp_path: Path) -> None:
@@ -51,14 +69,18 @@ def test_older_server_reports_dropped_fields_and_unreadable_objects(tmp_path: Pa
         container = {"name": "web", "image": "web", "restartPolicy": "Never", "restartPolicyRules": [rule]}
         template = {"spec": {"hostnameOverride": "web", "containers": [container]}}
         api.create("/api/v1/namespaces/default/podtemplates", {"metadata": {"name": "web"}, "template": template})
+        create_stateful_set_with_pod_limits(api)
+        # An older API server does this when it joins the cluster.
+        api.delete("/apis/apiregistration.k8s.io/v1/apiservices/v1.resource.k8s.io")
         generated = [f"stored {name}.networking.k8s.io" for name in ("ipaddresses", "servicecidrs")]
 
-        outcome = rehearse(accepted_losses=(HOSTNAME, *generated))
+        outcome = rehearse(accepted_losses=(HOSTNAME, LIMITS, *generated))
 
         (problem,) = outcome.problems
         assert problem == f"written since the plan, and unknown to the older kube-apiserver: {RULES} (default/web)"
-        assert set(outcome.findings.losses) == {HOSTNAME, RULES, *generated}
+        assert set(outcome.findings.losses) == {HOSTNAME, LIMITS, RULES, *generated}
         assert "storage.k8s.io/v1: VolumeAttributesClass" in outcome.findings.removed_types
+        assert "resource.k8s.io/v1: DeviceClass" in str(outcome.findings.removed_types)
 
         api.create("/apis/resource.k8s.io/v1/deviceclasses", {"metadata": {"name": "gpu"}, "spec": {}})
 
