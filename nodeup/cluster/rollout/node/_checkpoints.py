@@ -1,4 +1,4 @@
-"""Delete the kubelet's checkpoint files before it goes back to an earlier minor version.
+"""Delete the kubelet's checkpoint files when it goes back to an earlier minor version.
 
 A kubelet converts older formats. For a newer one, it exits and asks the operator to drain the node and delete the file.
 Source: github.com/kubernetes/kubernetes/pull/86689.
@@ -6,18 +6,33 @@ Source: github.com/kubernetes/kubernetes/pull/86689.
 
 from __future__ import annotations
 
-from agents.host.protocol import Host
-from nodeup.cluster.rollout.node._preview_change import read_kubelet_root
-from nodeup.spec.node import NodeSpec
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from agents.host.protocol import Host
+from nodeup.resources.systemctl import systemctl
+
+_DROP_IN = "/run/systemd/system/kubelet.service.d/90-nodeup-checkpoints.conf"
 _CHECKPOINTS = (
     *("cpu_manager_state", "memory_manager_state", "dra_manager_state"),
     *("pod_status_manager_state", "allocated_pods_state", "actuated_pods_state"),
 )
 
 
-def remove_newer_checkpoints(host: Host, current: NodeSpec, candidate: NodeSpec) -> None:
-    """Delete the files if the minor version falls. Such a change always drains the node first."""
-    if candidate.kubernetes_version.minor < current.kubernetes_version.minor:
-        for name in _CHECKPOINTS:
-            host.remove(f"{read_kubelet_root(current)}/{name}")
+@contextmanager
+def discarding_checkpoints(host: Host, directory: str) -> Iterator[None]:
+    """Have systemd delete the files before each start of the kubelet, because a running one would write them again.
+
+    The node must be drained. Nothing happens if `directory` is "".
+    """
+    if not directory:
+        yield
+        return
+    paths = " ".join(f'"{directory}/{name}"' for name in _CHECKPOINTS)
+    host.write(_DROP_IN, f"[Service]\nExecStartPre=-/bin/rm -f {paths}\n".encode(), mode=0o644)
+    try:
+        systemctl(host, "daemon-reload")
+        yield
+    finally:
+        host.remove(_DROP_IN)
+        systemctl(host, "daemon-reload")

@@ -24,6 +24,7 @@ from nodeup.bootstrap.approved import (
     write_approval,
 )
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.cluster.rollout.node._checkpoints import discarding_checkpoints
 from nodeup.cluster.rollout.node._journal import write_journal
 from nodeup.cluster.rollout.node._machine import Machine
 from nodeup.cluster.rollout.node._trial_steps import (
@@ -152,7 +153,9 @@ class Trial:
         reissue_certificates(self.host, self.clock, _unpack(journal), task=journal.task.id)
         self._write_approval(TRIAL_FILE, journal, boot_id=journal.boot_id)
         install_agents(self.host, journal.task)
-        if (failure := self.machine.apply_trial()) is not None:
+        with discarding_checkpoints(self.host, journal.checkpoint_directory if journal.downgrades_kubelet else ""):
+            failure = self.machine.apply_trial()
+        if failure is not None:
             return start_rollback(journal, failure.cause, failure.details)
         if self.host.stat(TRIAL_APPLIED_FILE) is None:
             return start_rollback(journal, "nodeup apply did not record that it applied the task's configuration")
@@ -196,7 +199,8 @@ class Trial:
             return finish(journal, TaskPhase.FAILED, "no file or unit was changed")
         self.report(f"rolling back: {journal.outcome.message}" if journal.outcome else "rolling back")
         try:
-            self.machine.undo_runs(journal.baseline)
+            with discarding_checkpoints(self.host, journal.checkpoint_directory):
+                self.machine.undo_runs(journal.baseline)
         finally:
             record_reverted_signer(self.host, _unpack(journal), self.clock.now())
         deadline = self.clock.monotonic() + journal.task.health_timeout.total_seconds()

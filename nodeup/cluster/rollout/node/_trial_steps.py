@@ -94,6 +94,9 @@ class Journal:
     deadline_seconds: float = 0.0
     #: The cause of the rollback while rolling back, and the final outcome while reporting. Otherwise None.
     outcome: Outcome | None = None
+    #: The kubelet's root directory if its minor version changes, or else "".
+    checkpoint_directory: str = ""
+    downgrades_kubelet: bool = False
 
 
 def choose_step(journal: Journal, *, boot_id: str, is_approved: bool, is_held: bool) -> TrialStep:  # noqa: PLR0911

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import partial
 
 from agents.clock import Clock, SystemClock
 from agents.errors import (
@@ -36,7 +35,6 @@ from agents.redaction import is_credential_name
 from nodeup.approval import keep_approved_authorities, load_running_spec, pin_saved_config, read_origin
 from nodeup.bootstrap.approved import TRIAL_FILE
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.node._checkpoints import remove_newer_checkpoints
 from nodeup.cluster.rollout.node._etcd_gate import find_etcd_obstacle
 from nodeup.cluster.rollout.node._health import measure_baseline
 from nodeup.cluster.rollout.node._heartbeat import report_while_running
@@ -44,6 +42,7 @@ from nodeup.cluster.rollout.node._journal import read_journal
 from nodeup.cluster.rollout.node._machine import LocalMachine, take_over_machine
 from nodeup.cluster.rollout.node._messages import list_secrets
 from nodeup.cluster.rollout.node._own_node import OwnNode, read_node_name
+from nodeup.cluster.rollout.node._preview_change import read_kubelet_root
 from nodeup.cluster.rollout.node._trial import ETCD_POLL_INTERVAL, Trial, describe_exception
 from nodeup.cluster.rollout.node._trial_steps import Journal, Outcome, TrialPhase
 from nodeup.cluster.rollout.node.applied import (
@@ -227,17 +226,24 @@ class _Executor:
             with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_PATIENCE, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
-                    source = open_config_source(self.host, self.options)
-                    pin_saved_config(self.host, source, config)
-                    if current := none_on_error(AgentError, partial(load_running_spec, self.host, source)):
-                        remove_newer_checkpoints(self.host, current, decode_node_config(source.boot, config))
-                    baseline = measure_baseline(self.host, self.clock, self.node)
-                    packed = pack_configuration(config)
-                    return self._run_trial(
-                        Journal(task=task, node_uid=node_uid, configuration=packed, baseline=baseline)
-                    )
+                    return self._run_trial(self._prepare_trial(task, config, node_uid))
             wait(obstacle)
             self.clock.sleep(ETCD_POLL_INTERVAL)
+
+    def _prepare_trial(self, task: Task, config: NodeConfig, node_uid: str) -> Journal:
+        source = open_config_source(self.host, self.options)
+        pin_saved_config(self.host, source, config)
+        new = decode_node_config(source.boot, config)
+        old = none_on_error(AgentError, lambda: load_running_spec(self.host, source)) or new
+        minors = new.kubernetes_version.minor - old.kubernetes_version.minor
+        return Journal(
+            task=task,
+            node_uid=node_uid,
+            configuration=pack_configuration(config),
+            baseline=measure_baseline(self.host, self.clock, self.node),
+            checkpoint_directory=read_kubelet_root(old) if minors else "",
+            downgrades_kubelet=minors < 0,
+        )
 
     def _run_trial(self, journal: Journal) -> Journal:
         return Trial(
