@@ -145,6 +145,7 @@ def _start_rehearsal(rollout: Rollout, nodes: NodeIndex, now: datetime) -> Rollo
     # waited for the window, unless only its last rehearsal remains.
     if rollout.is_outside_window(now) and not rollout.downgrade:
         return wait_for_window(rollout, now)
-    if (node := choose_rehearsal_node(nodes)) is None:
+    # The upgrade that a downgrade undoes may have broken the kubelet of the only node that it reached.
+    if (node := choose_rehearsal_node(nodes, may_be_unready=bool(rollout.downgrade))) is None:
         return replace(rollout, message="waiting for a Ready control-plane node that can run the rehearsal")
     return start_node(replace(rollout, message=""), node, NodeStep.REHEARSING, now)

@@ -71,14 +71,14 @@ def count_budget(target: GroupTarget, size: int) -> int:
     return compute_max_unavailable(target.max_unavailable, size) if target.role is Role.NODE else 1
 
 
-def choose_rehearsal_node(nodes: NodeIndex) -> ClusterNode | None:
-    """Return a Ready control-plane node for the rehearsal, preferably one whose configuration changes."""
+def choose_rehearsal_node(nodes: NodeIndex, *, may_be_unready: bool = False) -> ClusterNode | None:
+    """Return a control-plane node for the rehearsal, preferably a Ready one whose configuration changes."""
     candidates = [
-        (node.applied.revision == nodes.groups[node.group].target.revision, node.name)
+        (not node.is_ready, node.applied.revision == nodes.groups[node.group].target.revision, node.name)
         for node in nodes.control_planes.values()
-        if node.is_ready and node.applied is not None and node.group in nodes.groups
+        if (node.is_ready or may_be_unready) and node.applied is not None and node.group in nodes.groups
     ]
-    return nodes[min(candidates)[1]] if candidates else None
+    return nodes[min(candidates)[-1]] if candidates else None
 
 
 def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: Collection[str] = ()) -> Admission:

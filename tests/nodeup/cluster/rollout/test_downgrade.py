@@ -113,3 +113,13 @@ def test_rehearsal_is_repeated_after_a_pause_and_its_failure_stops_the_rollout()
 
     assert simulation.run().phase is RolloutPhase.STOPPED
     assert list_steps(simulation) == ["rehearse", "rehearse"]
+
+
+def test_only_upgraded_control_plane_rehearses_and_goes_back_although_it_is_not_ready() -> None:
+    simulation = simulate(cp=1)
+    simulation.add_node("cp-old-0", "cp-old")
+    simulation.set_ready("cp-0", is_ready=False)
+
+    simulation.run()
+
+    assert list_steps(simulation)[:2] == ["rehearse", "cp-0"]
