@@ -1,4 +1,4 @@
-"""Delete the kubelet's checkpoint files when it goes back to an earlier minor version.
+"""Delete the kubelet's CPU and memory checkpoints when it goes back to an earlier minor version.
 
 A kubelet converts older formats. For a newer one, it exits and asks the operator to drain the node and delete the file.
 Source: github.com/kubernetes/kubernetes/pull/86689.
@@ -13,10 +13,8 @@ from agents.host.protocol import Host
 from nodeup.resources.systemctl import systemctl
 
 _DROP_IN = "/run/systemd/system/kubelet.service.d/90-nodeup-checkpoints.conf"
-_CHECKPOINTS = (
-    *("cpu_manager_state", "memory_manager_state", "dra_manager_state"),
-    *("pod_status_manager_state", "allocated_pods_state", "actuated_pods_state"),
-)
+#: actuated_pods_state must stay. Without it, the kubelet tries to resize the pods that a drain leaves, and can crash.
+_CHECKPOINTS = ("cpu_manager_state", "memory_manager_state")
 
 
 @contextmanager
