@@ -49,7 +49,7 @@ class Deletion:
     last_value: bytes | None = None
     #: The revision that wrote `last_value`, or 0 if it is unknown.
     last_revision: int = 0
-    #: The time of `end_revision`.
+    #: The time of `end_revision`, or the end of an uninstall that kept its record.
     end_time: datetime | None = None
     #: True if the object went with its namespace or CRD. `revision` and `time` are then those of that deletion.
     is_contained: bool = False
@@ -128,6 +128,17 @@ def list_latest_deletions(deletions: Deletions, is_selected: Callable[[ObjectKey
     return [_include_containers(found[-1], deletions) for key, found in deletions.items() if is_selected(key)]
 
 
+def list_all_deletions(deletions: Deletions, is_selected: Callable[[ObjectKey], bool]) -> list[Deletion]:
+    """Return every deletion of each selected name."""
+    return [_include_containers(each, deletions) for key in filter(is_selected, deletions) for each in deletions[key]]
+
+
+def list_implicit_owners(key: ObjectKey, deletions: Deletions) -> list[Deletion]:
+    """Return the deletions of the objects that own an object without an owner reference, and do not contain it."""
+    owners = set(handler_for(key).list_parents(key)).difference(container_keys(key))
+    return [each for owner in owners for each in deletions.get(owner, ())]
+
+
 def omit_later(deletions: Deletions, is_later: Callable[[TimelinePoint], bool]) -> Deletions:
     """Return the deletions that began by the end of a period, however long they took."""
     return {
@@ -192,7 +203,8 @@ def find_nearby_deletions(deletions: Deletions, time: datetime, end: datetime | 
         for key, found in deletions.items()
         if time - NEARBY <= (last := found[-1]).time <= (end or time) + NEARBY
         and not (last.is_recreated or last.is_pruned)
-        and is_noteworthy(key)
+        # Kubernetes deletes an object only after its owner, so an earlier deletion is not routine.
+        and (is_noteworthy(key) or any(last.position < each.position for each in list_implicit_owners(key, deletions)))
         and _include_containers(last, deletions) is last
     }
 

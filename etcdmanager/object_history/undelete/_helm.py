@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 
 from etcdmanager.object_history.objects.names import ObjectKey
-from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange
+from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange, TimelinePoint
 from etcdmanager.object_history.undelete._deletions import SAME_COMMAND, Deletion, Deletions
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import Document, get_field
@@ -41,10 +41,14 @@ def is_uninstalled(key: ObjectKey, document: Document) -> bool:
     return bool(parse_record_key(key)) and _get_status(document) in {"uninstalling", "uninstalled"}
 
 
-def find_uninstalls(writes: Iterable[tuple[ObjectKey, TimedChange, Document | None]]) -> dict[ObjectKey, Deletion]:
+def find_uninstalls(
+    writes: Iterable[tuple[ObjectKey, TimedChange, Document | None]],
+    is_later: Callable[[TimelinePoint], bool] = lambda _: False,
+) -> dict[ObjectKey, Deletion]:
     """Return the latest uninstall of each record, as a deletion that begins with the first mark.
 
     `writes` has the changes to records, with their objects. An object is None if it was deleted or is unreadable.
+    Uninstalls whose beginning `is_later` are ignored.
     """
     found: dict[ObjectKey, Deletion] = {}
     values: dict[ObjectKey, bytes | None] = {}
@@ -57,7 +61,12 @@ def find_uninstalls(writes: Iterable[tuple[ObjectKey, TimedChange, Document | No
             values[key] = change.value
             if change.value and key in found:
                 found[key] = replace(found[key], is_recreated=True)
-        elif key not in marked and _get_status(document) == "uninstalling":
+        elif key in marked:
+            if _get_status(document) == "uninstalled":
+                found[key] = replace(found[key], end_time=found[key].end_time or change.time)
+        elif _get_status(document) == "uninstalling" and not is_later(
+            TimelinePoint(revision=change.revision, time=change.time, chain=change.chain)
+        ):
             marked.add(key)
             found[key] = Deletion(
                 key=key, revision=change.revision, time=change.time, chain=change.chain, last_value=values.get(key)

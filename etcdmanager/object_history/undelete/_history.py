@@ -58,7 +58,7 @@ class HistoryReader:
         #: The end of the period in which deletions must have begun. Later changes are still read.
         self.until: Bound = None
         self._gap_starts: set[int] = set()
-        self._values: dict[tuple[ObjectKey, object], StoredValue | None] = {}
+        self._values: dict[Deletion, StoredValue | None] = {}
 
     @cached_property
     def extent(self) -> HistoryExtent:
@@ -108,44 +108,48 @@ class HistoryReader:
         values = [build_stored_value(key, each.value or b"", each.revision) for key, each in changes]
         self._decoded.load(each for each in values if each.value)
         uninstalls = find_uninstalls(
-            (*change, self._decoded.documents.get(value)) for change, value in zip(changes, values, strict=True)
+            ((*change, self._decoded.documents.get(value)) for change, value in zip(changes, values, strict=True)),
+            self.is_later,
         )
         uninstalls = {
             key: each for key, each in uninstalls.items() if self._is_selected(each, record_writes, deletions)
         }
+        # If an uninstall began before the period, the changes between the two have not been read, as in a gap.
+        self._gap_starts.update(
+            each.revision for key, each in uninstalls.items() if each.revision < record_writes[key.etcd_key].revision
+        )
         deletions = include_uninstalls(deletions, uninstalls)
         return omit_later(deletions, self.is_later), uninstalls.values()
 
     def _is_selected(self, uninstall: Deletion, writes: Mapping[bytes, TimedChange], deletions: Deletions) -> bool:
-        """Return True if an uninstall wrote its record during the period. `writes` has each record's first write."""
+        """Return True if an uninstall was under way during the period. `writes` has each record's first write."""
         first = writes[uninstall.key.etcd_key]
         written = TimelinePoint(revision=first.revision, time=first.time, chain=first.chain)
         had_ended = uninstall.end_revision is not None and uninstall.key not in deletions
-        return not (had_ended or self.is_later(uninstall.start) or self.is_later(written))
+        return not (had_ended or uninstall.end.time < first.time or self.is_later(written))
 
     def select_deleted(self, scope: Scope, deletions: Deletions) -> tuple[dict[ObjectKey, Role], Sequence[Deletion]]:
         """Return the roles and the latest deletions of the deleted objects that `scope` selects."""
         latest = list_latest_deletions(deletions, scope.may_contain)
-        values = self.read_values(latest, deletions)
+        values = {each.key: value for each, value in self.read_values(latest, deletions).items()}
         excluded = {key: values.pop(key) for key in list(values) if self.is_excluded(key)}
         roles = self.choose_roles(scope, values)
         roles |= dict.fromkeys(() if scope.needs_content else excluded, Role.MATCHED)
         return roles, [each for each in latest if each.key in roles]
 
-    def read_values(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[ObjectKey, StoredValue]:
+    def read_values(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[Deletion, StoredValue]:
         """Return the known values of objects before their deletions began."""
-        for run in self.split_at_gaps(each for each in chosen if (each.key, each.position) not in self._values):
+        for run in self.split_at_gaps(each for each in chosen if each not in self._values):
             # An object that was not written during the period has the value that it had before the first deletion.
             with self._timeline.open_state(self.find_point_before(run[0]), scratch=self._scratch) as state:
-                values = read_last_values(run, deletions, state)
-            self._values |= {(each.key, each.position): values.get(each.key) for each in run}
-        return {each.key: value for each in chosen if (value := self._values[each.key, each.position])}
+                self._values |= {each: read_last_values([each], deletions, state).get(each.key) for each in run}
+        return {each: value for each in chosen if (value := self._values[each])}
 
-    def read_documents(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[ObjectKey, Document]:
+    def read_documents(self, chosen: Sequence[Deletion], deletions: Deletions) -> dict[Deletion, Document]:
         """Return the objects before their deletions began, except for excluded and unreadable ones."""
         values = self.read_values([each for each in chosen if not self.is_excluded(each.key)], deletions)
         self._decoded.load(values.values())
-        return {key: document for key, value in values.items() if (document := self._decoded.documents.get(value))}
+        return {each: document for each, value in values.items() if (document := self._decoded.documents.get(value))}
 
     def split_at_gaps(self, deletions: Iterable[Deletion]) -> list[list[Deletion]]:
         """Sort deletions, and group those between which all changes are recorded. Each group needs one full backup."""

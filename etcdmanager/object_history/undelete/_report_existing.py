@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import defaultdict
 from collections.abc import Iterable
 
 from etcdmanager.object_history.objects.formatting import format_yaml_diff
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._differences import build_replacement, extract_content
-from etcdmanager.object_history.undelete.model import LeftVolume, Step
+from etcdmanager.object_history.undelete.model import LeftVolume, Step, format_command
 
 
 def format_diff(step: Step) -> str:
@@ -33,9 +32,3 @@ def list_undo_commands(replaced: Iterable[ObjectKey], revision: int) -> list[str
     for key in replaced:
         by_namespace[key.namespace].append(key)
     return [format_command(keys, "--at", str(revision), "--replace") for keys in by_namespace.values()]
-
-
-def format_command(keys: list[ObjectKey], *options: str) -> str:
-    """Return the command line for objects of one namespace."""
-    namespace = ("--namespace", keys[0].namespace) if keys[0].namespace else ()
-    return shlex.join(("etcd-manager", "undelete", *map(str, keys), *namespace, *options))

@@ -29,6 +29,7 @@ from etcdmanager.object_history.undelete._deletions import (
     choose_deletions,
     choose_last_command,
     group_by_command,
+    is_noteworthy,
 )
 from etcdmanager.object_history.undelete._history import HistoryReader, read_last_values
 from etcdmanager.object_history.undelete._incidents import DeletedObjects
@@ -181,13 +182,13 @@ class HistorySearch:
             },
         )
         causes = deleted.find_causes()
-        routine = sorted(roles.keys() - causes.keys(), key=sort_key)
+        routine = sorted((each.key for each in selected if each not in causes), key=sort_key)
         if not causes:
             exception = f", except routine ones such as {routine[0]}, which are undone only by name" if routine else ""
             problem = f"found no deletion of {scope} in that period{exception}"
             raise _make_not_found_error(problem, [*self._reader.undated.values(), *gaps])
         result = SearchResult(gaps=gaps, may_lack_deletions=any(gap.is_fault for gap in gaps))
-        self._read_deleted(result, [each for each in selected if each.key in causes], roles, deletions)
+        self._read_deleted(result, list(causes), roles, deletions)
         result.first_revision = result.deletions[0].revision
         result.incidents = describe_incidents(deleted, scope, self._reader.extent)
         result.routine = [key for key in routine if key not in result.candidates and key not in result.excluded]
@@ -198,7 +199,9 @@ class HistorySearch:
         self, result: SearchResult, chosen: Sequence[Deletion], roles: Mapping[ObjectKey, Role], deletions: Deletions
     ) -> SearchResult:
         """Add each object to `result` as it was before the first deletion that led to its own."""
-        result.earlier = [each for deletion in chosen for each in deletions[deletion.key][:-1]]
+        result.earlier = [
+            each for deletion in chosen for each in deletions[deletion.key][:-1] if is_noteworthy(each.key)
+        ]
         with closing(self._replay(result, chosen)) as commands:
             for collector, command, state in commands:
                 if group := [each for each in command if not _is_taken(result.candidates.get(each.key))]:

@@ -16,6 +16,7 @@ from etcdmanager.object_history.undelete.model import (
     Role,
     Skipped,
     SkipReason,
+    format_command,
     format_time,
     is_terminating,
 )
@@ -92,7 +93,8 @@ def _check_object(candidate: Candidate, live: LiveObjects) -> Skipped | None:
         return _stay_deleted(candidate, "it was already being deleted; choose an earlier time", is_loss=is_loss)
     if candidate.deleted_again_at is not None and candidate.role is not Role.NAMED:
         detail = f"it was recreated, and deleted again at {format_time(candidate.deleted_again_at)}"
-        return _stay_deleted(candidate, detail, is_loss=is_selected)
+        command = format_command([candidate.key], "--at", str(candidate.revision))
+        return _stay_deleted(candidate, f"{detail}; to bring back the original, run: {command}", is_loss=is_selected)
     if candidate.obstacle:
         return _stay_deleted(candidate, candidate.obstacle)
     return handler_for(candidate.key).check_rerun(candidate)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -208,6 +209,12 @@ def get_uid(document: Document) -> str:
 def is_terminating(document: Document) -> bool:
     """Return True if the deletion of an object has begun."""
     return bool(document["metadata"].get("deletionTimestamp"))
+
+
+def format_command(keys: list[ObjectKey], *options: str) -> str:
+    """Return the command line for objects of one namespace."""
+    namespace = ("--namespace", keys[0].namespace) if keys[0].namespace else ()
+    return shlex.join(("etcd-manager", "undelete", *map(str, keys), *namespace, *options))
 
 
 def list_conditions(document: Document | None, status: str = "True") -> set[str]:

@@ -13,7 +13,6 @@ from etcdmanager.object_history.undelete._executor import Outcome
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._report_existing import (
     describe_left_volume,
-    format_command,
     format_diff,
     list_undo_commands,
 )
@@ -21,7 +20,15 @@ from etcdmanager.object_history.undelete._search import SearchResult
 from etcdmanager.object_history.undelete._survivors import Survivor
 from etcdmanager.object_history.undelete._terminating import StuckDeletion
 from etcdmanager.object_history.undelete._volumes import RETAIN_PATCH
-from etcdmanager.object_history.undelete.model import Action, Plan, SkipReason, Step, format_time, sort_key
+from etcdmanager.object_history.undelete.model import (
+    Action,
+    Plan,
+    SkipReason,
+    Step,
+    format_command,
+    format_time,
+    sort_key,
+)
 
 #: Lists that are only informative are cut after this many entries. The JSON output is complete.
 _MAX_LISTED = 8
@@ -73,11 +80,7 @@ def format_plan(found: SearchResult, plan: Plan) -> str:
         else f"Objects are read from the full backup {each.backup}, so later changes are lost."
         for each in found.points[:_MAX_LISTED]
     )
-    lines += (
-        f"{_label(each.key)} was also deleted at {format_time(each.time)}. To undo that deletion instead, add "
-        f"--at {each.revision - 1}."
-        for each in found.earlier[-_MAX_LISTED:]
-    )
+    lines += _list_earlier_deletions(found)
     lines += (f"Warning: {gap}." for gap in found.gaps)
     lines += ("", *_format_steps(plan))
     lines += _format_diffs(plan.steps)
@@ -183,7 +186,7 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
     )
     losses = [f"{_label(each.step.key)}: {loss}" for each in outcomes for loss in each.losses]
     lines = [
-        *_section("Warnings", map(str, found.gaps)),
+        *_section("Warnings", [*map(str, found.gaps), *_list_earlier_deletions(found)]),
         *_format_diffs(each.step for each in outcomes if _is_replaced(each)),
         *_section("To undo the replacements", _list_undo_commands(outcomes, undo_revision)),
         *_section("Notes", notes),
@@ -248,6 +251,14 @@ def _format_steps(plan: Plan) -> list[str]:
     rows = [(*group, len(each), ", ".join(_shorten(each))) for group, each in names.items()]
     table = format_table(("ACTION", "NAMESPACE", "RESOURCE", "COUNT", "NAMES"), rows, right=("COUNT",))
     return [f"Bring back {count_objects(len(plan.steps))}, in this order:", table]
+
+
+def _list_earlier_deletions(found: SearchResult) -> list[str]:
+    return [
+        f"{_label(each.key)} was also deleted at {format_time(each.time)}. To undo that deletion instead, add --at, "
+        f"as in: {format_command([each.key], '--at', str(each.revision - 1), '--replace')}"
+        for each in found.earlier[-_MAX_LISTED:]
+    ]
 
 
 def _list_losses(found: SearchResult, plan: Plan) -> list[str]:

@@ -66,13 +66,16 @@ def _select_objects(incident: Incident, deleted: DeletedObjects, scope: Scope) -
     namespace = keys[0].namespace if len(namespaces) == 1 else scope.namespace
     # A name alone would miss a dependent that was deleted just before its owner.
     is_single = len(keys) == 1 and (
-        incident.deletions[0].position == incident.roots[0].position or deleted.began_earlier(keys[0])
+        incident.deletions[0].position == incident.roots[0].position or deleted.began_earlier(incident.roots[0])
     )
     # The owners of objects that cannot be decrypted are unknown. If they have any, only names select them.
-    is_opaque = len(namespaces) == 1 and len(keys) <= _MAX_NAMES and not any(key in deleted.documents for key in keys)
+    is_opaque = not any(each in deleted.documents for each in incident.roots)
+    # An object that was recreated and deleted again comes back only by name.
+    is_repeated = any(deleted.by_key[each.key][-1] is not each for each in incident.roots)
+    needs_names = (is_opaque or is_repeated) and len(namespaces) == 1 and len(keys) <= _MAX_NAMES
     if release := (scope.namespace, scope.release) if scope.release else incident.release:
         namespace, words = release[0], ["--release", release[1]]
-    elif is_single or is_opaque or any(each.name for each in scope.selectors):
+    elif is_single or needs_names or any(each.name for each in scope.selectors):
         words = list(dict.fromkeys(map(str, keys)))
     else:
         words = [",".join(sorted({key.qualified_resource for key in keys}))] if scope.selectors else []
@@ -90,5 +93,5 @@ def _select_period(incident: Incident, deleted: DeletedObjects, extent: HistoryE
         until = extent.pin(max(ends, key=lambda end: end.revision)) if is_finished else str(extent.last_revision)
         is_start_known = is_finished and any(each.position == first.position for each in deleted.uninstalls)
     else:
-        until, is_start_known = extent.pin(last.start), not deleted.began_earlier(last.key)
+        until, is_start_known = extent.pin(last.start), not deleted.began_earlier(last)
     return ["--since", extent.pin(first.start), "--until", until] if is_start_known else ["--until", until]

@@ -19,7 +19,7 @@ from etcdmanager.backups.formats.keyspace import StoredValue
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.timeline.timeline import Bound, Timeline
 from etcdmanager.object_history.undelete._decoding import DecodedValues
-from etcdmanager.object_history.undelete._deletions import list_latest_deletions
+from etcdmanager.object_history.undelete._deletions import list_all_deletions
 from etcdmanager.object_history.undelete._history import HistoryReader
 from etcdmanager.object_history.undelete._incidents import DeletedObjects, count_types
 from etcdmanager.object_history.undelete.model import Document
@@ -32,7 +32,7 @@ _MAP_FIELDS = {"labels": 11, "annotations": 12}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletionSummary:
-    """The deletions of a period. Only the latest deletion of each name counts."""
+    """The deletions of a period."""
 
     incidents: Sequence[IncidentSummary] = ()
     #: The number of deletions of each type that are in no incident.
@@ -71,16 +71,16 @@ def summarize_deletions(
     reader = HistoryReader(timeline, DecodedValues(decode), scratch=scratch, excluded=())
     reader.until = reader.extent.last_revision if until is None else until
     deletions, uninstalls = reader.read_deletions(since, scope.may_contain, [])
-    latest = list_latest_deletions(deletions, scope.may_contain)
+    selected = list_all_deletions(deletions, scope.may_contain)
     documents, problems = {}, []
-    for run in reader.split_at_gaps(latest):
+    for run in reader.split_at_gaps(selected):
         try:
             documents.update(reader.read_documents(run, deletions))
         except AgentError as error:
             problems.append(f"cannot read the objects that were deleted from revision {run[0].revision} on: {error}")
-    named = {each.key for each in latest if scope.names(each.key)}
-    deleted = DeletedObjects(deletions=latest, documents=documents, uninstalls=uninstalls, requested=named)
-    incidents, routine = describe_incidents(deleted, scope, reader.extent), Counter(count_types(latest))
+    named = {each.key for each in selected if scope.names(each.key)}
+    deleted = DeletedObjects(deletions=selected, documents=documents, uninstalls=uninstalls, requested=named)
+    incidents, routine = describe_incidents(deleted, scope, reader.extent), Counter(count_types(selected))
     for each in incidents:
         routine -= Counter(each.resources)
     doubt = f"incidents with encrypted objects may be routine or incomplete: {errors[0]}" if errors else ""

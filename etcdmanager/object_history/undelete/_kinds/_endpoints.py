@@ -6,17 +6,20 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._field_managers import list_managers
 from etcdmanager.object_history.undelete._handler import Handler
 from etcdmanager.object_history.undelete.model import Candidate, container_keys, get_field
 
 
 class Endpoints(Handler):
     resources = ("endpoints",)
-    is_usually_generated = True
+    is_usually_generated = may_be_handwritten = True
 
     def list_parents(self, key: ObjectKey) -> tuple[ObjectKey, ...]:
         return (*container_keys(key), replace(key, resource="services"))
 
     def is_recreated_by_controller(self, candidate: Candidate, candidates: Mapping[ObjectKey, Candidate]) -> bool:
         service = candidates.get(replace(candidate.key, resource="services"))
-        return bool(service and get_field(service.document, "spec", "selector"))
+        if service is None:
+            return any(each.get("manager") == "kube-controller-manager" for each in list_managers(candidate.document))
+        return bool(get_field(service.document, "spec", "selector"))

@@ -16,19 +16,28 @@ _STANDING_FIELD = re.compile(
     re.IGNORECASE,
 )
 _CRON_EXPRESSION = re.compile(r"([\d*/,-]+ +){2}(\S+ +){2,4}\S+|@(hourly|daily|weekly|monthly|yearly|every .+)")
+_ANY_STATUS = ("True", "False", "Unknown")
 _STANDING_STATES = frozenset({"available", "healthy"})
-_SUCCESSES = frozenset({"succeeded", "successful", "complete", "completed", "finished", "done"})
+_SUCCESSES = frozenset({"succeeded", "successful", "complete", "completed", "finished", "done", "restored"})
 #: A long-lived object can fail too, so these states end only a request.
 _FAILURES = frozenset({"failed", "partiallyfailed", "failedvalidation", "error"})
 _REQUEST_STATES = frozenset({"inprogress", "partiallyfailed", "failedvalidation"})
-_START_FIELDS = frozenset({"startTime", "startTimestamp", "startedAt"})
+_TIME = "_?(time|timestamp|ts|at|date)"
+_START_FIELD = re.compile(f"start(ed)?{_TIME}", re.IGNORECASE)
+#: A field of the status that records the end of the work, but not that of a setup or of the latest of many runs.
 #: `readyToUse` marks the end of a snapshot.
-_END_FIELDS = frozenset(
-    {"completionTime", "completionTimestamp", "completed", "completedAt", "finished", "finishedAt", "finishTime"}
-    | {"endTime", "stoppedAt", "readyToUse"}
+_END_FIELD = re.compile(
+    f"(?!last|latest|init|bootstrap|install|setup).*(completed?|completion|finish(ed)?)({_TIME})?"
+    f"|(end|ended|stop|stopped|restored?){_TIME}|readyToUse",
+    re.IGNORECASE,
 )
-#: Fields of the spec that limit a single run, or name the backup to restore.
-_REQUEST_FIELDS = frozenset({"backoffLimit", "ttlSecondsAfterFinished", "backupName", "backupRef", "backupSource"})
+#: A field of the spec that limits a single run, or names one backup to restore. A database that was bootstrapped from a
+#: backup names it further down in its spec, or has a size to maintain.
+_REQUEST_FIELD = re.compile(
+    "backoffLimit|ttlSecondsAfterFinished|.*(backup|snapshot)_?(name|file|filename|id|ref|source)"
+    "|(from|source)_?(backup|snapshot)|restore_?(from|to|point|source|method).*",
+    re.IGNORECASE,
+)
 
 
 def is_standing(candidate: Candidate) -> bool:
@@ -45,27 +54,33 @@ def is_standing(candidate: Candidate) -> bool:
 def expects_end(candidate: Candidate) -> bool:
     """Return True if an object describes a single run. The CRD shows this even before the operator writes a status."""
     last, states = candidate.last, _list_states(candidate.last)
-    status = _read_fields(last, "status")
+    spec, status = _read_fields(last, "spec"), _read_fields(last, "status")
     declared = _read_fields(candidate.definition, "schema", "openAPIV3Schema", "properties", "status", "properties")
     return bool(
-        _END_FIELDS.intersection(status | declared)
-        or _REQUEST_FIELDS.intersection(_read_fields(last, "spec"))
-        or (_START_FIELDS.intersection(status) and "ready" not in states)
+        any(map(_END_FIELD.fullmatch, status | declared))
+        or any(map(_REQUEST_FIELD.fullmatch, spec))
+        # A string is the name of a backup. A long-lived object has its backup settings in these fields.
+        or any(isinstance(spec.get(name), str) for name in ("backup", "snapshot"))
+        or (any(map(_START_FIELD.fullmatch, status)) and "ready" not in states)
         or _REQUEST_STATES & states
-        or _SUCCESSES & (states | list_conditions(last, "False") | list_conditions(last, "Unknown"))
+        or _SUCCESSES & _list_states(last, _ANY_STATUS)
     )
 
 
 def has_ended(document: Document) -> bool:
     """Return True if a single run has succeeded or failed."""
     return bool(_list_states(document) & (_SUCCESSES | _FAILURES)) or any(
-        get_field(document, "status", name) for name in _END_FIELDS
+        value for name, value in _read_fields(document, "status").items() if _END_FIELD.fullmatch(name)
     )
 
 
-def _list_states(document: Document) -> set[str]:
+def _list_states(document: Document, statuses: tuple[str, ...] = ("True",)) -> set[str]:
+    """Return the phase, and the conditions that have one of the statuses."""
     phases = {str(get_field(document, "status", name)).lower() for name in ("phase", "state", "status")}
-    return phases | list_conditions(document)
+    conditions = {name for each in statuses for name in list_conditions(document, each)}
+    # An Ansible operator keeps reconciling, and reports its latest pass in the conditions Running and Successful.
+    is_reconciled = any("running" in list_conditions(document, each) for each in _ANY_STATUS)
+    return phases | (conditions - {"successful"} if is_reconciled else conditions)
 
 
 def _read_fields(document: Document | None, *path: str) -> Document:

@@ -18,7 +18,7 @@ class Job(Work):
     controller_kinds = ("CronJob",)
     is_usually_generated = may_be_handwritten = True
     is_replaced_by_controller = False
-    rerun_advice = "name it to bring it back suspended"
+    rerun_advice = "to bring it back suspended, run: {command}"
 
     def needs_live_pods(self, candidate: Candidate) -> bool:
         return True

@@ -6,7 +6,7 @@ Work is judged by its last recorded state, because it may have finished after th
 from __future__ import annotations
 
 from etcdmanager.object_history.undelete._handler import Handler
-from etcdmanager.object_history.undelete.model import Candidate, Role, Skipped, SkipReason, get_field
+from etcdmanager.object_history.undelete.model import Candidate, Role, Skipped, SkipReason, format_command, get_field
 
 _HOOK_ANNOTATIONS = ("helm.sh/hook", "argocd.argoproj.io/hook")
 
@@ -15,7 +15,7 @@ class Work(Handler):
     """Keeps an object deleted if it would run again."""
 
     needs_later_versions = True
-    rerun_advice = "name it and add --allow-rerun if that is intended"
+    rerun_advice = "if that is intended, run: {command} --allow-rerun"
 
     def has_finished(self, candidate: Candidate) -> bool:
         """Return True if the work had run to its end."""
@@ -48,9 +48,10 @@ class Work(Handler):
     def check_rerun(self, candidate: Candidate) -> Skipped | None:
         if not (rerun := self.describe_rerun(candidate)):
             return None
+        advice = self.rerun_advice.format(command=format_command([candidate.key]))
         return Skipped(
             key=candidate.key,
             reason=SkipReason.STAYS_DELETED,
-            detail=f"it {rerun} and would run again; {self.rerun_advice}",
+            detail=f"it {rerun} and would run again; {advice}",
             is_loss=candidate.role is not Role.DEPENDENT or not self.is_record(candidate),
         )

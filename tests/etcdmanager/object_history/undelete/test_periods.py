@@ -73,7 +73,9 @@ class History:
     def _write(self, document: Document, *, version: int) -> None:
         self.revision += 1
         self.time += timedelta(milliseconds=1)
-        path = ("/registry", plural(document["kind"]), *map(document["metadata"].get, ("namespace", "name")))
+        directories = {"Service": "services/specs", "Endpoints": "services/endpoints"}
+        directory = directories.get(document["kind"]) or plural(document["kind"])
+        path = ("/registry", directory, *map(document["metadata"].get, ("namespace", "name")))
         key, value = "/".join(filter(None, path)).encode(), json.dumps(document).encode() if version else None
         segment = DeltaSegment(
             cluster_id=self.chain.cluster_id,
@@ -171,6 +173,45 @@ def test_object_that_is_deleted_after_the_period_stays_deleted(history: History)
 
     assert names(history.plan("--since", before, *until, code=2)) == {"a"}
     assert names(history.plan("configmaps", "--at", before, *until, code=2)) == {"a"}
+
+
+def test_second_deletion_of_a_name_does_not_hide_the_first(history: History) -> None:
+    history.delete(history.create("Secret", "password"), history.create("ConfigMap", "other"))
+    first = history.revision - 1
+    history.delete(history.create("Secret", "password"))
+
+    assert history.undo_each() == [{"password", "other"}, {"password"}]
+    assert history.paste(history.log()["incidents"][0]["command"])["deletions"][0]["revision"] == first
+    (skipped,) = history.plan("--since", str(first), "--until", str(first + 1), code=2)["skipped"]
+    assert f"undelete secret/password --namespace shop --at {first - 1}" in skipped["detail"]
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_uninstall_that_began_before_the_period_hides_no_object(history: History, has_ended: bool) -> None:
+    record = history.create("Secret", "sh.helm.release.v1.books.v1", labels={"status": "deployed"})
+    for status in ("uninstalling", "uninstalled") if has_ended else ("uninstalling",):
+        history.update(record, labels={"status": status})
+    history.delete(history.create("ConfigMap", "new"))
+    since = str(history.revision)
+    history.update(record, labels={"status": "deployed" if has_ended else "uninstalled"})
+
+    assert names(history.plan("--since", since)) == ({"new"} if has_ended else {"new", record["metadata"]["name"]})
+
+
+def test_incident_includes_handwritten_endpoints_and_a_static_volume(history: History) -> None:
+    def create(kind: str, name: str, namespace: str = "shop", **spec: str) -> Document:
+        history.update(document := history.create(kind, name, namespace) | {"spec": spec})
+        return document
+
+    history.delete(history.create("Endpoints", "db"), create("Service", "db"))
+    volume = create("PersistentVolume", "disk", "", persistentVolumeReclaimPolicy="Retain")
+    history.delete(volume, create("PersistentVolumeClaim", "data"))
+
+    first, second = (history.paste(each["command"]) for each in history.log()["incidents"])
+
+    assert {each["object"] for each in first["objects"]} == {"endpoints/db", "service/db"}
+    assert names(second) == {"disk", "data"}
+    assert "db" in names(history.plan("service/db", "-n", "shop"), "deletedNearby")
 
 
 def test_command_uses_times_if_a_restore_has_reused_the_revisions(history: History) -> None:

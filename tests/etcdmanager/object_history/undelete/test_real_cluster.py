@@ -476,7 +476,7 @@ def test_objects_come_back_after_foreground_and_repeated_deletions(cluster: Clus
     assert "To undo that deletion instead, add --at" in output
     assert not cluster.find(widget)
 
-    cluster.undelete(*names, *CONFIRM)
+    assert "was also deleted at" in cluster.undelete(*names, *CONFIRM)
 
     assert cluster.get(widget)["spec"] == {"life": 2}
     assert owner_uids(cluster.get(child)) == [cluster.get(widget)["metadata"]["uid"]]

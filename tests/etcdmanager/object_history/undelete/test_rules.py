@@ -28,6 +28,7 @@ from tests.etcdmanager.object_history.undelete.test_plan import (
 
 JOB = samples.job("once", "shop")
 COMPLETE = {"conditions": [{"type": "Complete", "status": "True"}]}
+RECONCILED = {"conditions": [{"type": "Running", "status": "True"}, {"type": "Successful", "status": "True"}]}
 
 
 def custom(kind: str, *, has_subresource: bool = True, **fields: Any) -> tuple[Candidate, Candidate]:
@@ -88,6 +89,15 @@ def test_pod_that_the_deletion_stopped_does_not_count_as_finished() -> None:
         ("Rewind", True, {"spec": {"backupName": "march", "scheduleName": "nightly"}}, False),
         ("Build", True, {"status": {"conditions": [{"type": "Succeeded", "status": "Unknown"}]}}, False),
         ("Server", True, {"status": {"phase": "Ready", "startTime": "2026-11-20T00:00:00Z"}}, True),
+        # The fields of the restores of Rancher, KubeVirt and AWX.
+        ("Rewind", True, {"spec": {"backupFilename": "march.tar.gz"}}, False),
+        ("Rewind", True, {"status": {"restoreCompletionTs": "2026-11-20T00:00:00Z"}}, False),
+        ("Rewind", True, {"spec": {"virtualMachineSnapshotName": "march"}}, False),
+        ("Rewind", True, {"status": {"complete": False}}, False),
+        ("Rewind", True, {"spec": {"backup_name": "march"}, "status": RECONCILED}, False),
+        ("Kiali", True, {"status": RECONCILED}, True),
+        ("Database", True, {"spec": {"bootstrap": {"backupName": "march"}, "backup": {"enabled": True}}}, True),
+        ("Database", True, {"status": {"lastBackupCompletionTime": "2026-11-20T00:00:00Z"}}, True),
         ("Database", False, {"status": "any JSON value"}, True),
     ],
 )
@@ -98,6 +108,12 @@ def test_custom_resource_comes_back_only_if_it_cannot_repeat_work(
 
     assert [each.is_loss for each in plan_for(resource, definition).skipped] == ([] if comes_back else [True])
     assert not plan_for(replace(resource, may_rerun=True), definition).skipped
+
+
+def test_work_that_stays_deleted_is_listed_with_the_command_that_brings_it_back() -> None:
+    (skipped,) = plan_for(*custom("Rewind", spec={"backup": "march"})).skipped
+
+    assert skipped.detail.endswith(f"run: etcd-manager undelete {skipped.key} --namespace shop --allow-rerun")
 
 
 def test_request_without_a_status_stays_deleted_if_its_crd_declares_a_completion_time() -> None:
