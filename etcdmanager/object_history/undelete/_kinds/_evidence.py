@@ -22,20 +22,20 @@ _SUCCESSES = frozenset({"succeeded", "successful", "complete", "completed", "fin
 #: A long-lived object can fail too, so these states end only a request.
 _FAILURES = frozenset({"failed", "partiallyfailed", "failedvalidation", "error"})
 _REQUEST_STATES = frozenset({"inprogress", "partiallyfailed", "failedvalidation"})
-_TIME = "_?(time|timestamp|ts|at|date)"
+_TIME = "_?(time|timestamp|ts|at)"
 _START_FIELD = re.compile(f"start(ed)?{_TIME}", re.IGNORECASE)
-#: A field of the status that records the end of the work, but not that of a setup or of the latest of many runs.
+#: A field of the status that records the end of the work, but not that of a step or of the latest of many runs.
 #: `readyToUse` marks the end of a snapshot.
 _END_FIELD = re.compile(
-    f"(?!last|latest|init|bootstrap|install|setup).*(completed?|completion|finish(ed)?)({_TIME})?"
+    f"(?!last|latest|init|bootstrap|install|setup|phase).*(completed?|completion|finish(ed)?)({_TIME})?"
     f"|(end|ended|stop|stopped|restored?){_TIME}|readyToUse",
     re.IGNORECASE,
 )
 #: A field of the spec that limits a single run, or names one backup to restore. A database that was bootstrapped from a
 #: backup names it further down in its spec, or has a size to maintain.
 _REQUEST_FIELD = re.compile(
-    "backoffLimit|ttlSecondsAfterFinished|.*(backup|snapshot)_?(name|file|filename|id|ref|source)"
-    "|(from|source)_?(backup|snapshot)|restore_?(from|to|point|source|method).*",
+    "(?-i:backoffLimit)|ttlSecondsAfterFinished|.*(backup|snapshot)_?(name|file|filename|id|ref|source)"
+    "|(from|source)_?(backup|snapshot)|restore_?(from|to|point|source|src|method).*",
     re.IGNORECASE,
 )
 
@@ -44,7 +44,7 @@ def is_standing(candidate: Candidate) -> bool:
     """Return True for an object that keeps running or runs repeatedly. It may report the end of its latest run."""
     spec, status = _read_fields(candidate.document, "spec"), _read_fields(candidate.last_intact, "status")
     return (
-        any(map(_STANDING_FIELD.fullmatch, spec | status))
+        any(_STANDING_FIELD.fullmatch(name) and not isinstance(value, bool) for name, value in (spec | status).items())
         or any(isinstance(value, str) and _CRON_EXPRESSION.fullmatch(value) for value in spec.values())
         or bool(_list_states(candidate.last_intact) & _STANDING_STATES)
         or get_field(candidate.definition, "subresources", "scale") is not None
@@ -59,8 +59,8 @@ def expects_end(candidate: Candidate) -> bool:
     return bool(
         any(map(_END_FIELD.fullmatch, status | declared))
         or any(map(_REQUEST_FIELD.fullmatch, spec))
-        # A string is the name of a backup. A long-lived object has its backup settings in these fields.
-        or any(isinstance(spec.get(name), str) for name in ("backup", "snapshot"))
+        # A string is the name of a backup. A long-lived object has its backup settings in such a field.
+        or any(name.lower().endswith("backup") and isinstance(value, str) for name, value in spec.items())
         or (any(map(_START_FIELD.fullmatch, status)) and "ready" not in states)
         or _REQUEST_STATES & states
         or _SUCCESSES & _list_states(last, _ANY_STATUS)

@@ -89,12 +89,16 @@ def test_pod_that_the_deletion_stopped_does_not_count_as_finished() -> None:
         ("Rewind", True, {"spec": {"backupName": "march", "scheduleName": "nightly"}}, False),
         ("Build", True, {"status": {"conditions": [{"type": "Succeeded", "status": "Unknown"}]}}, False),
         ("Server", True, {"status": {"phase": "Ready", "startTime": "2026-11-20T00:00:00Z"}}, True),
-        # The fields of the restores of Rancher, KubeVirt and AWX.
+        # The fields of the restores of Rancher, KubeVirt, AWX, Pulp and Longhorn.
         ("Rewind", True, {"spec": {"backupFilename": "march.tar.gz"}}, False),
         ("Rewind", True, {"status": {"restoreCompletionTs": "2026-11-20T00:00:00Z"}}, False),
         ("Rewind", True, {"spec": {"virtualMachineSnapshotName": "march"}}, False),
         ("Rewind", True, {"status": {"complete": False}}, False),
         ("Rewind", True, {"spec": {"backup_name": "march"}, "status": RECONCILED}, False),
+        ("Rewind", True, {"spec": {"backup_name": "march", "keep_replicas": False}}, False),
+        ("Rewind", True, {"spec": {"systemBackup": "march"}}, False),
+        ("HelmChart", True, {"spec": {"backOffLimit": 3}}, True),
+        ("Host", True, {"status": {"phaseCompleted": "ACMECertificateChallenge"}}, True),
         ("Kiali", True, {"status": RECONCILED}, True),
         ("Database", True, {"spec": {"bootstrap": {"backupName": "march"}, "backup": {"enabled": True}}}, True),
         ("Database", True, {"status": {"lastBackupCompletionTime": "2026-11-20T00:00:00Z"}}, True),
