@@ -115,9 +115,9 @@ def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: L
         return replace(skipped, detail=f"{detail}, and cannot be replaced: {obstacle}", is_loss=True)
     # `helm uninstall --keep-history` marks the record instead of deleting it.
     if candidate.may_replace or (is_uninstalled(key, current) and get_uid(current) == candidate.uid):
-        return replace(
-            step, action=Action.REPLACE, replaces=current, status=None, losses=_list_record_losses(candidate)
-        )
+        # The command that undoes a replacement names the record, and asks for exactly the state that it had.
+        losses = () if candidate.may_replace and candidate.role is Role.NAMED else _list_record_losses(candidate)
+        return replace(step, action=Action.REPLACE, replaces=current, status=None, losses=losses)
     return replace(skipped, detail=f"{detail}; add --replace to put the old content back", is_loss=True)
 
 
