@@ -359,6 +359,7 @@ FINDINGS: Mapping[str, str] = MappingProxyType(
         "log": "recorded changes are missing or unreadable, or nothing was found in a range that has a gap",
         "undelete": "data or objects did not come back, or live objects differ from the deleted ones",
         "rehearse": "a component does not start, or objects would become unreadable",
+        "history": "the events of some day are unreadable",
         "check": "there is no sufficiently recent verified backup, or the changes after it cannot be restored",
     }
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from datetime import UTC, datetime
 
 from agents.cli.options import get_common_options
@@ -34,7 +35,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the events, oldest first."""
     target = resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT)
     since = parse_since(arguments.since, now=datetime.now(UTC), backups=target.backups)
-    events = AuditLog(target.store).read_events(since=since)
+    skipped: list[str] = []
+    events = AuditLog(target.store).read_events(since=since, skipped=skipped)
+    sys.stderr.writelines(f"warning: {line}\n" for line in skipped)
     if not events:
         require_cluster(target.store)
     rows = [
@@ -47,4 +50,4 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     elif is_recorder_store(target.store):
         text += "\nanother tool runs this cluster, and does not record its actions here; for changes: etcd-manager log"
     print_result(get_common_options(arguments), "EtcdHistory", {**target.identity_fields, "items": events}, text)
-    return ExitCode.OK
+    return ExitCode.FINDING if skipped else ExitCode.OK

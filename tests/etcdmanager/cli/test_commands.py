@@ -151,6 +151,16 @@ def test_subcommands_exit_with_not_found_if_store_does_not_exist(run: Run, verb:
     assert "check --state and --name, or --backup-store" in err
 
 
+@pytest.mark.usefixtures("control")
+def test_history_reports_a_corrupt_day(run: Run, tmp_path: Path) -> None:
+    (tmp_path / STORE / "control/_history").mkdir()
+    (tmp_path / STORE / "control/_history/2999-01-01.jsonl").write_text("{")
+
+    code, _, err = run("history")
+
+    assert (code, "has invalid lines" in err) == (ExitCode.FINDING, True)
+
+
 def test_json_flag_overrides_legacy_output_format(run: Run, sample: SampleBackups) -> None:
     assert json.loads(run("list-backups", "-o", "legacy", "--json")[1])["kind"] == "BackupList"
 
