@@ -104,7 +104,9 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
             label_nodes(api, proposal.survey, rollout)
             started = start_rollout(api, clock, rollout, proposal.survey.groups, replaces=previous)
             code = follow_to_end(arguments, api, clock, started)
-    return ExitCode.FINDING if code is ExitCode.OK and rollout.left_out else code
+    # A downgrade can stop after its last node, because objects are unreadable. A retry then finds nothing to update.
+    is_incomplete = rollout.left_out or (stopped and stopped.downgrade and not rollout.groups)
+    return ExitCode.FINDING if code is ExitCode.OK and is_incomplete else code
 
 
 def _read_release_key(path: str | None, agents_url: str | None) -> PublicKey | None:

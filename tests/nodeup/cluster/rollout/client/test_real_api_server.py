@@ -39,7 +39,7 @@ from nodeup.cluster.rollout.client._scheduling import parse_node_marks
 from nodeup.cluster.rollout.client._state_store import read_groups
 from nodeup.cluster.rollout.coordinator.loop import run_coordinator
 from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL
-from nodeup.cluster.rollout.objects.record import NodeMetadata, RolloutPhase
+from nodeup.cluster.rollout.objects.record import Downgrade, NodeMetadata, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import read_rollout, write_rollout
 from nodeup.cluster.rollout.objects.task import Preview, TaskKind
@@ -274,6 +274,13 @@ def test_node_that_fails_after_its_reboot_is_retried_although_none_is_pending(cl
 
     assert "is not finished" in cluster.run("--reboot-if-needed", *YES)[2]
     assert "rolled back" in cluster.run("resume")[2]
+
+
+def test_retry_of_a_downgrade_that_stopped_after_its_last_node_is_no_success(cluster: Cluster) -> None:
+    rollout = Rollout(id="1", cluster=CLUSTER, started=SystemClock().now(), groups=(), phase=RolloutPhase.STOPPED)
+    write_rollout(cluster.api, replace(rollout, downgrade=Downgrade(version="1.33.4")), replaces=None)
+
+    assert cluster.run(*YES, "--allow-downgrade")[0] == ExitCode.FINDING
 
 
 def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluster, tmp_path: Path) -> None:
