@@ -40,7 +40,7 @@ def check_reboot(host: Host, now: datetime) -> NodeCondition:
         updates = _list_new_kernels(host, booted)
     if not updates:
         return NodeCondition(status="False", reason="NoRebootRequired", message="no installed update needs a reboot")
-    message = f"Updated since the boot: {format_names(sorted(set(updates)))}. Fix: nodeup rollout --reboot-if-needed."
+    message = f"Updated since the boot: {format_names(sorted(set(updates)))}. Fix: `nodeup rollout --reboot-if-needed`"
     return NodeCondition(status="True", reason="UpdatesInstalled", message=message)
 
 

@@ -125,7 +125,8 @@ def commands_in_code(path: Path) -> Iterator[tuple[str, ...]]:
             text = "".join(
                 str(part.value) if isinstance(part, ast.Constant) else _example_value(part) for part in node.values
             )
-        for program, rest in _IN_TEXT.findall(text):
+        # A quote ends a command, unless it holds the value of an option.
+        for program, rest in _IN_TEXT.findall(re.sub(r"(--[a-z-]+) '[^'\n]+'", r"\1 x", text)):
             words = rest.replace("[", "").replace("]", "").split()
             if words[0] in list_subcommands(program):
                 yield (program, *(_EXAMPLES.get(word, word) for word in words))
