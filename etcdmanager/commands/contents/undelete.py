@@ -174,7 +174,9 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
     )
     problems = {
         "the object name is empty": not all(word.strip() for word in (*arguments.objects, *arguments.exclude)),
-        "no object, --since, --release or --selector given": not arguments.objects and not any(filters),
+        "no object, --since, --release, --selector, or --namespace with --at given": not (
+            arguments.objects or any(filters) or (arguments.namespace.strip() and arguments.at)
+        ),
         "--release needs a name and --namespace": arguments.release is not None
         and not (arguments.release and arguments.namespace),
         "--since needs a time in the past": arguments.since is not None and since is None,

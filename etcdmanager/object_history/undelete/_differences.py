@@ -12,6 +12,7 @@ from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.model import (
     PENDING_OWNERS,
     Document,
+    get_field,
 )
 
 #: These annotations ask the operator of a long-lived object for a one-time operation, or allow a deletion.
@@ -36,6 +37,16 @@ def list_differences(key: ObjectKey, manifest: Document, current: Document) -> l
     old, new = (extract_content(each) for each in (build_replacement(key, manifest, current), current))
     old, new = old.pop("metadata") | old, new.pop("metadata") | new
     return sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
+
+
+def list_changed_settings(old: Document, new: Document) -> list[str]:
+    """Return the fields of `old` that have changed. Controllers write annotations and add fields, so neither counts."""
+    return [
+        ".".join((*path, name))
+        for path in (("metadata", "labels"), ("spec",), ("data",))
+        for name, value in (get_field(old, *path) or {}).items()
+        if get_field(new, *path, name) != value
+    ]
 
 
 def build_replacement(key: ObjectKey, manifest: Document, current: Document) -> Document:

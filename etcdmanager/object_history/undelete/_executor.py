@@ -79,7 +79,7 @@ class Executor:
                 [each for each in pending if not each.is_present],
             ):
                 done += succeeded
-                self._report_progress(f"recreated {done} of {len(self.outcomes)} objects")
+                self._report_progress(f"brought back {done} of {len(self.outcomes)} objects")
         adoptable = [self.outcomes[key] for key in due & self._awaiting_owners if self.outcomes[key].is_present]
         list(self._client.map(lambda outcome: _record_errors(self._add_owners, outcome), adoptable))
 

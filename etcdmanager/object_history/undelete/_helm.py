@@ -16,7 +16,7 @@ from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange, TimelinePoint
 from etcdmanager.object_history.undelete._deletions import SAME_COMMAND, Deletion, Deletions
 from etcdmanager.object_history.undelete._kinds import handler_for
-from etcdmanager.object_history.undelete.model import Document, get_field
+from etcdmanager.object_history.undelete.model import Candidate, Document, Role, get_field, get_uid
 
 RELEASE_ANNOTATION = "meta.helm.sh/release-name"
 _RECORD_NAME = re.compile(r"sh\.helm\.release\.v1\.(.+)\.v\d+")
@@ -39,6 +39,25 @@ def find_release(key: ObjectKey, document: Document) -> tuple[str, str]:
 def is_uninstalled(key: ObjectKey, document: Document) -> bool:
     """Return True for a record that `helm uninstall` has marked."""
     return bool(parse_record_key(key)) and _get_status(document) in {"uninstalling", "uninstalled"}
+
+
+def is_pending(key: ObjectKey, document: Document) -> bool:
+    """Return True for the record of an operation in progress, during which Helm refuses to upgrade."""
+    return bool(parse_record_key(key)) and str(_get_status(document)).startswith("pending-")
+
+
+def find_record_obstacle(candidate: Candidate, current: Document) -> str:
+    """Return the reason why a live record must keep its content, or "". Only Helm can make an old revision current."""
+    key, status, is_named = candidate.key, _get_status(candidate.document), candidate.role is Role.NAMED
+    # The command that undoes a replacement names the record, and asks for exactly the state that it had.
+    if is_pending(key, candidate.document) or (is_uninstalled(key, candidate.document) and not is_named):
+        return f"its old state {status} would block Helm"
+    if (release := parse_record_key(key)) and _get_status(current) == "superseded" != status:
+        command = f"helm rollback {release} {key.name.rpartition('.v')[2]} --namespace {key.namespace}"
+        if get_uid(current) == candidate.uid:
+            return f"the release has a newer revision; to return to this one, run: {command}"
+        return "" if is_named else "the release has a newer revision; see helm history, and use helm rollback"
+    return ""
 
 
 def find_uninstalls(

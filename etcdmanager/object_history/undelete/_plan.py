@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from etcdmanager.object_history.undelete._differences import list_differences
+from etcdmanager.object_history.undelete._differences import list_changed_settings, list_differences
 from etcdmanager.object_history.undelete._field_managers import build_handover_patch, choose_managers, list_managers
 from etcdmanager.object_history.undelete._handler import Surroundings
-from etcdmanager.object_history.undelete._helm import is_uninstalled, parse_record_key
+from etcdmanager.object_history.undelete._helm import find_record_obstacle, is_pending, is_uninstalled, parse_record_key
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._ordering import order_steps
 from etcdmanager.object_history.undelete._rewrite import build_manifest, has_pending_owners
@@ -104,20 +104,27 @@ def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: L
     key, current, handler = candidate.key, live.objects[candidate.key], handler_for(candidate.key)
     if detail := handler.describe_mismatch(candidate, live):
         return replace(skipped, detail=detail, is_loss=True)
-    if candidate.may_replace and candidate.role is Role.NAMED and not handler.is_comparable(current):
-        return replace(skipped, detail="objects of this type are neither compared nor replaced", is_loss=True)
+    if not handler.is_comparable(current):
+        # Planning both versions for creation removes the differences that a recreated copy is expected to have.
+        manifests = step.manifest, build_manifest(replace(candidate, document=current, later=(candidate.last,)))[0]
+        old, new = (handler.plan(replace(step, manifest=each), candidate, live).manifest for each in manifests)
+        if (fields := list_changed_settings(old, new)) or (candidate.may_replace and candidate.role is Role.NAMED):
+            detail = f"it differs in {', '.join(fields)}" if fields else "it may differ"
+            return replace(skipped, detail=f"{detail}, and objects of this type are never replaced", is_loss=True)
     step = replace(step, managed_fields=choose_managers(candidate.document, current))
     if not (fields := list_differences(key, step.manifest, current)):
         # An interrupted run may have written the object, and still own its fields.
         return step if step.managed_fields and build_handover_patch(current, ()) else skipped
     detail = f"it differs in {', '.join(fields)}"
-    if obstacle := handler.find_replacement_obstacle(candidate, current) or candidate.obstacle:
+    if obstacle := (
+        find_record_obstacle(candidate, current)
+        or handler.find_replacement_obstacle(candidate, current)
+        or candidate.obstacle
+    ):
         return replace(skipped, detail=f"{detail}, and cannot be replaced: {obstacle}", is_loss=True)
     # `helm uninstall --keep-history` marks the record instead of deleting it.
     if candidate.may_replace or (is_uninstalled(key, current) and get_uid(current) == candidate.uid):
-        # The command that undoes a replacement names the record, and asks for exactly the state that it had.
-        losses = () if candidate.may_replace and candidate.role is Role.NAMED else _list_record_losses(candidate)
-        return replace(step, action=Action.REPLACE, replaces=current, status=None, losses=losses)
+        return replace(step, action=Action.REPLACE, replaces=current, status=None)
     return replace(skipped, detail=f"{detail}; add --replace to put the old content back", is_loss=True)
 
 
@@ -132,7 +139,7 @@ def _list_record_losses(candidate: Candidate) -> tuple[str, ...]:
     release, status = parse_record_key(candidate.key), get_field(candidate.document, "metadata", "labels", "status")
     if is_uninstalled(candidate.key, candidate.document):
         return (f"the release {release}, which was already uninstalled; choose an earlier time",)
-    if release and str(status).startswith("pending-"):
+    if is_pending(candidate.key, candidate.document):
         return (f"the release {release}, which was in the state {status}; choose another time, or run helm rollback",)
     return ()
 

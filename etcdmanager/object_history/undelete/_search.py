@@ -80,7 +80,8 @@ class HistorySearch:
         # The history is read several times, and may grow in between.
         self._reader.until = self._reader.extent.last_revision if until is None else until
         if at is not None:
-            result = self._read_matching(scope, at) if scope.needs_content else self.read_at(scope.selectors, at)
+            is_by_key = scope.selectors and not scope.needs_content
+            result = self.read_at(scope.selectors, at) if is_by_key else self._read_matching(scope, at)
         elif since is None and not scope.needs_content:
             result = self.read_before_deletion(scope.selectors, now=now)
         else:

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._handler import Handler
+from etcdmanager.object_history.undelete._helm import is_pending
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._rollouts import find_rollout_state
 from etcdmanager.object_history.undelete.model import (
@@ -84,17 +85,19 @@ def _check_controller(candidate: Candidate, by_key: Mapping[ObjectKey, Candidate
 
 
 def _check_object(candidate: Candidate, live: LiveObjects) -> Skipped | None:
-    is_selected = candidate.role is not Role.DEPENDENT
+    is_named = candidate.role is Role.NAMED
     if candidate.key in live.objects:
         return Skipped(key=candidate.key, reason=SkipReason.EXISTS)
     if is_terminating(candidate.document):
         # If the object is encrypted at rest, the history does not show whether this is the deletion to undo.
-        is_loss = is_selected or handler_for(candidate.key).is_often_encrypted
+        is_loss = candidate.role is not Role.DEPENDENT or handler_for(candidate.key).is_often_encrypted
         return _stay_deleted(candidate, "it was already being deleted; choose an earlier time", is_loss=is_loss)
-    if candidate.deleted_again_at is not None and candidate.role is not Role.NAMED:
+    if candidate.deleted_again_at is not None and not (is_named or candidate.is_time_chosen or candidate.may_replace):
         detail = f"it was recreated, and deleted again at {format_time(candidate.deleted_again_at)}"
         command = format_command([candidate.key], "--at", str(candidate.revision))
-        return _stay_deleted(candidate, f"{detail}; to bring back the original, run: {command}", is_loss=is_selected)
+        return _stay_deleted(candidate, f"{detail}; to bring back the original, run: {command}")
+    if is_pending(candidate.key, candidate.document) and not is_named:
+        return _stay_deleted(candidate, "its pending operation would block Helm; choose another time, or name it")
     if candidate.obstacle:
         return _stay_deleted(candidate, candidate.obstacle)
     return handler_for(candidate.key).check_rerun(candidate)

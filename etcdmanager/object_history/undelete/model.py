@@ -61,6 +61,8 @@ class Candidate:
     may_rerun: bool = False
     #: True if the operator consents to a live object of this name being overwritten.
     may_replace: bool = False
+    #: True if the operator chose the time of this version, so that later objects of this name do not matter.
+    is_time_chosen: bool = False
     #: A revision at which the object had this content, or 0 if none is known.
     revision: int = 0
     #: The reason why the object cannot be recreated, or "".

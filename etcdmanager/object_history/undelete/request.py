@@ -139,7 +139,12 @@ def omit_present(found: SearchResult, client: ParallelClient) -> SearchResult:
 def list_candidates(request: Request, found: SearchResult) -> list[Candidate]:
     """Return the candidates with what the request allows for each. Only named work may run again."""
     return [
-        replace(each, may_replace=request.may_replace, may_rerun=request.may_rerun and each.role is Role.NAMED)
+        replace(
+            each,
+            is_time_chosen=bool(request.at),
+            may_replace=request.may_replace,
+            may_rerun=request.may_rerun and each.role is Role.NAMED,
+        )
         for each in hold_possible_owners(list(found.candidates.values()), found.unreadable)
     ]
 

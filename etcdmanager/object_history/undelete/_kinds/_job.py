@@ -7,7 +7,7 @@ from dataclasses import replace
 from etcdmanager.object_history.undelete._handler import Stage, Surroundings
 from etcdmanager.object_history.undelete._kinds._work import Work
 from etcdmanager.object_history.undelete._rewrite import remove_keys
-from etcdmanager.object_history.undelete.model import Candidate, Document, Role, Skipped, list_conditions
+from etcdmanager.object_history.undelete.model import Candidate, Document, Role, Skipped, get_field, list_conditions
 
 _UID_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 
@@ -39,7 +39,7 @@ class Job(Work):
             # The API server generates the selector and these labels from the UID, and rejects other values.
             spec.pop("selector", None)
             remove_keys(manifest["metadata"], "labels", _UID_LABELS)
-            remove_keys(spec["template"].get("metadata") or {}, "labels", _UID_LABELS)
+            remove_keys(get_field(spec, "template", "metadata") or {}, "labels", _UID_LABELS)
         if rerun := self.describe_rerun(candidate):
             spec["suspend"] = True
             return f"{rerun}, so it comes back suspended; set spec.suspend to false to run it again"

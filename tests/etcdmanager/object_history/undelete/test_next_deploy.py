@@ -137,17 +137,29 @@ def test_tools_manage_replaced_objects(cluster: Cluster, tmp_path: Path) -> None
     migrated = Application(cluster, tmp_path / "migrated", "replaced", "migrated", "client-side")
     for each in (*applications, migrated):
         each.deploy(GOOD)
-    before = cluster.recorded.sync()
+    cluster.create(manifest("Pod", "bare", "replaced", spec={"containers": [{"name": "a", "image": "good"}]}))
+    cluster.create(twice := manifest("ConfigMap", "deleted-twice", "replaced", data=GOOD))
+    # Just before Helm writes the first object, its new record is pending.
+    applications[0].deploy(BAD)
+    before = min(int(cluster.get(each)["metadata"]["resourceVersion"]) for each in applications[0].render(BAD)) - 1
     migrated.tool = "server-side"
     migrated.deploy(GOOD)
-    for each in (*applications, migrated):
+    for each in (*applications[1:], migrated):
         each.deploy(BAD)
+    migrated.run("kubectl", "set", "image", "pod/bare", "a=bad", "-n", "replaced")
+    cluster.delete(twice)
+    cluster.delete(cluster.create(twice | {"data": BAD}))
     for each in applications:
         cluster.delete(config := each.render(BAD)[0])
         cluster.create(config)
 
-    cluster.undelete("namespace/replaced", "--at", str(before), "--replace", *CONFIRM)
+    output = cluster.undelete("-n", "replaced", "--at", str(before), "--replace", *CONFIRM, code=2)
 
+    assert cluster.get(twice)["data"] == GOOD
+    assert "pod/bare in replaced: it differs in spec.containers," in output
+    assert "pending-upgrade would block Helm" in output
+    assert "helm rollback helm3 1 --namespace replaced" in output
+    assert "Changes to secret/sh.helm" not in output
     for each in (*applications, migrated):
         each.assert_manageable()
 

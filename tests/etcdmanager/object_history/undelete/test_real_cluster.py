@@ -443,7 +443,7 @@ def test_second_run_finishes_failed_objects_and_leaves_later_deletions_alone(clu
     assert owner_uids(cluster.get(child)) == []
 
     cluster.delete(cluster.get(unwanted))
-    output = cluster.undelete("ns/guarded", *CONFIRM)
+    output = cluster.undelete("ns/guarded", *CONFIRM, code=2)
 
     assert owner_uids(cluster.get(child)) == [cluster.get(widget)["metadata"]["uid"]]
     assert content(cluster.get(child)) == content(child)

@@ -139,7 +139,8 @@ def test_field_manager_of_a_removed_version_gets_a_served_one() -> None:
 def test_helm_record_of_an_unfinished_upgrade_is_a_loss() -> None:
     record = named("Secret", "sh.helm.release.v1.books.v2", metadata={"labels": {"status": "pending-upgrade"}})
 
-    assert "pending-upgrade" in step_for(record).losses[0]
+    assert [each.key for each in plan_for(record).skipped if each.is_loss] == [record.key]
+    assert "pending-upgrade" in step_for(replace(record, role=Role.NAMED)).losses[0]
 
 
 def test_object_that_was_deleted_after_the_plan_is_refused() -> None:
