@@ -131,6 +131,8 @@ class Follower:
             return
         if self._pending is None:
             self._pending = {node.uid for cohort in find_cohorts(rollout, list_nodes(api)) for node in cohort.nodes}
+        elif rollout.downgrade and active.uid not in self._pending:
+            return  # The last rehearsal runs on a node that was reported already.
         self._pending.discard(active.uid)
         self._report(f"{active.name}: updated, {len(self._pending)} to go")
 
