@@ -18,6 +18,8 @@ from etcdmanager.control.receipt import RestoreReceipt
 from etcdmanager.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.recovery.kubernetes.model import Concern
 
+#: The backup of an upgrade has this Lease. A restore pauses that rollout, so its coordinator does not come back.
+_ROLLOUT_LEASE = "kube-system/node-agents-rollout"
 _WEBHOOKS = (Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS)
 #: The kinds that `assess` reads.
 ASSESSED_KINDS = (Kind.NODE, Kind.LEASE, Kind.ENDPOINTS, *_WEBHOOKS)
@@ -125,7 +127,9 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     renewed, was_active = _list_renewed(now, baseline), _list_active(baseline.replaced)
     servers = {name for name in renewed | was_active if name.startswith(_API_SERVER_LEASES)}
     expected = (_list_active(baseline.backup) or was_active) | _CORE_CONTROLLERS
-    controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)}
+    controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)} - {
+        _ROLLOUT_LEASE
+    }
     survivors = {name for name in controllers & renewed if _is_survivor(name, now, baseline)}
     nodes = set(now[Kind.NODE])
     reporting = _select_nodes(renewed) & nodes

@@ -112,3 +112,10 @@ def test_wait_continues_while_a_service_of_the_backup_has_no_endpoints() -> None
     backup = replace(BACKUP, objects={**BACKUP.objects, Kind.ENDPOINTS: slices})
     found = assess(cluster(*RENEWED), replace(BASELINE, backup=backup))
     assert (list_problems(found), found.is_recovering) == (["services-down"], True)
+
+
+def test_coordinator_of_a_restored_rollout_is_not_awaited() -> None:
+    lease = replace(SCHEDULER, name="kube-system/node-agents-rollout")
+    baseline = replace(BASELINE, backup=cluster(SERVER, KUBELET, SCHEDULER, lease))
+
+    assert list_problems(assess(cluster(*RENEWED, lease), baseline)) == []
