@@ -175,7 +175,7 @@ def test_idle_node_sends_one_watch_and_writes_nothing_after_a_restart(cluster: C
     write_applied(machine, APPLIED)
     with running_components(machine, "idle"):
         wait_until(lambda: annotations.parse_applied_configuration(cluster.get_node("idle")) == APPLIED)
-        wait_until(lambda: len(cluster.get_conditions("idle")) == 2)
+        wait_until(lambda: len(cluster.get_conditions("idle")) == 3)
         wait_for_checks(machine, 10)
     before = cluster.list_requests("idle")
     assert [request for request in before if request != "patch nodes"] == ["list nodes", "watch nodes"]
