@@ -167,7 +167,7 @@ def _check_etcd_downgrade(plan: RolloutPlan) -> Finding:
     )
     return Finding(
         items=list(dict.fromkeys(lines)),
-        heading="etcd-manager takes etcd back too, without a restore. Follow it with etcd-manager status:",
+        heading="The version of etcd goes back too, without a restore. Follow it with etcd-manager status:",
     )
 
 
