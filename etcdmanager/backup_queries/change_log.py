@@ -48,7 +48,7 @@ class KeyFilter:
 
 @dataclass(kw_only=True)
 class WrittenChanges:
-    """What a log has shown. A field is None if there was no such change."""
+    """A summary of the changes that `log` has printed. A field is None if there was no such change."""
 
     first: TimedChange | None = None
     #: The first deletion of an object that controllers do not churn.

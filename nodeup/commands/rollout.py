@@ -159,7 +159,7 @@ def _add_plan_options(parser: argparse.ArgumentParser) -> None:
         "--revision",
         type=require_nonempty,
         metavar="DIGEST",
-        help="refuse if the state store has changed since the plan that printed this digest",
+        help="refuse if the state store or the drains have changed since the plan that printed this digest",
     )
     parser.add_argument("--detach", action="store_true", help=_DETACH_HELP)
 

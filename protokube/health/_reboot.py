@@ -14,8 +14,8 @@ from protokube.watch.node import NodeCondition
 #: Package hooks create this file on Debian and Ubuntu. On Flatcar, update_engine does
 #: (github.com/flatcar-archive/coreos-overlay/pull/1482).
 REBOOT_MARKER = "/run/reboot-required"
-#: The packages that `dnf needs-restarting --reboothint` checks (dnf-plugins-core plugins/needs_restarting.py), with the
-#: versioned kernels of Amazon Linux. That plugin is optional, and it loads the repositories' metadata.
+#: The packages that `dnf needs-restarting --reboothint` checks (dnf-plugins-core plugins/needs_restarting.py).
+#: This list adds microcode, and kernels with a version in their name. The plugin is optional, so it is not used.
 _CORE_RPMS = (
     *("kernel", "kernel-core", "kernel-rt", "kernel[0-9]*[0-9]", "linux-firmware", "microcode_ctl"),
     *("glibc", "systemd", "dbus", "dbus-broker", "dbus-daemon"),

@@ -1,6 +1,6 @@
 """The controller that checks this node periodically, and updates its Node's conditions when the result changes.
 
-The checks run at low priority. A check that is due during a rollout task or an apply runs about 30 s after it. A
+nodeup's checks run at low priority. One that is due during a rollout task or an apply runs about 30 s after it. A
 condition is not written if only its numbers and times have changed. A new problem creates a Warning Event, and its end
 a Normal Event.
 """

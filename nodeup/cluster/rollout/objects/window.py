@@ -14,7 +14,7 @@ from itertools import groupby
 
 from agents.errors import SpecError
 
-#: For how long the openings are listed. An approval that is older than this is not acted on.
+#: The period for which openings are computed. A rollout that is unfinished after this period stops.
 HORIZON = timedelta(days=91)
 _MINUTE = timedelta(minutes=1)
 _MINUTES_PER_DAY = 24 * 60
