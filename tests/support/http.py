@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -59,6 +60,11 @@ class _Server(ThreadingHTTPServer):
     daemon_threads = True
     #: Tests race up to sixteen threads, which exceeds the default backlog of five.
     request_queue_size = 128
+
+    def handle_error(self, request: object, client_address: object) -> None:
+        """Print the exception, unless the client disconnected. Crash tests kill their clients."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
 
 
 @contextmanager
