@@ -111,6 +111,8 @@ def _run_scenario(name: str, options: argparse.Namespace, progress: ProgressFile
         progress.add(outcome)
         if outcome.differences or not outcome.came:
             print(outcome, flush=True)
+        if outcome.differences:
+            print("The last run's output ends:", *outcome.said.splitlines()[-20:], sep="\n    ", flush=True)
 
     run_crash_points(name, STAGES[name], directory, workers=options.workers, choose=choose, tell=tell)
 

@@ -66,10 +66,11 @@ _NOT_COMPARED_ON_DISKS = re.compile(r"/member/|^scratch(/[^/]+(/new)?)?$")
 
 @dataclass(slots=True, kw_only=True)
 class ManagerScenario:
-    """A group of managers, the initial state of their disks and store, and the scenario's completion check."""
+    """A group of managers, the initial state of their disks and store, their task and its completion check."""
 
     group: ManagerGroup
     before: Path
+    ask: Callable[[ManagerGroup], object]
     is_done: Callable[[ManagerGroup], Awaitable[bool]]
     _wanted: Mapping[str, str] = field(default_factory=dict)
 
@@ -80,6 +81,8 @@ class ManagerScenario:
     async def _run(self, cut: CrashPoint | None) -> ScenarioResult:
         group = self.group
         _copy_state(self.before, group.directory)
+        # Each run queues its own task, because the leader rejects a restore that has waited for too long.
+        self.ask(group)
         record = group.directory.with_suffix(".steps")
         record.unlink(missing_ok=True)
         counted = (sys.executable, "-m", "tests.crashes.counted", str(group.directory), str(record))
@@ -233,10 +236,9 @@ class ManagerTask:
                 _write_spec(group, self.members)
                 asyncio.run(_form_cluster(group))
                 group.stop_all()
-            self.ask(group)
             before.mkdir()
             _copy_state(group.directory, before)
-            yield ManagerScenario(group=group, before=before, is_done=self.is_done)
+            yield ManagerScenario(group=group, before=before, ask=self.ask, is_done=self.is_done)
 
 
 async def _form_cluster(group: ManagerGroup) -> None:
