@@ -103,7 +103,9 @@ def _check_plan(sample: SampleCluster, content: bytes, minor: int) -> None:
     resources = plan(spec, plan_context(cloud=boot.cloud.value).facts, Profile.NATIVE)
 
     assert spec.list_ignored_settings() == ()
-    assert not check_base_url([node_config.content], "", {"KOPS_BASE_URL": f"https://example.com/1.{minor}.0"})
+    warnings = check_base_url([node_config.content], "", {"KOPS_BASE_URL": f"https://example.com/1.{minor}.0"})
+    # kops' tests set KOPS_RUN_TOO_NEW_VERSION, so a sample can have a Kubernetes version that its kops refuses.
+    assert bool(warnings) is (spec.kubernetes_version.minor > minor)
     # A worker's configuration can be the same in kops 1.35 and 1.36.
     is_ambiguous = minor == 35 and boot.role is not Role.CONTROL_PLANE
     assert spec.newest_kops_minor in ({35, 36} if is_ambiguous else {max(minor, 33)})
