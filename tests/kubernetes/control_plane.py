@@ -204,7 +204,7 @@ def collect_diagnostics(machine: Machine) -> str:
         "journalctl --unit kops-configuration --no-pager -n 40",
         "journalctl --unit kubelet --no-pager -n 40 | cut -c -300",
         "ctr --namespace k8s.io containers list",
-        "tail -n 20 /var/log/kube-*.log | cut -c -300",
+        "tail -n 20 /var/log/kube-*.log /var/log/containers/kops-*.log | cut -c -300",
         (
             "kubectl get pods --all-namespaces -o wide; kubectl get events --all-namespaces | tail -n 20; "
             "kubectl describe node | tail -n 40"

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
+import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -27,6 +29,7 @@ from tests.kubernetes.programs import kops_programs
 
 #: The directory for the administrator's credentials, next to the instance groups' boot configurations.
 ADMINISTRATOR = "administrator"
+CHANNELS_POD = "manifests/channels/kops-channels.yaml"
 DAY = timedelta(days=1)
 
 
@@ -56,6 +59,8 @@ def main(
     write_state_store(store, cluster, keysets=keysets)
     for key, content in addons.blobs().items():
         store.write(key, content)
+    if (programs := kops_programs()) and not accepts_node_labels(programs / "channels"):
+        store.write(CHANNELS_POD, re.sub(rb".*--node-labels=.*\n", b"", store.read(CHANNELS_POD)))
     images = [{"sources": [f"{assets_url}/{name}"], "hash": f"sha256:{sha256(assets / name)}"} for name in archives]
     channel = "" if kops_programs() else f"{store.url}/addons/bootstrap-channel.yaml"
     files = private_registry.list_file_assets(boot_configs.parent / private_registry.DIRECTORY)
@@ -67,6 +72,11 @@ def main(
         boot[group.name] = serialize_document(build_boot_config(cluster, group, keysets, content))
     write_boot_configs(boot_configs, boot)
     write_administrator(boot_configs / ADMINISTRATOR, keysets["kubernetes-ca"], cluster.created)
+
+
+def accepts_node_labels(channels: Path) -> bool:
+    """Return whether channels has this flag of the example store. kops added it after the tag v1.37.0-alpha.1."""
+    return b"--node-labels" in subprocess.check_output([channels, "apply", "channel", "--help"])
 
 
 def write_administrator(directory: Path, authority: Keyset, now: datetime) -> None:
