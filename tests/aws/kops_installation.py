@@ -39,16 +39,14 @@ from tests.aws.region.account import ACCOUNT
 from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region
 from tests.kubernetes import kops_files
 from tests.kubernetes.assets import HELLO, kubernetes_version
-from tests.kubernetes.images import Image, save
+from tests.kubernetes.images import save
 from tests.kubernetes.kops_site import CHANNEL, REGISTRY, WEB, fit_spec, plugin_variables
-from tests.kubernetes.programs import CACHE, kubernetes_programs, older_kubernetes_programs, stand_ins
+from tests.kubernetes.programs import CACHE, kubernetes_programs, older_kubernetes_programs
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import host
 from tests.support.conda_forge import conda_forge
 
 KOPS = os.environ.get("KOPS", "")
-#: The executable paths that the addon manifests and the tests use as container commands.
-_IDLE_PROGRAMS = ("cluster-proportional-autoscaler", "bin/aws-ebs-csi-driver", "api-client")
 
 
 class KopsInstallation:
@@ -177,11 +175,10 @@ class KopsInstallation:
         if "/kops/" in name:
             return  # Nodes download these images as archives.
         assert not digest, f"cannot serve {reference}, which is pinned to a digest"
-        members = {"idle": stand_ins(), **dict.fromkeys(_IDLE_PROGRAMS, "/idle")}
         archive = self._bed.directory / "image.tar"
         save(
             archive,
             kops_files.image(reference, self._programs.get(name.rpartition(":v")[2]))
-            or Image(reference=reference, file=archive.name, entry_point="/idle", members=members),
+            or kops_files.idle_image(reference),
         )
         host(self._crane, "push", archive, name, "--insecure")

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.kubernetes import assets
 from tests.kubernetes.assets import REGISTRY, RUNTIME, all_images, kubernetes_version, unpack_debian_packages
 from tests.kubernetes.images import Image, Members, pack, save
-from tests.kubernetes.programs import containerd_programs, kops_programs, kubernetes_programs
+from tests.kubernetes.programs import containerd_programs, kops_programs, kubernetes_programs, stand_ins
 from tests.support.etcd_binaries import VERSION, etcd_binaries, versions_present
 
 CONTAINERD, RUNC, PLUGINS = "containerd-linux-amd64.tar.gz", "runc.amd64", "cni-plugins-linux-amd64.tgz"
@@ -26,6 +26,8 @@ KOPS_IMAGE_ARCHIVES = {
     "kube-apiserver-healthcheck": "kube-apiserver-healthcheck",
     "kops-utils-cp": "kops-utils-cp",
 }
+#: The executable paths that the addon manifests and the tests use as container commands.
+_IDLE_PROGRAMS = ("cluster-proportional-autoscaler", "bin/aws-ebs-csi-driver", "api-client")
 
 
 def image(reference: str, programs: Path | None = None) -> Image | None:
@@ -47,6 +49,12 @@ def image(reference: str, programs: Path | None = None) -> Image | None:
         if program.is_file()
         else None
     )
+
+
+def idle_image(reference: str) -> Image:
+    """Return an image for an addon, with a program that only passes its health checks."""
+    members = {"idle": stand_ins(), **dict.fromkeys(_IDLE_PROGRAMS, "/idle")}
+    return Image(reference=reference, file="idle.tar", entry_point="/idle", members=members)
 
 
 def write_base(directory: Path, version: str, executable: Path, ca_file: Path | None = None) -> None:

@@ -183,10 +183,7 @@ class KopsSite:
         self.kops("toolbox", "enroll", f"--cluster={CLUSTER}", f"--instance-group={group}", f"--host={machine.address}")
 
     def _push(self, reference: str) -> None:
-        image = kops_files.image(reference)
-        if image is None:
-            print(f"skipping image {reference}: no local binary for it")
-            return
+        image = kops_files.image(reference) or kops_files.idle_image(reference)
         archive = self._bed.directory / "image.tar"
         save(archive, image)
         self._bed.network.run(

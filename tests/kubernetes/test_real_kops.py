@@ -3,8 +3,7 @@
 The rest of kops is real, and so is Kubernetes. KOPS names the kops binary, and KOPS_PROGRAMS the binaries of its images
 (docs/design/testing.md). The machines are plain Debian until `kops toolbox enroll` runs.
 
-KOPS_PROGRAMS must contain `channels`, `kube-apiserver-healthcheck`, `kops-controller`, `dns-controller`, `coredns`,
-`kops-utils-cp` and `cluster-proportional-autoscaler`.
+`coredns` and `cluster-proportional-autoscaler` are stubs, unless KOPS_PROGRAMS contains them.
 """
 
 from __future__ import annotations
