@@ -77,8 +77,9 @@ property: $(VENV)  ## run the property tests with 200 times as many examples as 
 test-all:  ## run the suites of CI, test-generated and test-cluster (needs root)
 	$(MAKE) -j1 test test-extended test-generated test-etcd test-root test-tools test-machines test-kubernetes test-aws
 
+# Many of these tests wait, so one more worker keeps the cores busy.
 test-extended: $(VENV) $(ETCD)  ## run the unit tests that take too long for `make test` (any user)
-	$(PYTEST) $(PARALLEL) --suite=extended
+	$(PYTEST) -n $$(($(WORKERS) + 1)) --dist loadfile --suite=extended
 
 test-generated: $(VENV)  ## run the property tests and simulations with ten times as many cases as `make test` (any user)
 	$(PYTEST) -n $(WORKERS) --suite=unit -m "hypothesis or generated"
