@@ -75,7 +75,7 @@ def main(
 
 
 def accepts_node_labels(channels: Path) -> bool:
-    """Return whether channels has this flag of the example store. kops added it after the tag v1.37.0-alpha.1."""
+    """Return whether channels accepts --node-labels, which kops added after the tag v1.37.0-alpha.1."""
     return b"--node-labels" in subprocess.check_output([channels, "apply", "channel", "--help"])
 
 
