@@ -22,6 +22,8 @@ CONTAINER = "state"
 PAGE = 3
 #: The duration of a write in real Swift on an idle machine.
 _WRITING_SECONDS = 0.01
+#: How long an overtaken creation lags behind the one that overtook it.
+_OVERTAKEN_SECONDS = 0.2
 
 
 class PendingCreations:
@@ -33,10 +35,11 @@ class PendingCreations:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._due: dict[str, list[float]] = defaultdict(list)
+        self._overtaken: dict[str, float | None] = {}
 
-    def is_pending(self, name: str) -> bool:
-        """Return whether a creation of this object is in progress."""
-        return bool(self._due[name])
+    def is_waiting(self, name: str) -> bool:
+        """Return whether a creation of this object waits to be overtaken."""
+        return name in self._overtaken and self._overtaken[name] is None
 
     @contextmanager
     def settled(self, name: str) -> Iterator[None]:
@@ -46,21 +49,39 @@ class PendingCreations:
             yield
 
     def create(
-        self, name: str, seconds: float, is_there: Callable[[], bool], write: Callable[[], FakeResponse]
+        self, name: str, is_there: Callable[[], bool], write: Callable[[], FakeResponse], *, is_overtaken: bool
     ) -> FakeResponse:
-        """Check that the object does not exist, and then write it after `seconds`."""
+        """Check that the object does not exist, and then write it after a delay.
+
+        An overtaken creation waits for the next creation of the object, and is written shortly after that one.
+        """
         with self.settled(name):
             if is_there():
                 return FakeResponse(status=412)
-            due = time.monotonic() + seconds
-            self._due[name].append(due)
-        time.sleep(seconds)
+            if is_overtaken:
+                due = self._wait_until_overtaken(name)
+            else:
+                due = time.monotonic() + _WRITING_SECONDS
+                self._due[name].append(due)
+                self._schedule_overtaken(name, due + _OVERTAKEN_SECONDS)
+        time.sleep(max(0, due - time.monotonic()))
         with self._changed:
             self._changed.wait_for(lambda: min(self._due[name]) == due)
             answer = write()
             self._due[name].remove(due)
             self._changed.notify_all()
         return answer
+
+    def _wait_until_overtaken(self, name: str) -> float:
+        self._overtaken[name] = None
+        self._changed.wait_for(lambda: self._overtaken[name] is not None)
+        return self._overtaken.pop(name)
+
+    def _schedule_overtaken(self, name: str, due: float) -> None:
+        if self.is_waiting(name):
+            self._overtaken[name] = due
+            self._due[name].append(due)
+            self._changed.notify_all()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -70,8 +91,8 @@ class SwiftServer:
     tokens: set[str] = field(default_factory=set)
     requests: list[Request] = field(default_factory=list)
     bucket: Bucket = field(default_factory=Bucket)
-    #: The duration of an object's creation, by its content.
-    writing_seconds: dict[bytes, float] = field(default_factory=dict)
+    #: The creation of an object with this content finishes after one that starts later.
+    slow_content: bytes | None = None
     creations: PendingCreations = field(default_factory=PendingCreations)
 
 
@@ -99,8 +120,8 @@ def swift_server() -> Iterator[SwiftServer]:
                 )
 
         if request.method == "PUT" and "if-none-match" in request.headers:
-            seconds = swift.writing_seconds.get(request.body, _WRITING_SECONDS)
-            return swift.creations.create(name, seconds, lambda: name in swift.bucket.objects, respond)
+            is_slow = request.body == swift.slow_content
+            return swift.creations.create(name, lambda: name in swift.bucket.objects, respond, is_overtaken=is_slow)
         with swift.creations.settled(name):
             return respond()
 

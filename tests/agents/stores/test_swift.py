@@ -206,7 +206,7 @@ def test_conditional_replace_conflicts_while_another_writer_holds_lock_object(se
 
 
 def test_create_conflicts_if_slower_concurrent_create_overwrites_it(server: SwiftServer) -> None:
-    server.writing_seconds[b"slow"] = 0.2
+    server.slow_content = b"slow"
     stores = [open_store(server.url, environment=server.environment) for _ in range(2)]
     for store in stores:
         store.exists("a")
@@ -220,7 +220,7 @@ def test_create_conflicts_if_slower_concurrent_create_overwrites_it(server: Swif
 
     with ThreadPoolExecutor(2) as pool:
         slow = pool.submit(create, stores[0], b"slow")
-        eventually(lambda: server.creations.is_pending("lock"), within=60, what="the slow create to start", every=0.001)
+        eventually(lambda: server.creations.is_waiting("lock"), within=60, what="the slow create to start", every=0.001)
         fast = pool.submit(create, stores[1], b"fast")
 
     assert (slow.result(), fast.result()) == (True, False)
