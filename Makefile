@@ -202,6 +202,9 @@ clean:  ## remove all build output, caches and downloads
 # $(call require,VARIABLES) fails unless each variable names a file or directory.
 missing = $(strip $(foreach variable,$(1),$(if $(wildcard $($(variable))),,$(variable))))
 require = test -z "$(missing)" || { echo "make: set these to existing paths (docs/design/testing.md): $(missing)" >&2; exit 3; }
+# $(call require_programs,NAMES) fails unless each program is in KOPS_PROGRAMS.
+require_programs = for name in $(1); do \
+	test -x "$(KOPS_PROGRAMS)/$$name" || { echo "make: $$name is missing from KOPS_PROGRAMS" >&2; exit 3; }; done
 
 .PHONY: require-root require-kops require-upstream
 require-root:
@@ -209,11 +212,11 @@ require-root:
 
 require-kops:
 	@$(call require,KOPS KOPS_PROGRAMS)
-	@for name in channels dns-controller kops-controller kops-utils-cp kube-apiserver-healthcheck; do \
-		test -x "$(KOPS_PROGRAMS)/$$name" || { echo "make: $$name is missing from KOPS_PROGRAMS" >&2; exit 3; }; done
+	@$(call require_programs,channels dns-controller kops-controller kops-utils-cp kube-apiserver-healthcheck)
 
 require-upstream:
 	@$(call require,KOPS KOPS_PROGRAMS KOPS_REPOSITORY GO_ETCD_MANAGER GO_ETCD_MANAGER_CTL)
+	@$(call require_programs,nodeup)
 
 $(VENV): packaging/requirements.txt pyproject.toml packaging/make-venv
 	packaging/make-venv
