@@ -279,7 +279,7 @@ def test_stopped_rollouts_keep_their_revisions_and_a_second_run_finds_no_differe
     template = {"spec": {"containers": [{"name": "main", "image": "example.com/main:2"}]}}
     cluster.api.patch(cluster.path(web), {"spec": {"paused": True, "template": template}})
     cluster.api.patch(cluster.path(database), {"spec": {"template": template}})
-    wait_until(lambda: cluster.get(database)["status"]["observedGeneration"] == 2)
+    wait_until(lambda: cluster.get(database)["status"].get("observedGeneration") == 2)
     cluster.delete(namespace)
 
     cluster.undelete("ns/staged", *CONFIRM)
