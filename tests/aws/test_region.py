@@ -17,7 +17,7 @@ from botocore.credentials import Credentials as BotoCredentials
 
 from tests.aws.infrastructure import CONTROL_PLANE_ROLE, POLICIES, WORKER_ROLE
 from tests.aws.installation import BUCKET, CLUSTER
-from tests.aws.region.account import REGION, Account
+from tests.aws.region.account import REGION, ROOT_DEVICE, Account, get_tags
 from tests.aws.region.calls import AwsError, Call, s3_permissions
 from tests.aws.region.endpoint import Endpoint
 from tests.aws.region.policies import is_allowed
@@ -138,3 +138,19 @@ def test_route_table_can_be_deleted_after_its_subnet():
         account.ec2.delete_vpc(vpc.id)
 
         assert vpc.id not in account.ec2.vpcs
+
+
+def test_root_volume_has_the_tags_of_the_launch_template():
+    account = Account()
+    data = {
+        "BlockDeviceMappings": [{"DeviceName": ROOT_DEVICE, "Ebs": {"VolumeSize": 8}}],
+        "TagSpecifications": [{"ResourceType": "volume", "Tags": [{"Key": "KubernetesCluster", "Value": CLUSTER}]}],
+    }
+    with account.patch_moto():
+        template = {"LaunchTemplateId": account.ec2.create_launch_template("nodes", "", data, {}).id}
+
+        account.ec2.run_instances(
+            "ami-1", 1, None, [], launch_template=template, tags={}, is_instance_type_default=True
+        )
+
+        assert [get_tags(volume) for volume in account.ec2.volumes.values()] == [{"KubernetesCluster": CLUSTER}]

@@ -20,7 +20,7 @@ from moto.core.types import Base64EncodedString
 from moto.ec2.exceptions import EC2ClientError, VolumeInUseError
 from moto.ec2.models import ec2_backends
 from moto.ec2.models.elastic_block_store import EBSBackend
-from moto.ec2.models.instances import Instance
+from moto.ec2.models.instances import Instance, InstanceBackend
 from moto.ec2.models.launch_templates import LaunchTemplateVersion
 from moto.ec2.models.subnets import SubnetBackend
 from moto.ec2.models.vpcs import VPCBackend
@@ -45,6 +45,7 @@ _attach_volume = EBSBackend.attach_volume
 _delete_subnet = SubnetBackend.delete_subnet
 _delete_vpc = VPCBackend.delete_vpc
 _release_volumes = Instance.teardown_defaults
+_run_instances = InstanceBackend.run_instances
 
 
 class Account:
@@ -71,6 +72,7 @@ class Account:
         """Patch moto to behave like EC2 for the duration of the block, and discard its state afterwards."""
         replacements = (
             (EBSBackend, "attach_volume", _strict_attach_volume),
+            (InstanceBackend, "run_instances", _run_instances_and_tag_volumes),
             (SubnetBackend, "delete_subnet", _delete_subnet_and_association),
             (VPCBackend, "delete_vpc", _delete_vpc_and_keep_dhcp_options),
             (AutoScalingBackend, "describe_warm_pool", _describe_warm_pool),
@@ -173,6 +175,15 @@ def _launch_template(instance: Any) -> dict[str, str]:
     """Return the template and version that an instance was launched from."""
     tags = get_tags(instance)
     return {"LaunchTemplateId": tags["aws:ec2launchtemplate:id"], "Version": tags["aws:ec2launchtemplate:version"]}
+
+
+def _run_instances_and_tag_volumes(backend: Any, *args: Any, **kwargs: Any) -> Any:
+    """Apply the launch template's volume tags. kops sets them for root volumes, and moto would ignore them."""
+    if template := kwargs.get("launch_template"):
+        for specification in backend._get_template_from_args(template).data.get("TagSpecifications", ()):
+            if specification["ResourceType"] == "volume":
+                kwargs["tags"]["volume"] = {tag["Key"]: tag["Value"] for tag in specification["Tags"]}
+    return _run_instances(backend, *args, **kwargs)
 
 
 def _describe_warm_pool(backend: Any, group_name: str) -> Any:

@@ -72,6 +72,9 @@ class Hypervisor:
                 )
                 thread.start()
         with self._account.lock:
+            for instance in self._account.ec2.all_instances():
+                if instance.state == "terminated" and instance.id not in self._threads:  # It never booted.
+                    self._account.release_volumes(instance)
             deleted = [volume_id for volume_id in list(self._disks) if volume_id not in self._account.ec2.volumes]
         for volume_id in deleted:
             self._disks.pop(volume_id).close()
