@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from kops_files import OPTIONAL_IMAGES, REQUIRED_IMAGES
+from kops_files import list_release_files
 from parts import ARCHITECTURES
 
 from tests.packaging.test_kops_files import write_with_checksum
@@ -18,13 +18,10 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture(scope="session")
 def kops_files(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A kops release with stubs for its images."""
+    """A kops release with stubs for its images and binaries."""
     kops = tmp_path_factory.mktemp("kops")
     for architecture in ARCHITECTURES:
-        for name in (
-            *(f"images/{name}-{architecture}.tar.gz" for name in REQUIRED_IMAGES),
-            *(name.format(architecture=architecture) for name in OPTIONAL_IMAGES),
-        ):
+        for name, _ in list_release_files(architecture):
             write_with_checksum(kops / name, name.encode())
     return kops
 
