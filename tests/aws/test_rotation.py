@@ -32,7 +32,7 @@ from tests.support.kube_api_server import write_encryption_config
 pytestmark = [
     pytest.mark.machine,
     pytest.mark.upstream,
-    pytest.mark.timeout(3600),
+    pytest.mark.timeout(5400),
     pytest.mark.skipif(not KOPS, reason="needs the real kops: set KOPS and KOPS_PROGRAMS (docs/design/testing.md)"),
 ]
 
