@@ -146,7 +146,8 @@ class Account:
             raise AwsError(403, "AccessDenied", f"Role {role} was deleted") from None
         for action, resource in self._permissions(call, signer.service):
             if not is_allowed(policies, action, resource, self._resource_tags(resource)):
-                self.denied.append(f"{role} {action} {resource}")
+                if policies:  # kops deletes a role's policies before the role, while its machines are still running.
+                    self.denied.append(f"{role} {action} {resource}")
                 code = "UnauthorizedOperation" if signer.service == "ec2" else "AccessDenied"
                 raise AwsError(403, code, f"Role {role} is not authorized to perform: {action} on resource: {resource}")
 
