@@ -271,7 +271,8 @@ def test_store_is_recognized_after_a_migration_and_after_its_rollback(cluster: C
     assert "restored and served" in cluster.run("drill")
     # The old deltas have an earlier deletion of this name, which must not be mistaken for the latest one.
     assert "--at TIME" in cluster.run("undelete", "namespace/wiki", code=ExitCode.NOT_FOUND)
-    wait_until(lambda: "records no changes" in cluster.run("log", "namespaces"))
+    wait_until(lambda: "records no changes" in cluster.start("log", "namespaces").communicate()[0])
+    assert "the history is incomplete" in cluster.run("log", "namespaces", code=ExitCode.FINDING)
 
 
 def test_restore_waits_for_upstream_to_be_restarted_and_reports_its_result(cluster: Cluster) -> None:
