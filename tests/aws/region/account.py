@@ -27,7 +27,7 @@ from moto.ec2.models.vpcs import VPCBackend
 from moto.elbv2.models import elbv2_backends
 from moto.iam.exceptions import NotFoundException
 from moto.iam.models import iam_backends
-from moto.s3.models import s3_backends
+from moto.s3.models import FakeKey, S3Backend, s3_backends
 from moto.sts.models import sts_backends
 
 from tests.aws.region.calls import AwsError, Call, s3_permissions
@@ -44,6 +44,7 @@ SESSION_SECONDS = 6 * 3600
 _attach_volume = EBSBackend.attach_volume
 _delete_subnet = SubnetBackend.delete_subnet
 _delete_vpc = VPCBackend.delete_vpc
+_list_object_versions = S3Backend.list_object_versions
 _release_volumes = Instance.teardown_defaults
 _run_instances = InstanceBackend.run_instances
 
@@ -73,6 +74,7 @@ class Account:
         replacements = (
             (EBSBackend, "attach_volume", _strict_attach_volume),
             (InstanceBackend, "run_instances", _run_instances_and_tag_volumes),
+            (S3Backend, "list_object_versions", _list_versions_without_copies),
             (SubnetBackend, "delete_subnet", _delete_subnet_and_association),
             (VPCBackend, "delete_vpc", _delete_vpc_and_keep_dhcp_options),
             (AutoScalingBackend, "describe_warm_pool", _describe_warm_pool),
@@ -185,6 +187,12 @@ def _run_instances_and_tag_volumes(backend: Any, *args: Any, **kwargs: Any) -> A
             if specification["ResourceType"] == "volume":
                 kwargs["tags"]["volume"] = {tag["Key"]: tag["Value"] for tag in specification["Tags"]}
     return _run_instances(backend, *args, **kwargs)
+
+
+def _list_versions_without_copies(backend: Any, *args: Any, **kwargs: Any) -> Any:
+    """moto would copy the content of the whole bucket for each listing, and block the account meanwhile."""
+    with patch.object(FakeKey, "__deepcopy__", lambda key, _: key, create=True):
+        return _list_object_versions(backend, *args, **kwargs)
 
 
 def _describe_warm_pool(backend: Any, group_name: str) -> Any:

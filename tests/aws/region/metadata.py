@@ -27,9 +27,11 @@ class MetadataService:
         self._account = account
         #: The instance and the expiry time of each token.
         self._tokens: dict[str, tuple[str, float]] = {}
+        #: The instance and its items, by address. The real service does not wait for other APIs, as the account does.
+        self._known: dict[str, tuple[Any, dict[str, bytes]]] = {}
 
     def respond(self, call: Call, client: str) -> Response:
-        instance = next((candidate for candidate in self._account.instances() if candidate.private_ip == client), None)
+        instance, items = self._find_instance(client)
         if instance is None:
             return Response(404)
         if call.method == "PUT" and call.path == "/latest/api/token":
@@ -37,8 +39,6 @@ class MetadataService:
         owner, expiry = self._tokens.get(call.headers.get("x-aws-ec2-metadata-token", ""), ("", 0))
         if owner != instance.id or expiry < time.time():
             return Response(401)
-        with self._account.lock:
-            items = self._items(instance)
         # The first segment is the API version.
         path = call.path.strip("/").partition("/")[2]
         if path in items:
@@ -46,6 +46,16 @@ class MetadataService:
         below = [name.removeprefix(f"{path}/").partition("/") for name in items if name.startswith(f"{path}/")]
         listing = "\n".join(sorted({first + slash for first, slash, _ in below}))
         return Response(200, listing.encode()) if listing else Response(404)
+
+    def _find_instance(self, address: str) -> tuple[Any, dict[str, bytes]]:
+        """Return the running instance that has the address, or None, and its items."""
+        instance, items = self._known.get(address, (None, {}))
+        if instance is None or instance.state != "running":
+            with self._account.lock:
+                instance = next((each for each in self._account.instances() if each.private_ip == address), None)
+                items = self._items(instance) if instance else {}
+                self._known[address] = instance, items
+        return instance, items
 
     def _issue_token(self, call: Call, instance_id: str) -> Response:
         ttl = call.headers.get(_TTL_HEADER, "")
