@@ -24,7 +24,7 @@ sys.stdout.buffer.write(encode(decode(sys.stdin.buffer.read(), where="stdin")))
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_released_version_reads_new_delta_and_writes_one_with_unchecked_times(tmp_path: Path, commit: str) -> None:
+def test_released_version_reads_new_delta_and_writes_it_back(tmp_path: Path, commit: str) -> None:
     change = Change(revision=7, key=b"k", value=b"v", lease=9, create_revision=3, version=2)
     moments = (RevisionTime(at=datetime(2026, 1, 1, tzinfo=UTC), revision=7),)
     faults = (ClockFault(start=moments[0].at, end=moments[0].at, offset_seconds=5, is_step=True),)
@@ -38,4 +38,5 @@ def test_released_version_reads_new_delta_and_writes_one_with_unchecked_times(tm
 
     done = subprocess.run([sys.executable, "-c", WRITE_DELTA], input=delta, cwd=source, capture_output=True, check=True)
     old = decode_segment(done.stdout, where="sample")
-    assert (old.changes[0].value, old.moments, old.unchecked) == (b"v", moments, ((7, 7),))
+    unchecked = ((7, 7),) if commit in RELEASES[:4] else ()  # Releases up to 0.4.0 do not record clock faults.
+    assert (old.changes[0].value, old.moments, old.unchecked) == (b"v", moments, unchecked)

@@ -18,7 +18,7 @@ import pytest
 from agents.compat.aliases import NAMES
 from tests.architecture.test_imports import PACKAGES, ROOT
 
-RELEASES = ("2dd289a", "9dabec5", "ec4153a", "f76f04b")
+RELEASES = ("2dd289a", "9dabec5", "ec4153a", "f76f04b", "2ead217")
 #: These decorators give a method the signature of a gRPC handler, so its source does not show how it is called.
 RPC_DECORATORS = frozenset({"answers", "tells", "streaming_rpc", "unary_rpc"})
 MISSING = object()

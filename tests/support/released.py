@@ -16,6 +16,7 @@ RELEASES = (
     "9dabec59bea392db8d57cdc61487719a6817783c",
     "ec4153ae5d5c68e064497ad59abe5cb3e0ac1542",
     "f76f04b3ecfea13998faa32e6c8265ff139b4b69",
+    "2ead21794dccbf11d0855c57ff941163292c5e1f",
 )
 
 
