@@ -87,7 +87,7 @@ class Cluster:
         started, process = time.monotonic(), self.start(*words)
         output = process.communicate(timeout=300)[0]
         print(f"$ etcd-manager {' '.join(words)}  ({time.monotonic() - started:.1f} s)\n{output[:3000]}")
-        # Some commands look for deleted backups, and must succeed although they may not list versions.
+        # Some commands look for deleted backups, and must succeed without permission to list versions.
         denied = [request for request in self.bucket.denied if not re.match(r"GET .*[?&]versions=", request)]
         assert (process.returncode, denied) == (code, [])
         return output

@@ -62,7 +62,7 @@ class Account:
         self._sts: Any = sts_backends[ACCOUNT]["aws"]
         self.administrator = Credentials(key_id="AKIAADMINISTRATOR000", secret=secrets.token_hex(20))
         self.keys = {self.administrator.key_id: self.administrator}
-        #: Every request that a role's policy denied, as "ROLE ACTION RESOURCE".
+        #: Every request that a role's policy denied, as "ROLE ACTION RESOURCE". Roles without a policy are omitted.
         self.denied: list[str] = []
         #: IDs of instances with a pending RebootInstances request. The hypervisor removes an ID after the reboot.
         self.reboots: set[str] = set()
@@ -190,7 +190,7 @@ def _run_instances_and_tag_volumes(backend: Any, *args: Any, **kwargs: Any) -> A
 
 
 def _list_versions_without_copies(backend: Any, *args: Any, **kwargs: Any) -> Any:
-    """moto would copy the content of the whole bucket for each listing, and block the account meanwhile."""
+    """List object versions in place. moto would copy the content of the whole bucket while the account is locked."""
     with patch.object(FakeKey, "__deepcopy__", lambda key, _: key, create=True):
         return _list_object_versions(backend, *args, **kwargs)
 

@@ -27,8 +27,8 @@ class MetadataService:
         self._account = account
         #: The instance and the expiry time of each token.
         self._tokens: dict[str, tuple[str, float]] = {}
-        #: The instance and its items, by address. The real service does not wait for other APIs, as the account does.
-        self._known: dict[str, tuple[Any, dict[str, bytes]]] = {}
+        #: Each instance and its metadata, by address. Without this cache, requests would wait for `Account.lock`.
+        self._cache: dict[str, tuple[Any, dict[str, bytes]]] = {}
 
     def respond(self, call: Call, client: str) -> Response:
         instance, items = self._find_instance(client)
@@ -48,13 +48,13 @@ class MetadataService:
         return Response(200, listing.encode()) if listing else Response(404)
 
     def _find_instance(self, address: str) -> tuple[Any, dict[str, bytes]]:
-        """Return the running instance that has the address, or None, and its items."""
-        instance, items = self._known.get(address, (None, {}))
+        """Return the running instance with this address and its metadata, or `(None, {})` if there is none."""
+        instance, items = self._cache.get(address, (None, {}))
         if instance is None or instance.state != "running":
             with self._account.lock:
                 instance = next((each for each in self._account.instances() if each.private_ip == address), None)
                 items = self._items(instance) if instance else {}
-                self._known[address] = instance, items
+                self._cache[address] = instance, items
         return instance, items
 
     def _issue_token(self, call: Call, instance_id: str) -> Response:
