@@ -37,14 +37,15 @@ from agents.host.protocol import Host
 from agents.service.daemon import Daemon, run_daemon
 from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
-from agents.stores.protocol import Store
+from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, Store
 from agents.values.backup_layout import CONTROL
 from etcdmanager.config.identity import DataDirectoryLock, ManagerIdentity, read_or_create_identity
 from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
+from etcdmanager.daemon.election._pace import send_hedged
 from etcdmanager.daemon.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.daemon.election.lease_exchange import LeaseExchange
-from etcdmanager.daemon.election.lock_record import LOCK_REQUEST_TIMEOUT, MINORITY_DELAY, LockCandidate
+from etcdmanager.daemon.election.lock_record import MINORITY_DELAY, LockCandidate
 from etcdmanager.daemon.election.method import Election
 from etcdmanager.daemon.election.store_check import ConditionalWriteCheck
 from etcdmanager.daemon.leader.delta_controller import DeltaController
@@ -436,7 +437,8 @@ class Manager:
                 accept_epoch=accept_epoch,
                 recheck_store=store_check.recheck,
                 is_known=lambda peer_id: peer_id == me.id or gossip.is_known(peer_id),
-            )
+            ),
+            _send=send_hedged,
         )
 
     def _open_lock_store(self) -> Store:
@@ -445,7 +447,7 @@ class Manager:
         The client carries no large transfers and uses a short request timeout.
         """
         control = open_backup_store(
-            self._config.backup_store, environment=self._config.environment, patience=LOCK_REQUEST_TIMEOUT
+            self._config.backup_store, environment=self._config.environment, patience=_SHORT_REQUEST_TIMEOUT
         ).child(CONTROL)
         prune_on_overwrite(control, is_superseded_by_overwrite)
         return control

@@ -366,6 +366,7 @@ def test_only_supervisors_catch_every_exception() -> None:
     # A bug in the checks of Kubernetes must neither block a restore nor make a finished one look failed.
     supervisors = {
         "etcdmanager/operations/doctor/time_limit.py",  # It hands the error to the waiting thread.
+        "agents/stores/_concurrent.py",  # So does this.
         "agents/service/daemon.py",
         "etcdmanager/commands/recovery/_kubernetes_output.py",
         "etcdmanager/operations/recovery/kubernetes/_attempt.py",

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from random import Random
@@ -116,7 +116,7 @@ class SimulatedCluster:
     #: True if the backups are those of a Kubernetes cluster.
     has_controllers = False
 
-    def __init__(self, names: str, *, wanted: int, seed: int, go: str = "") -> None:
+    def __init__(self, names: str, *, wanted: int, seed: int, go: str = "") -> None:  # noqa: PLR0915 - one per field
         self.loop = VirtualLoop()
         self.random = Random(seed)
         self.versions = ("3.5.16", "3.5.17")
@@ -129,6 +129,8 @@ class SimulatedCluster:
         self.etcds: dict[str, EtcdGeneration] = {}
         self.store_away: set[str] = set()
         self.store_trouble = ""
+        #: The seconds that each store request takes, by machine. Other machines get their responses at once.
+        self.store_delays: dict[str, float] = {}
         #: Directed (source, target) links that are cut, and links that lose, duplicate and delay requests.
         self.cuts: set[tuple[str, str]] = set()
         self.noisy: set[tuple[str, str]] = set()
@@ -222,15 +224,24 @@ class SimulatedCluster:
 
     def open_store_for(self, name: str) -> SimulatedStore:
         def trouble() -> str:
+            if name in self.store_delays and self.loop.is_in_blocking_job:
+                self.loop.block_for(self.store_delays[name])
             if not self.can_reach_store(name):
                 return "away"
             if self.store_trouble == "lossy":
                 return self.random.choice(("", "", "", "away", "lost"))
             return self.store_trouble
 
-        return SimulatedStore(
-            self.bucket, trouble, is_well=lambda: not self.store_trouble and self.can_reach_store(name)
-        )
+        def is_well() -> bool:
+            return not self.store_trouble and name not in self.store_delays and self.can_reach_store(name)
+
+        return SimulatedStore(self.bucket, trouble, is_well=is_well)
+
+    def overload_store(self, seconds: float, names: Iterable[str]) -> None:
+        """Make each store request of the given machines take `seconds`."""
+        self.store_delays |= dict.fromkeys(names, seconds)
+        self.loop.jobs_block = True
+        self.elections.disturb()
 
     def has_instant_link(self, me: str, peer: str) -> bool:
         """Return whether a request from `me` reaches `peer` without delay."""
@@ -471,6 +482,8 @@ class SimulatedCluster:
         """Clear all store faults."""
         self.invariants.record_store_recovery()
         self.store_away.clear()
+        self.store_delays.clear()
+        self.loop.jobs_block = False
         self.store_trouble, self.loop.threads_take = "", 0.0
 
     def empty_store(self) -> None:

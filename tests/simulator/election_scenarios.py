@@ -20,8 +20,12 @@ from tests.simulator.scenario import ScenarioEvent, apply_event
 _MACHINE_EVENTS = (
     *("die", "boot", "boot", "kill", "wipe", "deaf", "mute", "apart", "noisy", "store-cut", "ahead", "behind"),
     *("cut", "cut", "nap", "nap", "stop", "step-down", "unanswered", "unwritable", "slow-replies", "suspect"),
+    "store-far",
 )
-_OTHER_EVENTS = ("links", "links", "store-well", "store-well", "store-away", "store-lossy", "store-stale", "latency")
+_OTHER_EVENTS = (
+    *("links", "links", "store-well", "store-well", "store-away", "store-lossy", "store-stale", "latency"),
+    *("store-overloaded", "store-overloaded"),
+)
 #: Seconds within which a leader must be elected after the last fault has ended.
 _ELECTED_WITHIN = (LONG_TTL + MINORITY_DELAY).total_seconds() + 30
 

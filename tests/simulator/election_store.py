@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, ConflictError, NotFoundError, TransientError
-from agents.stores.protocol import ImmutableObjectError, VersionedBlob
+from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, ImmutableObjectError, VersionedBlob
 from agents.values.backup_layout import MAJORITY_KEY
 
 if TYPE_CHECKING:
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 _MAX_DELAY = 10.0
 #: Delay of a write's response, in seconds, by fault.
 _REPLY_DELAYS = {"slow-replies": 1.9, "stuck-replies": 12.0}
+#: The request timeout of the lock's client in releases up to 0.5.0, in seconds.
+_RELEASED_TIMEOUT = 2.0
 
 
 class ElectionBucket:
@@ -81,6 +83,7 @@ class ElectionStore:
 
     def _read(self, key: str, *, may_be_stale: bool) -> VersionedBlob | None:
         world = self._world
+        self._time_out_if_overloaded(lambda: None)
         self._travel()
         self._bucket.reads += 1
         if world.store_trouble == "lossy" and world.random.random() < 0.3:
@@ -96,6 +99,7 @@ class ElectionStore:
         def put() -> str:
             return self._bucket.put(key, content, expected=expected, now=world.loop.time())
 
+        self._time_out_if_overloaded(put)
         self._travel()
         roll = world.random.random() if world.store_trouble == "lossy" else 1.0
         fault = world.elections.write_faults.get(self._name)
@@ -112,10 +116,28 @@ class ElectionStore:
         self._travel()
         return version
 
+    def _time_out_if_overloaded(self, effect: Callable[[], object]) -> None:
+        """Fail a request that takes longer than the client waits. The store still executes it."""
+        world = self._world
+        timeout = (
+            _RELEASED_TIMEOUT if self._name in world.elections.released else _SHORT_REQUEST_TIMEOUT.total_seconds()
+        )
+        if (delay := self._get_overload_delay()) > timeout:
+            self.require_reachable()
+            world.loop.call_later(delay / 2, _ignore_errors, effect)
+            world.loop.block_for(timeout)
+            raise TransientError("the request timed out", code="store-away")
+
+    def _get_overload_delay(self) -> float:
+        return self._world.store_delays.get(self._name, 0.0) if self._world.loop.is_in_blocking_job else 0.0
+
     def _travel(self) -> None:
         """Carry a request or a response, while the rest of the simulation goes on."""
         self.require_reachable()
         elections = self._world.elections
+        if delay := self._get_overload_delay():
+            self._world.loop.block_for(delay / 2)
+            self.require_reachable()
         if elections.store_latency or elections.min_store_latency:
             jitter = self._world.random.uniform(0, elections.store_latency)
             self._world.loop.block_for(elections.min_store_latency + jitter)

@@ -176,6 +176,7 @@ class SimulatedElections:
             and world.loop.time() - self._disturbed_at >= self.settles_in
             and lease.valid_until - self.elapsed() >= _MIN_PAUSED_LEASE
             and not (world.noisy or world.loop.threads_take or world.store_trouble in {"lossy", "stale"})
+            and not world.store_delays
             and world.can_reach_store(self.last_leader)
             and self.elapsed() - self._emptied_at > LONG_TTL.total_seconds()
         )

@@ -54,7 +54,7 @@ class ScenarioEvent:
         soon = f"during leader action {self.begun}, or " if self.begun else ""
         return (
             f"{soon}{self.after:5.1f} s later  "
-            f"{(EVENT_DESCRIPTIONS | PERMANENT_FAULTS)[self.what].format(self.whom)}{cut}"
+            f"{(EVENT_DESCRIPTIONS | PERMANENT_FAULTS | _OVERLOADS)[self.what].format(self.whom)}{cut}"
         )
 
 
@@ -150,6 +150,11 @@ PERMANENT_FAULTS = {
     "keeps": "the store denies all deletes",
     "refuses": "{} permanently refuses one type of request",
     "returns": "the machines that were declared gone return with their old disks",
+}
+#: Faults that take the place of "store-slow" in some scenarios.
+_OVERLOADS = {
+    "store-overloaded": "each store request takes up to ten seconds",
+    "store-far": "each store request of {} takes up to ten seconds",
 }
 _MACHINE_EVENTS = tuple(
     what for what, words in EVENT_DESCRIPTIONS.items() if "{}" in words and what not in {"members", "upgrade"}
@@ -251,6 +256,7 @@ def generate_scenario(seed: int) -> FaultScenario:
         whom = lasting.choice((LEADER, *(f"etcd-{letter}" for letter in machines))) if what == "refuses" else ""
         event = ScenarioEvent(lasting.choice((0.0, 5.0, 90.0)), what, whom)
         events.insert(len(events) if what == "returns" else lasting.randint(0, len(events)), event)
+    events = [_vary_slow_store(event, Random(f"overload {seed} {n}")) for n, event in enumerate(events)]
     age, election = random.random(), lasting.random()
     return FaultScenario(
         seed=seed,
@@ -264,6 +270,13 @@ def generate_scenario(seed: int) -> FaultScenario:
         store=lasting.choice(("unconditional", "immutable")) if election < 0.15 and not go else "",
         released=lasting.choice(machines) if election > 0.9 else "",
     )
+
+
+def _vary_slow_store(event: ScenarioEvent, random: Random) -> ScenarioEvent:
+    if event.what != "store-slow":
+        return event
+    what = random.choice((event.what, *_OVERLOADS))
+    return replace(event, what=what, whom=LEADER if what == "store-far" else "")
 
 
 @dataclass(slots=True)
@@ -415,6 +428,10 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
             world.store_trouble = event.what.removeprefix("store-")
         case "store-slow":
             world.loop.threads_take = 2.0
+        case "store-overloaded":
+            world.overload_store(world.random.choice((2.5, 5.0, 10.0)), world.machines)
+        case "store-far" if machine is not None:
+            world.overload_store(world.random.choice((2.5, 5.0, 10.0)), [machine.id])
         case "store-cut" if machine is not None:
             world.store_away.add(machine.id)
         case "store-empty" if _is_all_data_hidden(world):

@@ -174,8 +174,8 @@ RULES = {
         *("", "1; downgrade b; downgrade c; 12; store-cut a; 15"),
     ),
     "an unconfirmed write limits the lifetime": (
-        *("_tenure", "min(expiry, write.started + TTL.total_seconds())", "expiry"),
-        *("", "die c; 22; stuck-replies a; downgrade c; 15"),
+        *("_tenure", "min(expiry, write.started + lifetime.total_seconds())", "expiry"),
+        *("", "die b; die c; stranger a; 22; stuck-replies a; suspect a; 14; store-cut a; boot b; boot c; 65"),
     ),
     "the witnesses of an unconfirmed write count": (
         *("_tenure", "in (confirmed, *tenure.unconfirmed):", "in (confirmed,):"),

@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar, cast
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -37,6 +39,34 @@ class _CancellableCall:
         return self.is_cancelled
 
 
+class _BlockingJob(threading.Thread):
+    """An executor job that can wait in virtual time. Either the job or the loop runs, so a run stays reproducible."""
+
+    def __init__(self, work: Callable[[], None]) -> None:
+        super().__init__(daemon=True)
+        self._work = work
+        self._may_run = threading.Semaphore(0)
+        self._has_paused = threading.Semaphore(0)
+        self.start()
+
+    def run(self) -> None:
+        self._may_run.acquire()
+        try:
+            self._work()
+        finally:
+            self._has_paused.release()
+
+    def resume(self) -> None:
+        """Run the job until it pauses or ends. The loop calls this."""
+        self._may_run.release()
+        self._has_paused.acquire()
+
+    def pause(self) -> None:
+        """Let the loop run until it resumes the job. The job calls this."""
+        self._has_paused.release()
+        self._may_run.acquire()
+
+
 class VirtualLoop:
     """The part of an event loop that tasks need.
 
@@ -53,6 +83,8 @@ class VirtualLoop:
         self.problems: list[str] = []
         #: Delay, in seconds, before the result of an executor job arrives. The result may be stale by then.
         self.threads_take = 0.0
+        #: True if executor jobs get threads of their own, so that any number of them can wait at once for exact times.
+        self.jobs_block = False
 
     def time(self) -> float:
         return self._now
@@ -75,8 +107,16 @@ class VirtualLoop:
         finally:
             asyncio._set_running_loop(None)
 
+    @property
+    def is_in_blocking_job(self) -> bool:
+        return isinstance(threading.current_thread(), _BlockingJob)
+
     def block_for(self, seconds: float) -> None:
         """Block the calling executor job for at least `seconds`, and run everything else meanwhile."""
+        if isinstance(job := threading.current_thread(), _BlockingJob):
+            self.call_later(seconds, job.resume)
+            job.pause()
+            return
         task, alarm = asyncio.current_task(), self.create_future()
         assert task is not None
         self.call_later(seconds, alarm.set_result, None)
@@ -153,13 +193,10 @@ class VirtualLoop:
             else:
                 future.set_result(done)
 
-        def work() -> _T | Exception:
-            try:
-                return func(*args)
-            except Exception as error:  # noqa: BLE001 - passed to the awaiting task
-                return error
-
-        if not self.threads_take:
+        work = partial(_capture_outcome, func, args)
+        if self.jobs_block:
+            _BlockingJob(lambda: deliver(work())).resume()
+        elif not self.threads_take:
             deliver(work())
         elif next(self._numbers) % 2:
             self.call_later(self.threads_take, lambda: deliver(work()))
@@ -178,6 +215,13 @@ class VirtualLoop:
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         self.problems.append(f"{context.get('message')}: {context.get('exception')!r}")
+
+
+def _capture_outcome(func: Callable[..., _T], args: tuple[Any, ...]) -> _T | Exception:
+    try:
+        return func(*args)
+    except Exception as error:  # noqa: BLE001 - passed to the awaiting task
+        return error
 
 
 class VirtualClock:

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from agents.errors import AgentError, SpecError
+from etcdmanager.daemon.election._pace import StorePace
 from etcdmanager.daemon.election._published_record import PublishedRecord
 from etcdmanager.daemon.election._voter import Voter
 from etcdmanager.daemon.election.elector import ElectionSetup, Elector, LeaderLease
@@ -28,7 +29,6 @@ from etcdmanager.daemon.election.lock_record import (
     LONG_TTL,
     PEER_LEASE,
     PEER_LEASE_INTERVAL,
-    TTL,
     LockRecord,
     build_released_record,
     build_renewed_record,
@@ -65,8 +65,8 @@ class _Term:
 class MajorityElection(Elector):
     """One manager's part in an election by majority."""
 
-    def __init__(self, setup: ElectionSetup) -> None:
-        super().__init__(setup.me, now=setup.now, elapsed=setup.elapsed, reluctance=setup.reluctance)
+    def __init__(self, setup: ElectionSetup, pace: StorePace | None = None) -> None:
+        super().__init__(setup.me, now=setup.now, elapsed=setup.elapsed, reluctance=setup.reluctance, pace=pace)
         self._setup = setup
         self._voter = Voter(setup)
         self._term: _Term | None = None
@@ -75,7 +75,7 @@ class MajorityElection(Elector):
         self._round_at = self._stepped_at = float("-inf")
         #: Start of the current series of failed reads, or infinity if the last read succeeded.
         self._failing_since = float("inf")
-        self._published = PublishedRecord(setup, self._voter)
+        self._published = PublishedRecord(setup, self._voter, self._pace)
         #: Start of the current series of failed writes, or infinity if the last write succeeded.
         self._unwritable_since = float("inf")
         #: The time at which this manager last stepped down during that series.
@@ -202,7 +202,7 @@ class MajorityElection(Elector):
         now = self._elapsed()
         return (
             now >= self._voter.bound_until
-            and now - self._published.read_at < TTL.total_seconds()
+            and now - self._published.read_at < self._pace.lifetime.total_seconds()
             and not self._store_unavailable
             and not self._published.is_held_by_rival()
             and self._may_lead(self._highest_follower_epoch + 1)
@@ -223,7 +223,8 @@ class MajorityElection(Elector):
         term = self._term
         if term is None or self._published.is_held_by_rival():
             return None
-        expiry, record = min(term.majority_until, self._failing_since + TTL.total_seconds()), term.record
+        expiry = min(term.majority_until, self._failing_since + self._pace.lifetime.total_seconds())
+        record = term.record
         return LeaderLease(epoch=record.epoch, valid_until=expiry, acquired_at=record.acquired_at, former=term.former)
 
     def _is_peer_leading(self) -> bool:
@@ -261,7 +262,7 @@ class MajorityElection(Elector):
             return
         delay = min(max(self._yielded_at - self._unwritable_since, _MIN_BACKOFF_SECONDS), _MAX_BACKOFF_SECONDS)
         term.is_published = is_backing_off = self._elapsed() - self._yielded_at < delay
-        if not is_backing_off and self._elapsed() - self._unwritable_since >= TTL.total_seconds():
+        if not is_backing_off and self._elapsed() - self._unwritable_since >= self._pace.lifetime.total_seconds():
             log.warning("stepping down so that a manager that can write to the store can become the leader")
             self._yielded_at = self._elapsed()
             self.step_down_for(PEER_LEASE)

@@ -9,10 +9,12 @@ from __future__ import annotations
 import logging
 import math
 from datetime import timedelta
+from functools import partial
 
 from agents.errors import AgentError
 from agents.stores.protocol import ImmutableObjectError
 from agents.values.backup_layout import LOCK_KEY
+from etcdmanager.daemon.election._pace import StorePace
 from etcdmanager.daemon.election._voter import Voter
 from etcdmanager.daemon.election.elector import ElectionSetup
 from etcdmanager.daemon.election.lock import encode_lock_record, observe_lock
@@ -28,7 +30,8 @@ _STALE_READ_MARGIN = timedelta(seconds=10)
 class PublishedRecord:
     """One manager's view of `_lock.json`."""
 
-    def __init__(self, setup: ElectionSetup, voter: Voter) -> None:
+    def __init__(self, setup: ElectionSetup, voter: Voter, pace: StorePace) -> None:
+        self._pace = pace
         self._setup = setup
         self._voter = voter
         self._observed: ObservedLock | None = None
@@ -43,13 +46,13 @@ class PublishedRecord:
     def read(self) -> None:
         """Read the record from the store."""
         started = self._setup.elapsed()
-        self._observed = observe_lock(self._setup.control, self._observed, self._setup.elapsed)
+        self._observed = self._pace.run(partial(observe_lock, self._setup.control, self._observed, self._setup.elapsed))
         self.read_at = started
 
     def write(self, record: LockRecord) -> bool:
         """Overwrite the record. Return False if the write failed and another manager's write might succeed."""
         try:
-            self._setup.control.write(LOCK_KEY, encode_lock_record(record))
+            self._pace.run(partial(self._setup.control.write, LOCK_KEY, encode_lock_record(record)))
         except AgentError as error:
             log.debug("cannot publish the leader in %s: %s", LOCK_KEY, error)
             return isinstance(error, ImmutableObjectError)

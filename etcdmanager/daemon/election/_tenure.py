@@ -57,17 +57,30 @@ class RenewalPlan:
 def compute_lease_expiry(tenure: Tenure, leases: Mapping[str, float]) -> float:
     """Return the time until which no other manager can acquire the lock, whichever of the writes is in the store.
 
-    `leases` maps each witness token to the expiry of its lease. An unconfirmed write counts with the short lifetime,
-    whatever it specifies, so a leader that cannot reach the store stops within `TTL`.
+    `leases` maps each witness token to the expiry of its lease. An unconfirmed write never counts with the long
+    lifetime, so a leader that loses a healthy store stops within `TTL`.
     """
     confirmed = tenure.confirmed
     expiry = confirmed.started + confirmed.record.lifetime.total_seconds()
     for write in tenure.unconfirmed:
-        expiry = min(expiry, write.started + TTL.total_seconds())
+        lifetime = TTL if write.record.is_long else write.record.lifetime
+        expiry = min(expiry, write.started + lifetime.total_seconds())
     for write in (confirmed, *tenure.unconfirmed):
         for token in write.record.witnesses:
             expiry = min(expiry, leases.get(token, 0.0))
     return expiry
+
+
+def plan_slow_renewal(tenure: Tenure) -> RenewalPlan:
+    """Plan the next write of the lock record on a slow store.
+
+    The record names no witnesses, because a witness that fails could not be removed before its lease expires. A record
+    that was written for a healthy store is replaced at once.
+    """
+    record = tenure.confirmed.record
+    is_outdated = bool(record.witnesses) or record.is_long or record.lifetime <= TTL
+    interval = _MIN_WRITE_INTERVAL_SECONDS if is_outdated else RENEW_INTERVAL.total_seconds()
+    return RenewalPlan(witnesses=(), is_long=False, due=tenure.confirmed.started + interval)
 
 
 def plan_renewal(

@@ -17,6 +17,7 @@ from typing import Protocol
 
 from agents.errors import AgentError, SpecError, TransientError
 from agents.stores.protocol import Store
+from etcdmanager.daemon.election._pace import StorePace
 from etcdmanager.daemon.election.lock_record import (
     LOCK_REQUEST_TIMEOUT,
     MAX_ACTION_TIME,
@@ -126,14 +127,16 @@ class Elector(ABC):
         now: Callable[[], datetime],
         elapsed: Callable[[], float],
         reluctance: Callable[[], timedelta | None],
+        pace: StorePace | None = None,
     ) -> None:
         self._me = me
+        self._pace = pace or StorePace(elapsed)
         self._now = now
         self._elapsed = elapsed
         self._reluctance = reluctance
         self._highest_follower_epoch = 0
         self._abstains_until = 0.0
-        self._store_unavailable = False
+        self._has_step_failed = False
         self._is_store_suspect = False
         #: The start time of each running `watch_store` block. Several threads append and remove entries.
         self._watched_since: list[float] = []
@@ -235,15 +238,20 @@ class Elector(ABC):
         try:
             self._access_store()
         except AgentError as error:
-            self._store_unavailable = not isinstance(error, SpecError)
+            self._has_step_failed = not isinstance(error, SpecError)
             raise
-        self._store_unavailable = False
+        self._has_step_failed = False
         return self.lease
 
+    @property
+    def _store_unavailable(self) -> bool:
+        return self._has_step_failed or self._pace.is_stalled
+
     def _compute_early_renewal_time(self, last: float) -> float:
-        """Return when to renew because the store is suspect, or infinity. `last` is the time of the last renewal."""
+        """Return when to renew because the store is suspect or slow, or infinity. `last` is the last renewal's time."""
+        is_urgent = self._is_store_suspect or self._pace.is_slow
         stalled_at = min(self._watched_since.copy(), default=math.inf) + LOCK_REQUEST_TIMEOUT.total_seconds()
-        return max(last + RENEW_INTERVAL.total_seconds(), -math.inf if self._is_store_suspect else stalled_at)
+        return max(last + RENEW_INTERVAL.total_seconds(), -math.inf if is_urgent else stalled_at)
 
     def _may_lead(self, epoch: int) -> bool:
         return (

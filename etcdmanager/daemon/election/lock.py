@@ -9,6 +9,8 @@ therefore counted from *before* its request was sent, on a clock that keeps runn
 process that is suspended finds its lease expired when it resumes. Any request that it still has in flight carries an
 old epoch, which followers reject once they have accepted a higher one.
 
+**On a slow store** the record has no witnesses, and its lifetime grows with the response time (`_pace`).
+
 **During a store outage** no manager can acquire the lock, and the holder stops within `TTL` of its first failed write.
 Each manager keeps supervising its own etcd, and the last holder still repairs membership (`quorum_lease`).
 """
@@ -20,6 +22,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from agents.codec.decode import decode as from_document
 from agents.codec.documents import load_json
@@ -27,7 +30,15 @@ from agents.codec.encode import encode as to_document
 from agents.errors import ConflictError, NotFoundError, SpecError
 from agents.stores.protocol import Store
 from agents.values.backup_layout import LOCK_KEY
-from etcdmanager.daemon.election._tenure import LockWrite, RenewalPlan, Tenure, compute_lease_expiry, plan_renewal
+from etcdmanager.daemon.election._pace import StorePace
+from etcdmanager.daemon.election._tenure import (
+    LockWrite,
+    RenewalPlan,
+    Tenure,
+    compute_lease_expiry,
+    plan_renewal,
+    plan_slow_renewal,
+)
 from etcdmanager.daemon.election._witness import LockWitness
 from etcdmanager.daemon.election.elector import Elector, PeerGroup
 from etcdmanager.daemon.election.elector import LeaderLease as LeaderLease  # noqa: PLC0414 - re-exported
@@ -69,13 +80,14 @@ class LeaderLock(Elector):
         reluctance: Callable[[], timedelta | None] = timedelta,
         group: Callable[[], PeerGroup | None] = lambda: None,
         require_lock_in_use: Callable[[], None] = lambda: None,
+        pace: StorePace | None = None,
     ) -> None:
         """Initialize the lock.
 
         The `require_lock_in_use` callback runs after a write that starts or resumes the leadership, and the write
         counts only if it raises no error. See `_should_recheck` for its other uses.
         """
-        super().__init__(me, now=now, elapsed=elapsed, reluctance=reluctance)
+        super().__init__(me, now=now, elapsed=elapsed, reluctance=reluctance, pace=pace)
         self._control = control
         self._ttl = ttl
         self._group = group
@@ -193,7 +205,12 @@ class LeaderLock(Elector):
     # --- scheduling
 
     def _plan_renewal(self, tenure: Tenure) -> RenewalPlan:
+        if self._pace.is_slow:
+            return plan_slow_renewal(tenure)
         return plan_renewal(tenure, self._tokens, self._leases, self._group(), now=self._elapsed())
+
+    def _choose_short_lifetime(self) -> timedelta:
+        return max(self._ttl, self._pace.lifetime) if self._pace.is_slow else self._ttl
 
     def _compute_step_time(self) -> float:
         """Return the local monotonic time of the next step."""
@@ -235,7 +252,7 @@ class LeaderLock(Elector):
     def _renew(self, tenure: Tenure) -> None:
         plan = self._plan_renewal(tenure)
         record = build_renewed_record(
-            tenure.confirmed.record, now=self._now(), ttl=LONG_TTL if plan.is_long else self._ttl
+            tenure.confirmed.record, now=self._now(), ttl=LONG_TTL if plan.is_long else self._choose_short_lifetime()
         )
         write = LockWrite(record=replace(record, witnesses=plan.witnesses), started=self._elapsed())
         # From here on, other managers may see the new record, so the lease must satisfy it too.
@@ -266,7 +283,7 @@ class LeaderLock(Elector):
         # since its lease expired.
         former = self.last_seen_record
         record = build_acquired_record(
-            former, self._me, now=self._now(), ttl=self._ttl, above=self._highest_follower_epoch
+            former, self._me, now=self._now(), ttl=self._choose_short_lifetime(), above=self._highest_follower_epoch
         )
         if (confirmed := self._write_record(LockWrite(record=record, started=started))) is not None:
             log.info("acquired the leader lock with epoch %d", record.epoch)
@@ -278,12 +295,8 @@ class LeaderLock(Elector):
         After a conflict, that may be this write or one of the `earlier` ones, if its response was lost. Return None if
         the store holds another record.
         """
-        content = encode_lock_record(write.record)
         try:
-            if self._observed is None:
-                version = self._control.create(LOCK_KEY, content)
-            else:
-                version = self._control.replace_if_unchanged(LOCK_KEY, content, self._observed.version)
+            version = self._send_record(write.record)
         except ConflictError:
             self._read_record()
             stored = next((one for one in (*earlier, write) if one.record == self.last_seen_record), None)
@@ -301,14 +314,21 @@ class LeaderLock(Elector):
             return
         record = build_released_record(self._observed.record, now=self._now())
         try:
-            version = self._control.replace_if_unchanged(LOCK_KEY, encode_lock_record(record), self._observed.version)
+            version = self._send_record(record)
         except ConflictError:
             log.info("did not release the leader lock because the lock record had already changed")
             return
         self._observed = ObservedLock(record=record, version=version, seen_since=self._elapsed())
 
+    def _send_record(self, record: LockRecord) -> str:
+        """Write a record over the last observed version, and return the new version."""
+        content = encode_lock_record(record)
+        if self._observed is None:
+            return self._pace.run(partial(self._control.create, LOCK_KEY, content))
+        return self._pace.run(partial(self._control.replace_if_unchanged, LOCK_KEY, content, self._observed.version))
+
     def _read_record(self) -> None:
-        self._observed = observe_lock(self._control, self._observed, self._elapsed)
+        self._observed = self._pace.run(partial(observe_lock, self._control, self._observed, self._elapsed))
 
 
 def observe_lock(control: Store, before: ObservedLock | None, elapsed: Callable[[], float]) -> ObservedLock | None:

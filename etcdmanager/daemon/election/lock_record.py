@@ -55,8 +55,8 @@ MINORITY_DELAY = timedelta(seconds=10)
 #: be less than the time that remains when a renewal is due, or the leader would be unable to act just before each
 #: renewal.
 SAFETY_MARGIN = timedelta(seconds=2)
-#: Timeout for one store request on the lock. A connection that hangs must leave time for another attempt within the
-#: lease.
+#: Time after which a request on the lock is sent again. A connection that hangs must leave time for another attempt
+#: within the lease. A store that takes longer to respond counts as slow (`_pace`).
 LOCK_REQUEST_TIMEOUT = timedelta(seconds=2)
 
 

@@ -19,11 +19,13 @@ from __future__ import annotations
 import logging
 from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
+from functools import partial
 
 from agents.errors import AgentError, NotFoundError, TransientError
 from agents.stores.protocol import ImmutableObjectError, unwrap_store
 from agents.values.backup_layout import MAJORITY_KEY
 from etcdmanager.daemon.election._majority import MajorityElection
+from etcdmanager.daemon.election._pace import Sender, StorePace, send_once
 from etcdmanager.daemon.election.elector import ElectionSetup, Elector, LeaderLease
 from etcdmanager.daemon.election.lock import LeaderLock
 from etcdmanager.daemon.election.lock_record import IDLE_POLL_INTERVAL, LockRecord
@@ -44,9 +46,10 @@ class _MarkerFoundError(Exception):
 class Election:
     """A manager's `Leadership`, provided by the lock until the store turns out to require a majority."""
 
-    def __init__(self, setup: ElectionSetup) -> None:
+    def __init__(self, setup: ElectionSetup, *, _send: Sender = send_once) -> None:
         self._setup = setup
         self.elapsed = setup.elapsed
+        self._pace = StorePace(setup.elapsed, _send)
         self._lock = LeaderLock(
             unwrap_store(setup.control),  # The lock needs the service's own conditional writes, not an emulation.
             setup.me,
@@ -55,8 +58,9 @@ class Election:
             reluctance=setup.reluctance,
             group=setup.group,
             require_lock_in_use=self._require_no_marker,
+            pace=self._pace,
         )
-        self._majority = MajorityElection(setup)
+        self._majority = MajorityElection(setup, self._pace)
         self.current: Elector = self._lock
         self._should_check_marker = True
         #: The earliest time of the next step, after an attempt to choose the kind of election has failed.
@@ -155,9 +159,10 @@ class Election:
             self._leaderless_since = self.elapsed()
             raise
         finally:
+            patience = max(_RECHECK_STORE_AFTER, 2 * self._pace.lifetime)
             if self._lock.is_held:
                 self._leaderless_since = self.elapsed()
-            elif self.elapsed() - self._leaderless_since > _RECHECK_STORE_AFTER.total_seconds():
+            elif self.elapsed() - self._leaderless_since > patience.total_seconds():
                 self._setup.recheck_store()
 
     def _is_lock_usable(self) -> bool:
@@ -174,7 +179,8 @@ class Election:
 
     def _require_no_marker(self) -> None:
         with suppress(NotFoundError):
-            self._setup.control.read_versioned(MAJORITY_KEY)  # `exists` needs two requests for a missing object.
+            # `exists` needs two requests for a missing object.
+            self._pace.run(partial(self._setup.control.read_versioned, MAJORITY_KEY))
             raise _MarkerFoundError
 
     def _switch_to_majority(self) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import shlex
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from agents.errors import AgentError, none_on_error
-from agents.stores.protocol import Store
+from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, Store
 from etcdmanager.config.spec import kops_cluster_from_url
 from etcdmanager.config.wake_socket import send_wakeup
 
@@ -17,10 +17,9 @@ if TYPE_CHECKING:
     from etcdmanager.stored.backups.storage.store import BackupStore
     from etcdmanager.stored.control.store import ControlStore
 
-#: Store request timeout for status commands, which should report an unresponsive store quickly. The value is longer
-#: than a manager's timeout for leader lock requests (`leadership.lock_record.LOCK_REQUEST_TIMEOUT`). If the store is
-#: slower than this, no manager can be the leader anyway.
-STATUS_REQUEST_TIMEOUT = timedelta(seconds=10)
+#: Store request timeout for status commands, which should report an unresponsive store quickly. Managers use the same
+#: timeout for the leader lock, so no manager can be the leader if the store is slower.
+STATUS_REQUEST_TIMEOUT = _SHORT_REQUEST_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
