@@ -15,6 +15,7 @@ from agents.cli.output import print_result
 from agents.cli.progress import print_progress
 from agents.codec.encode import encode_attributes
 from agents.values.names import format_names
+from etcdmanager.operations.recovery.kubernetes._health import find_longer_leases
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern, RestoreImpact
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey, complete_survey
 from etcdmanager.operations.recovery.kubernetes.wait import (
@@ -108,11 +109,12 @@ def print_restore_result(
     except Exception as error:  # Any exit code but 0 would lead a script to repeat the restore.
         log.debug("the check of Kubernetes failed", exc_info=True)
         outcome = describe_unchecked(f"the check failed: {error}")
+    outcome = outcome if outcome.source else replace(outcome, notes=find_longer_leases(hold))
     if survey.live.context:
         outcome = _name_context(outcome, survey.live.context)
     overall = replace(outcome, problems=urgent + outcome.problems)
     document = {
-        **encode_attributes(overall, "state", "source", "working", "problems", "not_checked"),
+        **encode_attributes(overall, "state", "source", "working", "problems", "not_checked", "notes"),
         "hold": hold,
         "notCovered": _UNELECTED,
         "impact": survey.impact,
@@ -128,8 +130,11 @@ def print_restore_result(
 def _name_context(outcome: ClusterOutcome, context: str) -> ClusterOutcome:
     """Add --context to the fixes, because the current context may be that of another cluster."""
     kubectl = f"kubectl --context {shlex.quote(context)} "
-    problems = (replace(problem, fix=problem.fix.replace("kubectl ", kubectl)) for problem in outcome.problems)
-    return replace(outcome, problems=tuple(problems))
+
+    def rewrite(concerns: Sequence[Concern]) -> tuple[Concern, ...]:
+        return tuple(replace(concern, fix=concern.fix.replace("kubectl ", kubectl)) for concern in concerns)
+
+    return replace(outcome, problems=rewrite(outcome.problems), notes=rewrite(outcome.notes))
 
 
 def _format_hold(hold: ClientHold | None) -> list[str]:
@@ -144,6 +149,7 @@ def _format_outcome(outcome: ClusterOutcome) -> list[str]:
     return [
         title,
         *_format_findings(outcome.problems, outcome.not_checked),
+        *_format_findings([replace(note, summary=f"Note: {note.summary}") for note in outcome.notes], ()),
         *(() if outcome.source else (f"  {_MANUAL_CHECK}",)),
     ]
 

@@ -88,9 +88,37 @@ def test_controllers_that_the_outage_did_not_cover_are_reported() -> None:
     assert list(list_uncovered(None)) == ["api-servers-stale", "controllers-not-stopped"]
     assert list(list_uncovered(old)) == ["controllers-not-stopped"]
     assert not list_uncovered(replace(old, hold=ClientHold(seconds=18)))
-    assert list_uncovered(replace(old, hold=ClientHold(seconds=18, longer_leases=(lease,)))) == {
-        "leases-too-long": ("db/operator (137 s, held by operator-0)",)
-    }
+    assert not list_uncovered(replace(old, hold=ClientHold(seconds=18, longer_leases=(lease,))))
+
+
+CERT_MANAGER = replace(
+    SERVER, name="kube-system/cert-manager-controller", holder="pod-external-cert-manager-controller", lease_seconds=60
+)
+CA_INJECTOR = replace(SCHEDULER, name="kube-system/cert-manager-cainjector-leader-election", lease_seconds=60)
+SLOW_SCHEDULER = replace(SCHEDULER, lease_seconds=60)
+
+
+@pytest.mark.parametrize(
+    ("lease", "now", "problems", "notes"),
+    [
+        (CERT_MANAGER, renew(CERT_MANAGER), [], ["controllers-continued"]),
+        (CA_INJECTOR, renew(CA_INJECTOR), [], ["controllers-continued"]),
+        (CA_INJECTOR, renew(CA_INJECTOR, "new"), [], []),
+        (CA_INJECTOR, CA_INJECTOR, [], ["controllers-waiting"]),
+        (SLOW_SCHEDULER, renew(SLOW_SCHEDULER), ["controllers-survived"], []),
+        (SLOW_SCHEDULER, renew(SLOW_SCHEDULER, "new"), [], []),
+        (SLOW_SCHEDULER, SLOW_SCHEDULER, ["controllers-leaderless"], []),
+    ],
+)
+def test_long_lease_is_judged_by_its_holder_and_is_a_problem_only_for_core_controllers(
+    lease: Summary, now: Summary, problems: list[str], notes: list[str]
+) -> None:
+    backup = cluster(SERVER, KUBELET, SCHEDULER, lease)
+
+    found = assess(cluster(*RENEWED, now), replace(BASELINE, backup=backup, replaced=backup, first=backup))
+
+    assert list_problems(found) == problems
+    assert [note.id for note in found.notes] == notes
 
 
 def test_disks_are_not_called_gone_if_the_cluster_was_rebuilt() -> None:

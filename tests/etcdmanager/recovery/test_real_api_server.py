@@ -279,3 +279,17 @@ def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster)
     assert "1 of 1 API servers answer, 1 of 1 controllers have new leaders, 2 of 2 nodes report Ready" in undone
     assert "1 of 1 Services have endpoints" in undone
     assert undone.endswith("Kubernetes is ready.\n")
+
+
+@pytest.mark.slow
+def test_restore_of_encrypted_objects_is_not_ready_unless_the_api_server_decrypts_them(cluster: Cluster) -> None:
+    key = b"/registry/deployments/default/web"
+    asyncio.run(cluster.group.until_written("etcd-a", key, b"k8s:enc:aescbc:v1:lost:" + bytes(32)))
+    words = ("restore-backup", cluster.back_up(), *YES, "--json", *cluster.on_node)
+
+    unchecked = json.loads(cluster.run(*words))["kubernetes"]
+    checked = json.loads(cluster.run(*words, kubeconfig=cluster.kubeconfig))["kubernetes"]
+
+    assert unchecked["state"] == "unknown"
+    assert "can decrypt deployments.apps" in unchecked["notChecked"][0]
+    assert by_id(checked["problems"]) == {"objects-undecryptable": ["deployments.apps"]}

@@ -3,6 +3,10 @@
 Restored Nodes look Ready and restored Leases look held, whatever became of their machines. So only a Lease that was
 renewed after the restore counts. API servers, controllers and kubelets all renew one. The users' workloads are judged
 by the endpoints of their Services.
+
+A controller with a long Lease normally runs through the outage: cert-manager gives up only after 40 s without a renewal
+(its internal/apis/config/shared/v1alpha1/defaults.go). If it does exit, its successor waits for the restored Lease to
+expire. Both are notes, not problems, except for Kubernetes' own controllers, whose memory is known to do harm.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from dataclasses import dataclass
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.operations.recovery.kubernetes.model import Concern
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
-from etcdmanager.stored.control.hold import is_election
+from etcdmanager.stored.control.hold import _MAX_HOLD_SECONDS, ClientHold, is_election
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
 #: The backup of an upgrade has this Lease. A restore pauses that rollout, so its coordinator does not come back.
@@ -41,6 +45,13 @@ _MESSAGES = {
         "API servers that may still serve the replaced data from their caches",
         "on each control-plane node, run `kill $(pidof kube-apiserver)`; kubelet starts it again",
     ),
+    "objects-undecryptable": (
+        "Resources that the API server cannot decrypt",
+        (
+            "add the backup's keys (`identity` for unencrypted data) to the EncryptionConfiguration of every API "
+            "server, and restart them; after `nodeup rotate`, run `nodeup rotate encryption-key reinstate`"
+        ),
+    ),
     "controllers-not-stopped": (
         "Controllers that the restore did not stop, because its leader found no Leases, is upstream or predates 0.5.0",
         (
@@ -59,6 +70,14 @@ _MESSAGES = {
     "controllers-survived": (
         "Controllers that kept running, and remember the replaced data",
         _RESTART,
+    ),
+    "controllers-continued": (
+        "Controllers with long Leases that kept their leader through the restore, and may remember the replaced data",
+        "none is needed if it works from the objects alone, as cert-manager does; otherwise delete its pod",
+    ),
+    "controllers-waiting": (
+        "Controllers with long Leases that have no leader until the restored Lease expires",
+        "none is needed; if one has no leader after three times that duration, check its pod: kubectl get pods -A",
     ),
     "nodes-silent": (
         "Nodes that have not reported since the restore, even if they look Ready",
@@ -114,6 +133,9 @@ class Assessment:
 
     working: tuple[str, ...]
     problems: tuple[Concern, ...]
+    notes: tuple[Concern, ...]
+    #: True if a controller with a long Lease has not renewed it, so that it may still turn out to be running.
+    has_unrenewed_leases: bool
     #: True if any Lease has been renewed, which shows that an API server works.
     has_writes: bool
     #: True if a part that is expected to come back has not yet done so.
@@ -130,7 +152,12 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)} - {
         _ROLLOUT_LEASE
     }
-    survivors = {name for name in controllers & renewed if _is_survivor(name, now, baseline)}
+    slow = {name for name in controllers - _CORE_CONTROLLERS if _is_long(now[Kind.LEASE][name])}
+    unchanged = {name for name in controllers & renewed if _has_earlier_holder(name, now, baseline)}
+    continued = slow & unchanged
+    waiting = slow - renewed
+    controllers -= continued | waiting
+    survivors = {name for name in controllers & unchanged if _PROCESS_IDENTITY.fullmatch(now[Kind.LEASE][name].holder)}
     nodes = set(now[Kind.NODE])
     reporting = _select_nodes(renewed) & nodes
     ready = {name for name in reporting if "Ready" in now[Kind.NODE][name].conditions}
@@ -153,6 +180,10 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     }
     # Without an API server, nothing else can report.
     problems = describe_problems(found if renewed else {"api-servers-silent": ["all"]})
+    notes = {
+        "controllers-continued": [_describe_lease(now[Kind.LEASE][name]) for name in continued],
+        "controllers-waiting": [_describe_lease(now[Kind.LEASE][name]) for name in waiting if renewed],
+    }
     counts = (
         ("API servers answer", servers & renewed, servers),
         ("controllers have new leaders", (controllers & renewed) - survivors, controllers),
@@ -163,6 +194,8 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     return Assessment(
         working=tuple(f"{len(good)} of {len(total)} {text}" for text, good, total in counts if total),
         problems=problems,
+        notes=describe_problems(notes),
+        has_unrenewed_leases=bool(waiting),
         has_writes=bool(renewed),
         is_recovering=not renewed
         or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving),
@@ -188,9 +221,13 @@ def find_uncovered(receipt: RestoreReceipt | None, backup: Inventory | None) -> 
         {
             "api-servers-stale": [] if receipt and receipt.bumped else ["all"],
             "controllers-not-stopped": ["all"] if hold is None and may_have_controllers else [],
-            "leases-too-long": map(str, hold.longer_leases if hold else ()),
         }
     )
+
+
+def find_longer_leases(hold: ClientHold | None) -> tuple[Concern, ...]:
+    """Return the controllers that may have run through the restore, for a cluster whose Leases cannot be observed."""
+    return describe_problems({"leases-too-long": map(str, hold.longer_leases if hold else ())})
 
 
 def describe_problems(found: dict[str, Iterable[str]]) -> tuple[Concern, ...]:
@@ -225,10 +262,18 @@ def _list_active(inventory: Inventory) -> set[str]:
     }
 
 
-def _is_survivor(name: str, now: Inventory, baseline: Baseline) -> bool:
+def _is_long(lease: Summary) -> bool:
+    return lease.lease_seconds > _MAX_HOLD_SECONDS
+
+
+def _describe_lease(lease: Summary) -> str:
+    return f"{lease.name} ({lease.lease_seconds} s, held by {lease.holder})"
+
+
+def _has_earlier_holder(name: str, now: Inventory, baseline: Baseline) -> bool:
     holder = now[Kind.LEASE][name].holder
     earlier = (inventory[Kind.LEASE].get(name) for inventory in (baseline.backup, baseline.replaced))
-    return bool(_PROCESS_IDENTITY.fullmatch(holder)) and any(lease and lease.holder == holder for lease in earlier)
+    return any(lease and lease.holder == holder for lease in earlier)
 
 
 def _list_serving(inventory: Inventory, silent_nodes: Collection[str] = ()) -> set[str]:

@@ -27,7 +27,7 @@ _MESSAGES = {
     ),
     "leases-too-long": (
         "Controllers whose Leases outlast the outage, and which may act on their memory of the replaced data",
-        "stop them before the restore, for example by scaling them to 0, or else restart them right after it",
+        "none is needed if it works from the objects alone, as cert-manager does; otherwise scale it to 0 first",
     ),
     "version-differs": (
         "The backup is from a different Kubernetes minor version",

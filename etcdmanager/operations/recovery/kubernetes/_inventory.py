@@ -89,6 +89,8 @@ class Inventory:
     #: The UID of the namespace kube-system, or "" if the data is not that of a Kubernetes cluster.
     cluster_uid: str
     objects: Mapping[Kind, Mapping[str, Summary]]
+    #: The resources with an object that is encrypted at rest, such as `secrets`. Only recorded data shows them.
+    encrypted: frozenset[str] = frozenset()
 
     def __getitem__(self, kind: Kind) -> Mapping[str, Summary]:
         return self.objects.get(kind, {})

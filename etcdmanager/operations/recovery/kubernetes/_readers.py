@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, TypeVar
 
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError
 from agents.kube.options import list_unattended_logins
 from etcdmanager.object_history.objects.metadata import read_metadata
+from etcdmanager.object_history.objects.names import REGISTRY, parse_object_key
 from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
 from etcdmanager.operations.backup_queries.key_selection import KeySelection
 from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
+from etcdmanager.operations.recovery.kubernetes._decryption import list_undecryptable
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, summarize_documents, summarize_stored
 from etcdmanager.operations.target.node_config import load_config_for_target
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted
 from etcdmanager.stored.backups.formats.keyspace import open_keyspace
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
 from etcdmanager.stored.backups.storage.store import BackupStore
@@ -29,6 +32,9 @@ if TYPE_CHECKING:
 PLAN_KINDS: tuple[Kind, ...] = tuple(kind for kind in Kind if kind is not Kind.POD)
 _SYSTEM_NAMESPACE = b"/registry/namespaces/kube-system"
 _REQUEST_TIMEOUT = timedelta(seconds=5)
+#: The time for the server to read all objects of the encrypted resources.
+DECRYPTION_TIMEOUT = timedelta(seconds=20)
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +63,13 @@ def _read_state(state: KeyState) -> Inventory:
     if _SYSTEM_NAMESPACE not in state:
         return Inventory(cluster_uid="", objects={})
     objects = {kind: summarize_stored(kind, map(state.get, state.keys(kind.prefix))) for kind in PLAN_KINDS}
-    return Inventory(cluster_uid=_read_uid(state.get(_SYSTEM_NAMESPACE).value), objects=objects)
+    uid = _read_uid(state.get(_SYSTEM_NAMESPACE).value)
+    return Inventory(cluster_uid=uid, objects=objects, encrypted=_list_encrypted(state))
+
+
+def _list_encrypted(state: KeyState) -> frozenset[str]:
+    names = (parse_object_key(key) for key in state.keys(REGISTRY) if is_encrypted(state.get(key).value))
+    return frozenset(name.qualified_resource for name in names if name)
 
 
 def read_local_etcd(target: Target, kinds: Sequence[Kind]) -> Inventory:
@@ -75,7 +87,7 @@ class LiveReader:
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self._clients: dict[str, KubeApi] = {}
+        self._clients: dict[tuple[str, timedelta], KubeApi] = {}
         #: The source of the last reading, or "" if there was none.
         self.source = ""
         #: The kubeconfig context that is known or named as the cluster's, or "" if none has been used.
@@ -100,24 +112,39 @@ class LiveReader:
         except AgentError as error:
             raise next(iter(errors), error) from None
 
+    def list_undecryptable(self, encrypted: Collection[str], identity: ClusterIdentity) -> list[str]:
+        """Return the resources that the API server cannot decrypt. This node's etcd cannot show them."""
+        return self._query_api(
+            identity, DECRYPTION_TIMEOUT, lambda api, _uid, _context: list_undecryptable(api, encrypted)
+        )
+
     def _read_api(self, kinds: Sequence[Kind], identity: ClusterIdentity) -> Inventory:
+        def read(api: KubeApi, uid: str, context: str) -> Inventory:
+            objects = {kind: summarize_documents(kind, api.iter_objects(kind.path)) for kind in kinds}
+            self.source = api.server
+            self.context = context
+            return Inventory(cluster_uid=uid, objects=objects)
+
+        return self._query_api(identity, _REQUEST_TIMEOUT, read)
+
+    def _query_api(
+        self, identity: ClusterIdentity, timeout: timedelta, query: Callable[[KubeApi, str, str], _Result]
+    ) -> _Result:
+        """Call `query` with a client, the cluster's UID and the context's name, for the first login that works."""
         from agents.kube.api import KubeApi
 
         errors = []
         for login in list_unattended_logins(self._target.kops_cluster):
             is_named = login.cluster_name == self._target.kops_cluster
             self.context = login.context_name if is_named else self.context
+            key = (login.context_name, timeout)
             try:
-                if login.context_name not in self._clients:
-                    self._clients[login.context_name] = KubeApi(login.load(), timeout=_REQUEST_TIMEOUT, source=login)
-                with self._clients[login.context_name].clone() as api:
-                    uid = _require_cluster(api, identity, is_named=is_named)
-                    objects = {kind: summarize_documents(kind, api.iter_objects(kind.path)) for kind in kinds}
+                if key not in self._clients:
+                    self._clients[key] = KubeApi(login.load(), timeout=timeout, source=login)
+                with self._clients[key].clone() as api:
+                    return query(api, _require_cluster(api, identity, is_named=is_named), login.context_name)
             except AgentError as error:
                 errors.append(error)
-            else:
-                self.source, self.context = api.server, login.context_name
-                return Inventory(cluster_uid=uid, objects=objects)
         raise errors[0]
 
 

@@ -36,6 +36,8 @@ class ClusterOutcome:
     working: tuple[str, ...] = ()
     problems: tuple[Concern, ...] = ()
     not_checked: tuple[str, ...] = ()
+    #: Findings that a good restore can have too. They do not affect the state.
+    notes: tuple[Concern, ...] = ()
 
     @property
     def state(self) -> Literal["ready", "degraded", "unknown"]:

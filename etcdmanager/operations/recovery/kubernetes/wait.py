@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 
-from agents.errors import AccessError, DeadlineError, TransientError
+from agents.errors import AccessError, AgentError, DeadlineError, TransientError
 from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
+from etcdmanager.operations.recovery.kubernetes._decryption import is_decryption_failure
 from etcdmanager.operations.recovery.kubernetes._health import (
     ASSESSED_KINDS,
     Assessment,
@@ -18,13 +19,14 @@ from etcdmanager.operations.recovery.kubernetes._health import (
 )
 from etcdmanager.operations.recovery.kubernetes._impact import find_rescued_volumes
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind
-from etcdmanager.operations.recovery.kubernetes._readers import ClusterIdentity
+from etcdmanager.operations.recovery.kubernetes._readers import DECRYPTION_TIMEOUT, ClusterIdentity
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
 _POLL_SECONDS = 1.0
-#: The time for a node or server that is not known to have worked before the restore. It covers two kubelet heartbeats.
+#: The time for a node or server that is not known to have worked before the restore. It covers two kubelet heartbeats,
+#: and the 15 s between cert-manager's renewals.
 _GRACE_SECONDS = 20.0
 #: The number of consecutive readings without a problem. Endpoints are stale until the new leaders have started work.
 _CLEAN_READINGS = 6
@@ -35,12 +37,21 @@ _UNKNOWN = Inventory(cluster_uid="", objects={})
 
 def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, deadline: float) -> ClusterOutcome:
     """Poll until the cluster works, nothing more is expected to recover, or the monotonic time `deadline` passes."""
+    uid = (survey.backup or _UNKNOWN).cluster_uid
+    identity = ClusterIdentity(uid=uid, revision=receipt.revision if receipt.bumped else 0)
+    outcome = _poll(survey, identity, deadline)
+    return _check_decryption(survey, identity, outcome) if outcome.source else outcome
+
+
+def _poll(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> ClusterOutcome:
     live, backup, replaced = survey.live, survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN
-    identity = ClusterIdentity(uid=backup.cluster_uid, revision=receipt.revision if receipt.bumped else 0)
     baseline, clean_readings, grace_ends = None, 0, time.monotonic() + _GRACE_SECONDS
     while True:
         attempt = Attempt(lambda: live.read(ASSESSED_KINDS, identity, needs_leases=True))
         now = attempt.wait(deadline + _OVERTIME_SECONDS)
+        if now is None and is_decryption_failure(attempt.error):
+            problems = describe_problems({"objects-undecryptable": backup.encrypted or ["unknown"]})
+            return replace(describe_unchecked(str(attempt.error)), problems=problems)
         if now is None:
             is_known = bool(live.source or live.context)
             is_down = isinstance(attempt.error, TransientError | DeadlineError | TimeoutError)
@@ -57,8 +68,10 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
             if is_first or not found.has_writes:
                 grace_ends = time.monotonic() + _GRACE_SECONDS
             clean_readings = 0 if found.problems else clean_readings + 1
-            is_stuck = found.problems and not found.is_recovering and time.monotonic() >= grace_ends
-            if clean_readings >= _CLEAN_READINGS or is_stuck or time.monotonic() >= deadline:
+            is_late = time.monotonic() >= grace_ends
+            is_clean = clean_readings >= _CLEAN_READINGS and (is_late or not found.has_unrenewed_leases)
+            is_stuck = found.problems and not found.is_recovering and is_late
+            if is_clean or is_stuck or time.monotonic() >= deadline:
                 return _conclude(survey, identity, found)
         time.sleep(_POLL_SECONDS)
 
@@ -88,5 +101,37 @@ def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assess
     if survey.replaced is None and survey.impact.not_checked:
         not_checked.append("nodes that joined after the backup; cannot read the replaced data")
     return ClusterOutcome(
-        source=survey.live.source, working=found.working, problems=problems, not_checked=tuple(not_checked)
+        source=survey.live.source,
+        working=found.working,
+        problems=problems,
+        not_checked=tuple(not_checked),
+        notes=found.notes,
     )
+
+
+def _check_decryption(survey: KubernetesSurvey, identity: ClusterIdentity, outcome: ClusterOutcome) -> ClusterOutcome:
+    """Add the resources that the API server cannot decrypt. Without encryption, the check is optional."""
+    encrypted = (survey.backup or _UNKNOWN).encrypted | (survey.replaced or _UNKNOWN).encrypted
+    deadline = time.monotonic() + DECRYPTION_TIMEOUT.total_seconds()
+
+    def check() -> list[str]:
+        while True:
+            try:
+                return survey.live.list_undecryptable(encrypted, identity)
+            except AgentError as error:
+                if is_decryption_failure(error):
+                    return sorted(encrypted) or ["namespaces"]
+                # The server reconnects to etcd separately for each resource.
+                if not encrypted or not isinstance(error, TransientError) or time.monotonic() >= deadline:
+                    raise
+            time.sleep(_POLL_SECONDS)
+
+    attempt = Attempt(check)
+    failed = attempt.wait(deadline + _POLL_SECONDS)
+    not_checked = list(outcome.not_checked)
+    if failed is None and encrypted:
+        not_checked.append(f"whether the API server can decrypt {', '.join(sorted(encrypted))}; {attempt.error}")
+    elif survey.backup is None:
+        not_checked.append("whether the API server can decrypt every resource; cannot read the backup")
+    problems = describe_problems({"objects-undecryptable": failed or ()})
+    return replace(outcome, problems=problems + outcome.problems, not_checked=tuple(not_checked))
