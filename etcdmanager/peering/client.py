@@ -25,6 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 from agents.errors import DeadlineError, InvariantError, NotFoundError
 from agents.net.grpc_services import build_stub, translate_channel_closed
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
 from etcdmanager.peering.errors import UNIMPLEMENTED, from_rpc_error
 from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 from etcdmanager.peering.proto import manager_pb2
@@ -163,16 +164,23 @@ class PeerClient:
             m.PreparedRestore, await self._call_streaming("PrepareRestore", deadline, request, header, on_progress)
         )
 
-    async def commit_restore(self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta) -> str:
+    async def commit_restore(
+        self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta, quarantined: bool = False
+    ) -> str:
         """Have the peer switch to the restored data that it has prepared. The call is idempotent.
 
         Return the token of the cluster whose data moved to the trash, or "" if there was none.
         """
-        return str(
-            (
-                await self._call_unary("CommitRestore", deadline, cluster_token=cluster_token, header=header)
-            ).archived_token
+        response = await self._call_unary(
+            "CommitRestore", deadline, cluster_token=cluster_token, header=header, quarantined=quarantined
         )
+        return str(response.archived_token)
+
+    async def _keep_latest(
+        self, request: KeepLatestRequest, header: m.RequestHeader, *, deadline: timedelta
+    ) -> KeptObjects:
+        """Have the peer write the latest state of objects into the quarantined, restored data. This is idempotent."""
+        return from_wire(KeptObjects, await self._call_unary("KeepLatest", deadline, request, header=header))
 
     async def abort_restore(self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta) -> None:
         """Have the peer discard the data that it prepared for a restore. The call is idempotent.

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
 
 #: Callback that receives one progress update of a long-running operation.
 ProgressCallback = Callable[[m.OperationProgress], None]
@@ -67,6 +68,16 @@ class MemberRpcHandlers(Protocol):
 
     async def commit_restore(self, cluster_token: str, header: m.RequestHeader, *, caller: str | None) -> str:
         """Switch to the restored data, and return the token of the old cluster, whose data moved to the trash."""
+
+    async def _commit_restore_in_quarantine(
+        self, cluster_token: str, header: m.RequestHeader, *, caller: str | None
+    ) -> str:
+        """Switch like `commit_restore`, but keep clients away from the restored data."""
+
+    async def _keep_latest(
+        self, request: KeepLatestRequest, header: m.RequestHeader, *, caller: str | None
+    ) -> KeptObjects:
+        """Write the latest state of the objects that record the outside world into the restored data."""
 
     async def abort_restore(self, cluster_token: str, header: m.RequestHeader, *, caller: str | None) -> None:
         """Discard the data that was prepared for a restore."""

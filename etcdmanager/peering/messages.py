@@ -168,6 +168,8 @@ class ReconfigureRequest:
     set_etcd_version: str = ""
     enable_tls: bool = False
     adopt_peer_urls: bool = False
+    #: True if all members of a restored cluster leave the quarantine at once, and must not wait for each other's hash.
+    restored: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -288,6 +290,8 @@ class PreparedRestore:
     duration_ms: int = 0
     #: True if the backup has the Leases of a Kubernetes control plane.
     has_controllers: bool = field(default=False, metadata={"omitempty": True})
+    #: True if the backup has Kubernetes objects. Managers that cannot keep the latest objects never set it.
+    can_keep_latest: bool = field(default=False, metadata={"omitempty": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

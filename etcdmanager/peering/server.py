@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from agents.errors import AccessError, AgentError, TransientError
 from agents.net.grpc_services import build_service_handler
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest
 from etcdmanager.peering.errors import build_trailing_metadata, error_to_status_code
 from etcdmanager.peering.gossip import Gossip
 from etcdmanager.peering.handlers import MemberRpcHandlers, ProgressCallback
@@ -285,8 +286,16 @@ class MemberServicer:
         self, request: member_pb2.CommitRestoreRequest, caller: str | None
     ) -> member_pb2.CommitRestoreResponse:
         """Switch to the restored data that `PrepareRestore` unpacked."""
-        archived = await self._handlers.commit_restore(request.cluster_token, _parse_header(request), caller=caller)
+        commit = self._handlers._commit_restore_in_quarantine if request.quarantined else self._handlers.commit_restore  # noqa: SLF001
+        archived = await commit(request.cluster_token, _parse_header(request), caller=caller)
         return member_pb2.CommitRestoreResponse(archived_token=archived)
+
+    @unary_rpc
+    async def KeepLatest(self, request: member_pb2.KeepLatestRequest, caller: str | None) -> member_pb2.KeptObjects:
+        """Write the latest state of the objects that record the outside world into the restored data."""
+        parsed = from_wire(KeepLatestRequest, request)
+        kept = await self._handlers._keep_latest(parsed, _parse_header(request), caller=caller)  # noqa: SLF001
+        return to_wire(member_pb2.KeptObjects, kept)
 
     @unary_rpc
     async def AbortRestore(

@@ -100,6 +100,7 @@ ALLOWED_IMPORTERS = {
         "etcdmanager/peering/*.py",
         "etcdmanager/daemon/member/**",
         "etcdmanager/stored/backups/formats/encryption.py",
+        "etcdmanager/stored/backups/_facts/at_rest.py",
     ),
     "etcd3": ("etcdmanager/etcd/*.py",),
     "grpc": (
@@ -121,6 +122,7 @@ ALLOWED_IMPORTERS = {
         "protokube/**",
         "etcdmanager/daemon/member/**",
         "etcdmanager/stored/backups/stalls.py",
+        "etcdmanager/object_history/apiserver/_at_rest_keys.py",
     ),
     "requests": (
         "agents/net/requests_session.py",
@@ -370,6 +372,7 @@ def test_only_supervisors_catch_every_exception() -> None:
         "agents/service/daemon.py",
         "etcdmanager/commands/recovery/_kubernetes_output.py",
         "etcdmanager/operations/recovery/kubernetes/_attempt.py",
+        "etcdmanager/daemon/member/operations/_keep_latest.py",
         "nodeup/cluster/rollout/node/execute.py",
         "nodeup/cluster/rollout/node/_trial.py",
     }

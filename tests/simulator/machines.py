@@ -631,7 +631,7 @@ class SimulatedPeerClient:
     ) -> m.PreparedRestore:
         return await self._send_request(lambda one: one.prepare_restore(request, header, self._me), deadline)
 
-    async def commit_restore(self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta) -> str:
+    async def commit_restore(self, cluster_token, header, *, deadline, quarantined=False):
         return await self._send_request(lambda one: one.commit_restore(cluster_token, header, self._me), deadline)
 
     async def defragment(self, header: m.RequestHeader, *, deadline: timedelta) -> None:

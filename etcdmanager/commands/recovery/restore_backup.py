@@ -107,6 +107,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="restore without waiting for this member, whose machine is permanently down; repeatable",
     )
+    parser.add_argument(
+        "--exact",
+        action="store_true",
+        help="also rewind the Kubernetes objects that record machines and disks, for example after a break-in",
+    )
     rules = parser.add_argument_group("overriding safety rules")
     rules.add_argument(
         "--discard-newer", action="store_true", help="restore even if a live member has newer data (rule S3)"
@@ -209,7 +214,8 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
 
 def _execute(arguments: argparse.Namespace, request: _Request, plan: RestorePlan, survey: KubernetesSurvey) -> ExitCode:
     options, timeout = get_common_options(arguments), parse_human_duration(arguments.timeout)
-    queued = queue_restore(plan, request.overrides, reason=arguments.reason, timeout=timeout)
+    keep_latest = not (request.overrides.exact or request.overrides.clone)
+    queued = queue_restore(plan, request.overrides, reason=arguments.reason, timeout=timeout, keep_latest=keep_latest)
     if arguments.wait:
         style = RestoreProgressStyle.JSON if arguments.progress == "json" else choose_text_style()
         finished = _watch(queued, timeout, style)
@@ -239,6 +245,7 @@ def _parse_request(arguments: argparse.Namespace) -> _Request:
             supersede=arguments.supersede,
             anyway=arguments.anyway,
             gone=tuple(arguments.gone),
+            exact=arguments.exact,
         ),
         binaries=tuple(arguments.binaries),
         scratch=Path(arguments.scratch),

@@ -15,6 +15,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.etcd.responses import RaisedAlarm
 from etcdmanager.stored.control.backup_request import REASON_PRE_RESTORE, REASON_REQUEST, BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
@@ -168,11 +169,13 @@ class Fence:
 class PassPointOfNoReturn:
     """Record in the control store that members may switch to the restored data.
 
-    After this step the restore cannot be rolled back. Without a `hold`, the members switch at once.
+    After this step the restore cannot be rolled back. Without a `hold`, the members switch at once. They also do with
+    `keeps_latest`, but stay in quarantine.
     """
 
     claim: RestoreClaim
     hold: ClientHold | None = None
+    keeps_latest: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -483,6 +486,9 @@ RestoreStep = (
     | HoldClients
     | CommitRestore
     | VerifyRestored
+    | KeepLatest
+    | RestoreExactly
+    | OpenRestored
 )
 RestoreEnd = RejectCommand | ForgetCommand | AbortRestore | AbandonRestore
 RestoreAction = RestoreStep | FinishRestore | RestoreEnd | DropPreparation
@@ -531,7 +537,7 @@ def describe_action(action: Action) -> str:
     match action:
         case Wait() | RejectCommand() | AbortRestore() | RefuseBackup():
             description += f" ({action.code}): {action.reason}"
-        case StartMembers() | PrepareRestore() | Fence() | CommitRestore() | VerifyRestored():
+        case StartMembers() | PrepareRestore() | Fence() | CommitRestore() | VerifyRestored() | OpenRestored():
             description += f" on {', '.join(action.peers)}"
         case DecideFormation() | ClaimRestore():
             description += f" with {', '.join(action.members)}"

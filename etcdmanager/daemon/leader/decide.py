@@ -17,6 +17,7 @@ from typing import TypeVar, assert_never
 from agents.retry import compute_delay
 from etcdmanager.daemon.leader.actions import Action, Notice, Rest, RuleResult, TakeBackup, Wait, describe_action
 from etcdmanager.daemon.leader.rules import (
+    _restore_keep,
     backups,
     hashes,
     lifecycle,
@@ -99,6 +100,9 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore.stop_go_members,
     restore.fence_differing,
     restore.verify_restored,
+    _restore_keep.keep_latest,
+    _restore_keep.hold_restored,
+    _restore_keep.open_restored,
     restore.finish_restore,
 )
 

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 from agents.errors import RefusedError
@@ -28,6 +29,7 @@ from etcdmanager.daemon.member.operations.join_reservation import JoinReservatio
 from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd
 from etcdmanager.daemon.member.step import check_unexplained_data
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.progress import ProgressCallback, ignore_progress
 from etcdmanager.stored.control.backup_request import REASON_UPSTREAM
@@ -242,6 +244,21 @@ class MemberHandlers:
         self._leadership.authorize(header, caller=caller)
         return await self.jobs.commit_restore(cluster_token, deadline=_CONVERGENCE_TIMEOUT)
 
+    async def _commit_restore_in_quarantine(
+        self, cluster_token: str, header: m.RequestHeader, *, caller: str | None
+    ) -> str:
+        """Switch like `commit_restore`, but keep clients away from the restored data."""
+        self._leadership.authorize(header, caller=caller)
+        return await self.jobs.commit_restore(cluster_token, deadline=_CONVERGENCE_TIMEOUT, quarantined=True)
+
+    async def _keep_latest(
+        self, request: KeepLatestRequest, header: m.RequestHeader, *, caller: str | None
+    ) -> KeptObjects:
+        """Write the latest state of the objects that record the outside world into the restored data."""
+        authorize = partial(self._leadership.authorize, header, caller=caller)
+        authorize()
+        return await self.jobs._keep_latest(request, authorize)  # noqa: SLF001
+
     async def abort_restore(self, cluster_token: str, header: m.RequestHeader, *, caller: str | None) -> None:
         """Discard the prepared data of a restore."""
         self._leadership.authorize(header, caller=caller)
@@ -292,6 +309,7 @@ def apply_reconfigure_request(state: m.EtcdState, request: m.ReconfigureRequest,
         state,
         cluster=cluster,
         quarantined=request.quarantined,
+        restored=state.restored or (request.restored and state.quarantined),
         etcd_version=request.set_etcd_version or state.etcd_version,
     )
 

@@ -300,7 +300,7 @@ class MemberController:
             case steps.StartLocalEtcd(_):
                 await self._start_etcd(observation)
             case steps.StopLocalEtcd(_, patience):
-                await self._stop_etcd(patience)
+                await self._stop_etcd(patience, observation.view.intent)
             case steps.ArchiveData(token):
                 self.last_archived = await asyncio.to_thread(self.disk.archive, token)
             case steps.SwapInData(token):
@@ -347,18 +347,18 @@ class MemberController:
                 case steps.ForgetArchive(), ParsedMemberState(state):
                     await self.write_state(replace(state, archive_token=""))
                 case steps.AdoptRestored(), _ if intent is not None:
-                    await self.write_state(
-                        EtcdState(cluster=intent.cluster, etcd_version=intent.etcd_version, restored=True)
-                    )
+                    restored = EtcdState(cluster=intent.cluster, etcd_version=intent.etcd_version, restored=True)
+                    await self.write_state(replace(restored, quarantined=intent.quarantined))
                 case _:
                     # A request handler changed the desired state after this step was chosen. The next reconcile pass
                     # acts on that change.
                     return
 
-    async def _stop_etcd(self, grace: steps.StopGrace) -> None:
+    async def _stop_etcd(self, grace: steps.StopGrace, intent: RestoreIntent | None) -> None:
         record = self.process.record
         size = await asyncio.to_thread(self.disk.read_database_size, record.token) if record else 0
-        await self.process.stop(steps.extend_stop_grace(grace, database_bytes=size))
+        is_read_next = intent is not None and intent.prepared is not None and intent.prepared.can_keep_latest
+        await self.process.stop(steps.extend_stop_grace(grace, database_bytes=size, is_read_next=is_read_next))
 
     async def _start_etcd(self, observation: MemberObservation) -> None:
         stored = observation.view.stored

@@ -129,13 +129,15 @@ class StopGrace(Enum):
     UNUSED = "unused"
 
 
-def extend_stop_grace(grace: StopGrace, *, database_bytes: int) -> StopGrace:
+def extend_stop_grace(grace: StopGrace, *, database_bytes: int, is_read_next: bool = False) -> StopGrace:
     """Return the grace period for an etcd with a database of this size.
 
     If the database lacks the last writes, its pre-restore backup needs a copy of it. For a large database, that copy
-    takes long and may not fit on the volume, which outweighs a slightly longer outage.
+    takes long and may not fit on the volume, which outweighs a slightly longer outage. `is_read_next` means that a
+    restore will take the latest objects from the database file, without the write-ahead log.
     """
-    return StopGrace.COMMIT if grace is StopGrace.CUT_OFF and database_bytes > _MAX_CHEAP_COPY_BYTES else grace
+    needs_last_writes = is_read_next or database_bytes > _MAX_CHEAP_COPY_BYTES
+    return StopGrace.COMMIT if grace is StopGrace.CUT_OFF and needs_last_writes else grace
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +179,7 @@ class SwapInData:
 class AdoptRestored:
     """Make the restored cluster the desired state.
 
-    The cluster starts without quarantine, because its data was verified before it replaced the old data.
+    Its data was verified before it replaced the old data, so it starts in quarantine only if objects must be kept.
     """
 
 

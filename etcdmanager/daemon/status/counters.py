@@ -14,6 +14,7 @@ from typing import assert_never
 from agents.errors import AgentError
 from agents.service.metrics import Metrics
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.state.view import ClusterView, Restoring, determine_phase
 from etcdmanager.daemon.member.setup import EtcdRestarted, HealthChecked
 from etcdmanager.daemon.status.observed_state import ObservedState
@@ -109,6 +110,9 @@ _RESTORE_PHASE_LABELS: dict[type[object], str] = {
     a.PassPointOfNoReturn: "commit",
     a.CommitRestore: "commit",
     a.VerifyRestored: "verify",
+    KeepLatest: "keep",
+    RestoreExactly: "keep",
+    OpenRestored: "open",
     a.FinishRestore: "done",
 }
 

@@ -42,6 +42,8 @@ class RestoreOverrides:
     anyway: bool = False
     #: The members whose machines are permanently down.
     gone: tuple[str, ...] = ()
+    #: True to rewind the objects that record machines and disks as well.
+    exact: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,8 +28,13 @@ class QueuedRestore:
     spec_written_at: datetime | None
 
 
-def queue_restore(plan: RestorePlan, overrides: RestoreOverrides, *, reason: str, timeout: timedelta) -> QueuedRestore:
+def queue_restore(
+    plan: RestorePlan, overrides: RestoreOverrides, *, reason: str, timeout: timedelta, keep_latest: bool = False
+) -> QueuedRestore:
     """Write the restore command and record it in the history.
+
+    The restore is exact unless `keep_latest` is set. The Kubernetes objects that record machines and disks then keep
+    their latest state.
 
     Raises:
         BusyError: If another restore was queued just before this one, which is then canceled.
@@ -47,6 +52,7 @@ def queue_restore(plan: RestorePlan, overrides: RestoreOverrides, *, reason: str
         # even if this process is killed or loses its connection.
         not_after=now + timeout,
         supersedes=plan.judgement.supersedes,
+        keep_latest=keep_latest,
     )
     spec = plan.judgement.found.spec
     spec_written_at = read_spec_write_time(control) if plan.may_run_upstream else None

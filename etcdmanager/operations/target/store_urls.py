@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from agents.values.backup_layout import KOPS_STORES
-from etcdmanager.config.spec import kops_cluster_from_url
+from etcdmanager.config.spec import _kops_config_base_from_url, kops_cluster_from_url
 
 #: The prefix that kops puts before the cluster name in --dns-suffix.
 INTERNAL_DNS_PREFIX = ".internal."
@@ -32,4 +31,4 @@ def infer_kops_cluster(url: str, dns_suffix: str) -> str:
 
 def config_base_from_url(url: str) -> str:
     """Return the cluster's directory if the backup store is at kops' default location below it, and otherwise ""."""
-    return url.rpartition(f"/{KOPS_STORES}/")[0] if kops_cluster_from_url(url) else ""
+    return _kops_config_base_from_url(url)

@@ -202,7 +202,7 @@ class RestoreProgress(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., message: _Optional[str] = ..., result: _Optional[_Union[Prepared, _Mapping]] = ...) -> None: ...
 
 class Prepared(_message.Message):
-    __slots__ = ("revision", "keys", "leases", "db_size_bytes", "revision_bumped", "marked_compacted", "tool", "duration_ms", "hash", "has_controllers")
+    __slots__ = ("revision", "keys", "leases", "db_size_bytes", "revision_bumped", "marked_compacted", "tool", "duration_ms", "hash", "has_controllers", "can_keep_latest")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
@@ -213,6 +213,7 @@ class Prepared(_message.Message):
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
     HAS_CONTROLLERS_FIELD_NUMBER: _ClassVar[int]
+    CAN_KEEP_LATEST_FIELD_NUMBER: _ClassVar[int]
     revision: int
     keys: int
     leases: int
@@ -223,21 +224,68 @@ class Prepared(_message.Message):
     duration_ms: int
     hash: int
     has_controllers: bool
-    def __init__(self, revision: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., revision_bumped: _Optional[bool] = ..., marked_compacted: _Optional[bool] = ..., tool: _Optional[str] = ..., duration_ms: _Optional[int] = ..., hash: _Optional[int] = ..., has_controllers: _Optional[bool] = ...) -> None: ...
+    can_keep_latest: bool
+    def __init__(self, revision: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., revision_bumped: _Optional[bool] = ..., marked_compacted: _Optional[bool] = ..., tool: _Optional[str] = ..., duration_ms: _Optional[int] = ..., hash: _Optional[int] = ..., has_controllers: _Optional[bool] = ..., can_keep_latest: _Optional[bool] = ...) -> None: ...
 
 class CommitRestoreRequest(_message.Message):
-    __slots__ = ("header", "cluster_token")
+    __slots__ = ("header", "cluster_token", "quarantined")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    QUARANTINED_FIELD_NUMBER: _ClassVar[int]
     header: _manager_pb2.CommonRequestHeader
     cluster_token: str
-    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ...) -> None: ...
+    quarantined: bool
+    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., quarantined: _Optional[bool] = ...) -> None: ...
 
 class CommitRestoreResponse(_message.Message):
     __slots__ = ("archived_token",)
     ARCHIVED_TOKEN_FIELD_NUMBER: _ClassVar[int]
     archived_token: str
     def __init__(self, archived_token: _Optional[str] = ...) -> None: ...
+
+class KeepLatestRequest(_message.Message):
+    __slots__ = ("header", "cluster_token", "storage", "restored_revision", "backup_revision", "replaced_token", "is_copy_complete")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    IS_COPY_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    header: _manager_pb2.CommonRequestHeader
+    cluster_token: str
+    storage: str
+    restored_revision: int
+    backup_revision: int
+    replaced_token: str
+    is_copy_complete: bool
+    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ...) -> None: ...
+
+class KeptObjects(_message.Message):
+    __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    OPAQUE_FIELD_NUMBER: _ClassVar[int]
+    EDITS_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    source: str
+    failure: str
+    counts: _containers.RepeatedCompositeFieldContainer[KeptCount]
+    opaque: _containers.RepeatedScalarFieldContainer[str]
+    edits: _containers.RepeatedScalarFieldContainer[str]
+    retained: _containers.RepeatedScalarFieldContainer[str]
+    revision: int
+    def __init__(self, source: _Optional[str] = ..., failure: _Optional[str] = ..., counts: _Optional[_Iterable[_Union[KeptCount, _Mapping]]] = ..., opaque: _Optional[_Iterable[str]] = ..., edits: _Optional[_Iterable[str]] = ..., retained: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class KeptCount(_message.Message):
+    __slots__ = ("noun", "count")
+    NOUN_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    noun: str
+    count: int
+    def __init__(self, noun: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
 
 class AbortRestoreRequest(_message.Message):
     __slots__ = ("header", "cluster_token")

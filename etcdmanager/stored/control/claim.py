@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from agents.codec.fields import Int64
+from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.stored.control.hold import ClientHold
 from etcdmanager.stored.control.protojson import make_parse_and_render
 from etcdmanager.stored.control.receipt import RestoreFailure
@@ -46,12 +47,16 @@ class RestoreClaim:
     #: The cluster tokens that were in use before this restore. If a member comes back later with one of these tokens,
     #: its data predates this restore and is outdated.
     outdated: tuple[str, ...] = ()
-    #: The wait between the point of no return and the switch, or None if the data has no Kubernetes controllers.
+    #: The wait between the point of no return and the first client, or None if the data has no Kubernetes controllers.
     hold: ClientHold | None = None
+    #: True if the members start the restored data in quarantine, so that objects can be kept before clients read it.
+    keeps_latest: bool = False
     committing_at: datetime | None = None
     verified_at: datetime | None = None
     revision: Int64 = 0
     keys: int = 0
+    #: The outcome of keeping objects. No member is opened to clients before it is recorded.
+    kept: KeptObjects | None = None
     #: The failure, if the restore was aborted. `_failed.json` repeats it for commands that watch the restore.
     given_up: RestoreFailure | None = None
 

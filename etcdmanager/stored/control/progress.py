@@ -51,8 +51,10 @@ RESTORE_PHASES: Mapping[str, str] = MappingProxyType(
         "queued": "wait for the leader to start the restore",
         "prepare": "download, verify, unpack and compare on every member; the old cluster is left untouched",
         "fence": "cut the old cluster off from its clients",
-        "commit": "swap the data directories and start etcd; clients are served again",
+        "commit": "swap the data directories and start etcd",
         "verify": "compare hashes, key count and revision of all members",
+        "keep": "write the latest state of the objects that record machines and disks",
+        "open": "wait until the controllers have exited, then serve clients again",
         "done": "finished",
     }
 )

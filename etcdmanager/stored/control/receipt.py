@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Annotated
 
 from agents.codec.fields import FieldFormat, Int64
+from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.stored.control.hold import ClientHold
 from etcdmanager.stored.control.protojson import make_parse_and_render
 
@@ -38,6 +39,9 @@ class RestoreReceipt:
     #: The outage that ended Kubernetes' leader-elected controllers. None if the leader did not wait for them, because
     #: it found no Leases or runs a release before 0.5.0.
     hold: ClientHold | None = None
+    #: The objects that kept their latest state. None if the restore was exact from the start: on request, for data
+    #: without Kubernetes, or because a manager runs 0.5.0 or earlier.
+    kept: KeptObjects | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

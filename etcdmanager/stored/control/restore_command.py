@@ -91,6 +91,8 @@ class RestoreRequest:
     #: The name of the earlier restore command that this restore replaces, or "" if there is none. Only a restore that
     #: is stuck after its point of no return can be replaced.
     supersedes: str = ""
+    #: True to keep the Kubernetes objects that record the outside world in their latest state (decision 0016).
+    keep_latest: bool = False
 
 
 def parse_restore_command(content: bytes, *, name: str, where: str) -> RestoreCommand:

@@ -20,7 +20,7 @@ from etcdmanager.daemon.leader.actions import Action, TakeBackup
 from etcdmanager.daemon.leader.authority import LeadershipAuthority
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
 from etcdmanager.daemon.leader.execution.backup_watch import BackupWatch
-from etcdmanager.daemon.leader.rules.pre_restore_source import rank_replaced_copies
+from etcdmanager.daemon.leader.rules.pre_restore_source import ReplacedDataCopies, rank_replaced_copies
 from etcdmanager.daemon.leader.rules.quarantine import is_raft_leader
 from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.running_backup import choose_progress_interval
@@ -142,10 +142,14 @@ class MemberCalls:
             request, order.authority.header, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
         )
 
-    async def switch_to_restored_data(self, order: ActionContext, peer: str, token: str) -> None:
+    async def switch_to_restored_data(
+        self, order: ActionContext, peer: str, token: str, *, quarantined: bool = False
+    ) -> None:
         """Have a peer replace its live data with the restored data that it prepared for the cluster token `token`."""
         deadline = order.authority.limit_deadline(SHORT_TIMEOUT)
-        archived = await self.get_connection(peer).commit_restore(token, order.authority.header, deadline=deadline)
+        archived = await self.get_connection(peer).commit_restore(
+            token, order.authority.header, deadline=deadline, quarantined=quarantined
+        )
         log.info(
             "%s is switching to restored cluster %s%s",
             peer,
@@ -236,16 +240,7 @@ class MemberCalls:
         The warning is "" if the backup is complete. A member whose copy may lack the latest writes is used only if no
         member with a better copy is expected to become available, or on the last attempt.
         """
-        log_ends = dict(
-            zip(
-                action.peers,
-                await asyncio.gather(*(self._query_log_end(p, replaced.token) for p in action.peers)),
-                strict=True,
-            )
-        )
-        copies = rank_replaced_copies(
-            replaced, action.peers, {peer: end for peer, end in log_ends.items() if isinstance(end, m.LogEnd)}
-        )
+        copies, log_ends = await self._rank_copies(replaced, action.peers)
         take = partial(self.take_backup, order, reason=action.kind, replaced=replaced)
         if copies.whole:
             try:
@@ -272,6 +267,15 @@ class MemberCalls:
                     code="replaced-data-away",
                 )
         return await take(copies.lesser, label=f"{label}; {copies.doubt}"), copies.doubt
+
+    async def _rank_copies(
+        self, replaced: ReplacedData, peers: Sequence[str]
+    ) -> tuple[ReplacedDataCopies, dict[str, m.LogEnd | AgentError]]:
+        """Rank the peers' copies of the replaced data, and return that with the response of each peer."""
+        responses = await asyncio.gather(*(self._query_log_end(peer, replaced.token) for peer in peers))
+        log_ends = dict(zip(peers, responses, strict=True))
+        known = {peer: end for peer, end in log_ends.items() if isinstance(end, m.LogEnd)}
+        return rank_replaced_copies(replaced, peers, known), log_ends
 
     async def _query_log_end(self, peer: str, token: str) -> m.LogEnd | AgentError:
         """Return the end of the raft log in a peer's copy of the replaced data, or the error if the query fails.

@@ -1,8 +1,8 @@
 """Execute the individual steps of a restore, including its rollback.
 
-The steps are to claim the command, prepare the data, cut off clients (fence), switch to the new data (commit), verify
-and finish. `etcdmanager.daemon.leader.rules.restore` decides which step comes next and has a diagram of the sequence.
-Every step may be interrupted at any point and is safe to repeat.
+The steps are to claim the command, prepare the data, cut off clients (fence), switch to the new data (commit), verify,
+keep the latest objects and finish. `etcdmanager.daemon.leader.rules.restore` decides which step comes next and has a
+diagram of the sequence. Every step may be interrupted at any point and is safe to repeat.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ from agents.errors import (
     VerificationError,
 )
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
+from etcdmanager.daemon.leader.execution._keep import request_keeping, revert_keeping
 from etcdmanager.daemon.leader.execution._leases import read_leases
 from etcdmanager.daemon.leader.execution.member_calls import (
     SHORT_TIMEOUT,
@@ -79,7 +81,7 @@ class RestoreExecutor:
         self._report: RestoreProgressReporter | None = None
 
     # This method is long because it has one case for each action type.
-    async def execute(self, order: ActionContext, action: a.RestoreAction) -> None:  # noqa: C901, PLR0912
+    async def execute(self, order: ActionContext, action: a.RestoreAction) -> None:  # noqa: C901, PLR0912, PLR0915
         """Execute one step of a restore.
 
         Raises:
@@ -104,12 +106,17 @@ class RestoreExecutor:
             case a.PassPointOfNoReturn():
                 await self._pass_point_of_no_return(order, action)
             case a.HoldClients(claim=claim, remaining=remaining):
-                await self._get_progress_report(claim).count_down(remaining, self._now())
+                phase = "open" if claim.keeps_latest else "fence"
+                await self._get_progress_report(claim).count_down(remaining, self._now(), phase)
             case a.CommitRestore(claim=claim, peers=peers):
                 await self._switch_members_to_restored_data(order, claim, peers)
             case a.VerifyRestored():
                 with _add_supersede_hint():
                     await self._verify_restored_cluster(order, action)
+            case KeepLatest() | RestoreExactly():
+                await self._keep_latest(order, action)
+            case OpenRestored():
+                await self._open_restored(order, action)
             case a.FinishRestore():
                 await self._finish_restore(order, action)
             case a.RejectCommand(command=command, code=code, reason=reason, hint=hint):
@@ -257,9 +264,9 @@ class RestoreExecutor:
         )
 
     async def _pass_point_of_no_return(self, order: ActionContext, action: a.PassPointOfNoReturn) -> None:
-        claim = action.claim
-        await self._update_claim(order, claim, replace(claim, committing_at=self._now(), hold=action.hold))
-        if action.hold is None:
+        claim = replace(action.claim, committing_at=self._now(), hold=action.hold, keeps_latest=action.keeps_latest)
+        await self._update_claim(order, action.claim, claim)
+        if claim.hold is None or claim.keeps_latest:
             # Clients are waiting, so switch at once. The next reconcile pass handles any member that is not reached.
             await self._switch_members_to_restored_data(order, claim, claim.members)
 
@@ -267,7 +274,27 @@ class RestoreExecutor:
         self, order: ActionContext, claim: RestoreClaim, peers: Iterable[str]
     ) -> None:
         async with self._report_phase_concurrently("commit", claim):
-            await self._calls.run_on_peers(peers, lambda p: self._calls.switch_to_restored_data(order, p, claim.token))
+            await self._calls.run_on_peers(
+                peers,
+                lambda p: self._calls.switch_to_restored_data(order, p, claim.token, quarantined=claim.keeps_latest),
+            )
+
+    async def _keep_latest(self, order: ActionContext, action: KeepLatest | RestoreExactly) -> None:
+        async with self._report_phase_concurrently("keep", action.claim):
+            if isinstance(action, KeepLatest):
+                kept = await request_keeping(self._calls, order, action, self._dependencies.backups.url)
+            else:
+                kept = await revert_keeping(self._calls, order, action)
+            await self._update_claim(order, action.claim, replace(action.claim, kept=kept))
+
+    async def _open_restored(self, order: ActionContext, action: OpenRestored) -> None:
+        request = m.ReconfigureRequest(quarantined=False, restored=True)
+        deadline = order.authority.limit_deadline(SHORT_TIMEOUT)
+        async with self._report_phase_concurrently("open", action.claim):
+            await self._calls.run_on_peers(
+                action.peers,
+                lambda p: self._calls.get_connection(p).reconfigure(request, order.authority.header, deadline=deadline),
+            )
 
     async def _verify_restored_cluster(self, order: ActionContext, action: a.VerifyRestored) -> None:
         """Check that all restored members have the same hash, and that the key count matches the backup's manifest.
@@ -345,6 +372,7 @@ class RestoreExecutor:
             reason=request.reason if request is not None else "",
             took=self._get_progress_report(claim).phase_durations,
             hold=claim.hold,
+            kept=claim.kept,
         )
         await asyncio.to_thread(control.finish_restore, receipt)
         self._report = None

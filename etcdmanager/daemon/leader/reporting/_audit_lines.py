@@ -7,6 +7,7 @@ gets its own entry.
 from __future__ import annotations
 
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import RestoreExactly
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.stored.control.backup_request import REASON_REQUEST
 
@@ -81,7 +82,7 @@ def _format_backup_entry(action: a.TakeBackup) -> tuple[str, str] | None:
     return None if action.kind == "schedule" else ("backup", f"backed up ({action.kind})")
 
 
-def _format_restore_entry(action: a.Action) -> tuple[str, str] | None:  # noqa: C901 - one case per action type
+def _format_restore_entry(action: a.Action) -> tuple[str, str] | None:  # noqa: C901, PLR0912 - one case per action type
     """Return the history entry for a restore step, or None for any other action."""
     text: str | None
     match action:
@@ -105,8 +106,12 @@ def _format_restore_entry(action: a.Action) -> tuple[str, str] | None:  # noqa: 
             text = f"passed the point of no return and switched to backup {claim.backup} on {', '.join(claim.members)}"
         case a.CommitRestore(claim=claim, peers=peers):
             text = f"switched to backup {claim.backup} on {', '.join(peers)}"
+        case RestoreExactly(reason=reason):
+            text = f"kept no objects in their latest state: {reason}"
         case a.FinishRestore(claim=claim):
             text = f"restored {claim.backup}: {claim.keys} keys at revision {claim.revision}"
+            if claim.kept is not None and claim.kept.counts:
+                text += f"; kept the latest objects from {claim.kept.source}"
         case _:
             text = None
     return ("restore", text) if text is not None else None

@@ -24,7 +24,16 @@ WRITE_INTERVAL_SECONDS = 1.0
 
 #: Position of the start of each phase on the progress bar, from 0 to 1. Preparing takes by far the longest.
 _PHASE_START_FRACTIONS = MappingProxyType(
-    {"queued": 0.0, "prepare": 0.02, "fence": 0.7, "commit": 0.75, "verify": 0.95, "done": 1.0}
+    {
+        "queued": 0.0,
+        "prepare": 0.02,
+        "fence": 0.7,
+        "commit": 0.75,
+        "verify": 0.95,
+        "keep": 0.96,
+        "open": 0.97,
+        "done": 1.0,
+    }
 )
 
 
@@ -63,14 +72,14 @@ class RestoreProgressReporter:
         self._fraction = max(self._fraction, _PHASE_START_FRACTIONS.get(phase, 0.0))
         await self._write_progress(now, message)
 
-    async def count_down(self, remaining: timedelta, now: datetime) -> None:
+    async def count_down(self, remaining: timedelta, now: datetime, phase: str = "fence") -> None:
         """Publish the time for which clients stay cut off, and return when the next update is due.
 
         The time is published as a member's step, because `restore-backup --timeout` counts only that as progress.
         """
         seconds = remaining.total_seconds()
         self._members["controllers"] = MemberProgress(step=f"lose their Leases within {seconds:.0f}s")
-        await asyncio.gather(self.enter_phase("fence", now), asyncio.sleep(min(seconds, WRITE_INTERVAL_SECONDS)))
+        await asyncio.gather(self.enter_phase(phase, now), asyncio.sleep(min(seconds, WRITE_INTERVAL_SECONDS)))
 
     def make_member_callback(self, peer_id: str) -> OnProgress:
         """Return a callback that receives one member's progress updates, which `write_periodically` publishes."""

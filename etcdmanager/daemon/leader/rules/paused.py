@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from agents.values.timestamps import format_timestamp
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.stored.control.pause import LeaderPause
 
@@ -40,6 +41,9 @@ _ALLOWED_WHILE_PAUSED = (
     a.HoldClients,
     a.CommitRestore,
     a.VerifyRestored,
+    KeepLatest,
+    RestoreExactly,
+    OpenRestored,
     a.FinishRestore,
     a.AbortRestore,
     a.ForgetCommand,

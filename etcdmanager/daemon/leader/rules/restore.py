@@ -10,6 +10,10 @@
                                                                                 │
     receipt, and a request to back the replaced data up ◀──finish── verified ◀──verify── swapped, serving ◀──commit all
 
+A restore that keeps objects (`_restore_keep`) swaps at once but in quarantine, and holds the clients after that:
+
+    point of no return ──commit all──▶ swapped ──verify──▶ verified ──keep──▶ kept ──hold, open all──▶ serving ──finish
+
 The rules maintain these invariants.
 
 Before the point of no return, the old cluster's data is never modified. The old cluster is only read and, as the last
@@ -131,13 +135,18 @@ def pass_point_of_no_return(view: Restoring) -> a.RuleResult:
         return None
     # Controllers can still be running although their Leases were deleted or could not be read.
     has_controllers = any(p.prepared is not None and p.prepared.has_controllers for p in view.target_peers)
-    return a.PassPointOfNoReturn(claim=view.claim, hold=view.claim.hold or (ASSUMED_HOLD if has_controllers else None))
+    can_keep_latest = all(p.prepared is not None and p.prepared.can_keep_latest for p in view.target_peers)
+    return a.PassPointOfNoReturn(
+        claim=view.claim,
+        hold=view.claim.hold or (ASSUMED_HOLD if has_controllers else None),
+        keeps_latest=view.queued.keep_latest and can_keep_latest,
+    )
 
 
 def hold_clients(view: Restoring) -> a.RuleResult:
     """Delay the switch until the hold has elapsed. If a member has begun to switch, an earlier leader has waited."""
     claim = view.claim
-    if claim is None or claim.hold is None:
+    if claim is None or claim.hold is None or claim.keeps_latest:
         return None
     if any(p.swapping_in == claim.token or has_switched_to_restored_data(p, claim) for p in view.target_peers):
         return None

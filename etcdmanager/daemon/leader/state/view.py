@@ -146,6 +146,8 @@ class QueuedRestore:
     supersedes: str = ""
     #: The etcd versions of the backup. They are read only until the restore starts, and are None if unknown.
     backup_version: DataVersion | None = None
+    #: True if the requester wants the objects that record the outside world to keep their latest state.
+    keep_latest: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 from agents.errors import (
@@ -23,18 +24,24 @@ from agents.errors import (
     SpecError,
     TransientError,
     VerificationError,
+    none_on_error,
 )
 from agents.values.etcd_quota import effective_quota_bytes
-from etcdmanager.config.spec import ClusterSpec, kops_cluster_from_url
+from etcdmanager.config.spec import ClusterSpec, _kops_config_base_from_url, kops_cluster_from_url
 from etcdmanager.daemon.member.loop import MemberController
+from etcdmanager.daemon.member.operations._keep_latest import KeepLatestJob
 from etcdmanager.daemon.member.operations.logical_restore import copy_backup_into_etcd
 from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd, LocalEtcdAddress
 from etcdmanager.daemon.member.storage.layout import validate_cluster_token
 from etcdmanager.daemon.member.storage.restore_journal import RestoreIntent
 from etcdmanager.daemon.member.storage.trash import token_from_trash_name
 from etcdmanager.etcd.client import EtcdClient
+from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
 from etcdmanager.peering.work import WorkKind
+from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
+from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.backups.formats.wal import read_log_end
 from etcdmanager.stored.backups.importing.salvage import DataDirectorySalvager, read_last_write_time
@@ -301,11 +308,11 @@ class MemberJobs:
                     directories=setup.config.binaries,
                 )
 
-    async def commit_restore(self, token: str, *, deadline: timedelta) -> str:
+    async def commit_restore(self, token: str, *, deadline: timedelta, quarantined: bool = False) -> str:
         """Switch to the restored data and return the name of the old data in the trash, or "" if there was none.
 
         The decision is first recorded in the restore journal, which is the point of no return. This method then waits
-        for the control loop to swap the data directories.
+        for the control loop to swap the data directories. With `quarantined`, clients cannot reach the restored etcd.
         """
         async with self._member.desire:
             intent = await self._read_journal()
@@ -327,10 +334,41 @@ class MemberJobs:
                 )
             if intent.phase is m.RestorePhase.PREPARED:
                 self._member.last_archived = ""
-                await asyncio.to_thread(self._member.intent_file.write, intent.with_phase(m.RestorePhase.COMMITTING))
+                committing = replace(intent, phase=m.RestorePhase.COMMITTING, quarantined=quarantined)
+                await asyncio.to_thread(self._member.intent_file.write, committing)
                 log.info("switching to the restored data of backup %s as cluster %s", intent.backup_name, token)
         await self._member.converge(deadline=deadline)
         return self._member.last_archived
+
+    async def _keep_latest(self, request: KeepLatestRequest, require_authority: Callable[[], None]) -> KeptObjects:
+        """Write the latest state of the objects that record the outside world into the restored etcd.
+
+        Raises:
+            TransientError: If the local etcd does not run the restored data in quarantine.
+        """
+        setup = self._member.setup
+        address = await self._address()
+        state = (await self._member.read_state()).state
+        is_quarantined = state is not None and state.quarantined
+        if address is None or not is_quarantined or not await self._is_current_cluster(request.cluster_token):
+            raise TransientError("etcd does not run the restored data in quarantine", code="etcd-not-running")
+        replaced = partial(self._find_replaced_data, request.replaced_token)
+        async with self._etcd.connection(address) as client:
+            job = KeepLatestJob(
+                request=request,
+                etcd=RestoredEtcd(client, request.restored_revision),
+                backups=await self._open_backup_store(request.storage),
+                cipher=AtRestCipher(partial(find_encryption_configs, _kops_config_base_from_url(request.storage))),
+                member=setup.peer_id,
+                replaced_data=await asyncio.to_thread(none_on_error, NotFoundError, replaced)
+                if request.replaced_token
+                else None,
+                scratch=self._scratch,
+                quota_bytes=effective_quota_bytes(setup.config.etcd_environment),
+                now=setup.clock.now(),
+                require_authority=require_authority,
+            )
+            return await job.run()
 
     async def abort_restore(self, token: str, *, deadline: timedelta) -> None:
         """Discard the data that was prepared for the restore with cluster token `token`, if there is any.

@@ -30,6 +30,8 @@ class RestoreIntent:
     storage: str
     backup_name: str
     prepared: PreparedRestore | None = field(default=None, metadata={"omitempty": True})
+    #: True if the restored data starts in quarantine. The leader decides that with the commit.
+    quarantined: bool = field(default=False, metadata={"omitempty": True})
 
     @property
     def token(self) -> str:

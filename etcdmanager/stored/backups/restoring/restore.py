@@ -46,7 +46,13 @@ from etcdmanager.stored.backups.restoring.restore_tool import (
 from etcdmanager.stored.backups.stalls import timeout_on_stall, watch_process_activity
 from etcdmanager.stored.backups.storage.details import read_data_version
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.backups.verifying.survey import disable_auth, has_controller_leases, read_settings, read_survey
+from etcdmanager.stored.backups.verifying.survey import (
+    _has_kubernetes_objects,
+    disable_auth,
+    has_controller_leases,
+    read_settings,
+    read_survey,
+)
 from etcdmanager.stored.backups.verifying.verify import VerifiedBackup, download_and_verify, estimate_db_size
 
 log = logging.getLogger(__name__)
@@ -136,9 +142,10 @@ async def prepare_restore(
             tool = _choose_tool(binaries, version, data)
             await _run_restore_tool(tool, order, work, verified, report_progress)
             database = work / "data/member/snap/db"
-            hashed, has_controllers = await asyncio.gather(
+            hashed, has_controllers, is_kubernetes = await asyncio.gather(
                 _check_and_hash_database(tool, database, report_progress),
                 asyncio.to_thread(has_controller_leases, database),
+                asyncio.to_thread(_has_kubernetes_objects, database),
             )
             restored = await asyncio.to_thread(_finalize_data_dir, order, work, verified, tool)
     except TimeoutError as error:
@@ -161,6 +168,7 @@ async def prepare_restore(
         tool=str(tool),
         hash=hashed,
         has_controllers=has_controllers,
+        can_keep_latest=is_kubernetes,
         duration_ms=int((time.monotonic() - started) * 1000),
     )
 

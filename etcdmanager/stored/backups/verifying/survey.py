@@ -104,7 +104,16 @@ def has_controller_leases(database: Path) -> bool:
 
     Searching the bytes is much faster than reading the keys. A false match only makes a restore wait longer.
     """
-    key, step = b"/leases/kube-system/kube-controller-manager", 8 << 20
+    return _contains(database, b"/leases/kube-system/kube-controller-manager")
+
+
+def _has_kubernetes_objects(database: Path) -> bool:
+    """Return True if a database seems to have a Kubernetes cluster under the default key prefix."""
+    return _contains(database, b"/registry/namespaces/kube-system")
+
+
+def _contains(database: Path, key: bytes) -> bool:
+    step = 8 << 20
     with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         # A search holds the interpreter lock, so each one is kept short.
         return any(data.find(key, at, at + step + len(key)) >= 0 for at in range(0, len(data), step))

@@ -1,0 +1,35 @@
+"""The additional actions of a restore that keeps the latest state of objects. `actions` has all others. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcdmanager.stored.control.claim import RestoreClaim
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeepLatest:
+    """Have one of `peers` write the latest state of the objects that record the outside world, and record that."""
+
+    claim: RestoreClaim
+    peers: tuple[str, ...]
+    #: The number of earlier attempts that failed, so that another peer is tried.
+    failures: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreExactly:
+    """Give up keeping objects, and record the reason."""
+
+    claim: RestoreClaim
+    reason: str
+    #: The peer through which the objects of a failed attempt are reverted, or "" if clients may have written since.
+    peer: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenRestored:
+    """Release the restored members `peers` from quarantine, all at once."""
+
+    claim: RestoreClaim
+    peers: tuple[str, ...]

@@ -1,0 +1,127 @@
+"""Read the latest state of a cluster that a restore replaces, from this member's trash or from the backup store."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import IO
+
+from agents.errors import AgentError, DeadlineError
+from agents.host.os_errors import translate_os_errors
+from agents.values.timestamps import format_second
+from etcdmanager.object_history.timeline.timeline import HistoryGap, KeyState, Timeline
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.merge import Values
+from etcdmanager.stored.backups.formats._key_versions import iter_key_versions
+from etcdmanager.stored.backups.formats.bolt import read_metadata
+from etcdmanager.stored.backups.formats.data_directory import DataDirectory
+from etcdmanager.stored.backups.formats.keyspace import StoredValue, open_keyspace
+from etcdmanager.stored.backups.restoring.revision_bump import BUMP
+from etcdmanager.stored.backups.storage.store import BackupStore
+
+log = logging.getLogger(__name__)
+
+SYSTEM_NAMESPACE = Kind.NAMESPACE.get_key("kube-system")
+#: The longest search of the deltas for deleted objects. Clients are cut off for at least 18 s anyway.
+HISTORY_SECONDS = 15.0
+#: An object is written a few times during its deletion, and only the version before those writes is needed.
+_FINAL_VERSIONS = 16
+
+#: The last values of deleted keys, oldest first. A key has none if it was deleted as the backup has it.
+History = Mapping[bytes, Sequence[bytes]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LatestState:
+    """The objects of the cluster at the last revision that one source has."""
+
+    #: The source, as a phrase.
+    source: str
+    revision: int
+    #: False for the data of an earlier restore that no client has written to. Its objects are as old as its backup.
+    has_served: bool
+    #: The namespace kube-system, which identifies the cluster, or None if the data has none.
+    system_namespace: StoredValue | None
+    values: Values
+
+
+def read_replaced_data(data_dir: Path, *, member: str) -> LatestState:
+    """Read the database of a stopped member, which had time to commit its writes (`step.extend_stop_grace`)."""
+    with _open_database(data_dir) as (file, size_bytes), open_keyspace(file, size_bytes=size_bytes) as state:
+        return _copy_state(state, f"the replaced data of {member}")
+
+
+def read_recorded_state(backups: BackupStore, *, scratch: Path, now: datetime) -> LatestState:
+    """Read the newest full backup with its deltas."""
+    timeline = Timeline(backups)
+    point = timeline.resolve("latest", now=now)
+    with timeline.open_state(point, scratch=scratch) as state:
+        return _copy_state(state, f"the state recorded at {format_second(point.time)}")
+
+
+def read_replaced_history(data_dir: Path, keys: Collection[bytes]) -> History:
+    """Return the history of the keys whose deletion etcd has not compacted yet."""
+    with _open_database(data_dir) as (file, size_bytes):
+        history = _collect_until_deleted(iter_key_versions(file, size_bytes, keys), keys)
+    # A compaction can leave the deletion of a key without any of its values.
+    return {key: values for key, values in history.items() if values}
+
+
+def read_recorded_history(backups: BackupStore, keys: Collection[bytes], *, after: int) -> History:
+    """Return the history of the keys whose deletion is in the deltas after a revision, within `HISTORY_SECONDS`."""
+    deadline = time.monotonic() + HISTORY_SECONDS
+
+    def select(key: bytes) -> bool:
+        if time.monotonic() > deadline:
+            raise DeadlineError(f"timed out after {HISTORY_SECONDS:.0f} s")
+        return key in keys
+
+    def iter_versions() -> Iterator[tuple[bytes, bytes | None]]:
+        try:
+            for change in Timeline(backups).changes(since=after + 1, until=None, select=select):
+                if not isinstance(change, HistoryGap):
+                    yield change.key, change.value
+                elif change.loses_changes:
+                    return
+        except AgentError as error:
+            log.warning("cannot read all deltas since the backup: %s", error)
+
+    return _collect_until_deleted(iter_versions(), keys)
+
+
+def _collect_until_deleted(versions: Iterable[tuple[bytes, bytes | None]], keys: Collection[bytes]) -> History:
+    values: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=_FINAL_VERSIONS))
+    history: dict[bytes, Sequence[bytes]] = {}
+    for key, value in versions:
+        if value is not None:
+            values[key].append(value)
+        elif key not in history:
+            history[key] = tuple(values[key])
+            if len(history) == len(keys):
+                break
+    return history
+
+
+def _copy_state(state: KeyState, source: str) -> LatestState:
+    last_write = max(map(state.mod_revision, state.keys()), default=0)
+    has_served = state.revision - last_write < BUMP // 2
+    return LatestState(
+        source=source,
+        revision=state.revision if has_served else last_write,
+        has_served=has_served,
+        system_namespace=state.get(SYSTEM_NAMESPACE) if SYSTEM_NAMESPACE in state else None,
+        values={kind: {key: state.get(key).value for key in state.keys(kind.prefix)} for kind in Kind},
+    )
+
+
+@contextmanager
+def _open_database(data_dir: Path) -> Iterator[tuple[IO[bytes], int]]:
+    database = DataDirectory.from_path(data_dir).database
+    with translate_os_errors("read", str(database)), database.open("rb") as file:
+        yield file, read_metadata(file).size_bytes

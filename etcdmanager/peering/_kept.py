@@ -1,0 +1,54 @@
+"""The request to keep the latest state of objects in restored data, and its outcome. No I/O.
+
+The outcome is also part of the claim and the receipt of a restore.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from agents.codec.fields import Int64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeepLatestRequest:
+    """The restored cluster, and the places in which the member looks for the latest state."""
+
+    cluster_token: str
+    #: The URL of the backup store.
+    storage: str
+    #: The revision at which the restored etcd has exactly the backup's keys.
+    restored_revision: int
+    #: The backup's own revision, before the bump.
+    backup_revision: int
+    #: The cluster token of the replaced data in the member's trash, or "" if the member has none.
+    replaced_token: str = ""
+    #: True if that copy has every acknowledged write, so that the store cannot have a later state.
+    is_copy_complete: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptCount:
+    """The number of objects of one row of the table that differ from the backup, including removed ones."""
+
+    noun: str
+    count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptObjects:
+    """The outcome of the attempt to keep the objects that record the outside world."""
+
+    #: The data that had the latest state, as a phrase. It is "" after a failure.
+    source: str = ""
+    #: The reason why the restore is exact although it should have kept objects, or "".
+    failure: str = ""
+    counts: tuple[KeptCount, ...] = ()
+    #: The nouns of the rows whose objects could not be decrypted, and were therefore kept by name or rewound.
+    opaque: tuple[str, ...] = ()
+    #: Users' edits since the backup that the restore did not undo, one line for each object.
+    edits: tuple[str, ...] = ()
+    #: The PersistentVolumes whose policy the restore changed to Retain, because their disks were at risk.
+    retained: tuple[str, ...] = ()
+    #: etcd's revision after the last kept object was written, or 0 if none was written.
+    revision: Int64 = 0

@@ -1,0 +1,124 @@
+"""The rules for Pods, and for the objects that follow them. No I/O."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.owners import follow_pods
+from etcdmanager.stored.backups._facts.states import State, States
+from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_switched_claims
+
+_SLICE_CONTROLLER = "endpointslice-controller.k8s.io"
+#: The API servers maintain the endpoints of this Service, which has no selector.
+_API_SERVICE = "default/kubernetes"
+
+
+def keep_pods(states: States, kind: Kind) -> Objects:
+    """Use the latest Pods of controllers, and rewind the others.
+
+    A controller replaces its pods as after any deploy, and a StatefulSet waits until the old copy has stopped. If a
+    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period.
+    """
+    backup = states.backup[kind]
+    latest = states.select_latest(kind)
+    pods = {name: _rewind_pod(states, old, latest.get(name)) for name, old in backup.items() if not old.controller}
+    lost_groups = _list_custom_groups(states.latest) - _list_custom_groups(states.backup)
+    switched_claims = list_switched_claims(states)
+    for name, pod in latest.items():
+        owner = pod.controller or (name in backup and backup[name].controller)
+        # The garbage collector never deletes an object whose owner has an unknown type.
+        if owner and owner.apiVersion.rpartition("/")[0] not in lost_groups:
+            must_stop = _blocks_rollback(states, pod) or not switched_claims.isdisjoint(list_claim_names(pod))
+            pods[name] = _start_deletion(pod, states.now) if must_stop and not pod.is_terminating else pod
+    return pods
+
+
+def keep_device_claims(states: States, kind: Kind) -> Objects:
+    """Keep the ResourceClaims of the kept pods, and the allocation of shared claims, whose spec cannot change."""
+    return {name: states.find_last_version(kind, one) or one for name, one in follow_pods(states, kind).items()}
+
+
+def keep_endpoints(states: States, kind: Kind) -> Objects:
+    """Use the latest endpoints that Kubernetes maintains, and rewind those that users have written."""
+    services = {name for name, one in states.backup[Kind.SERVICE].items() if one.body.spec.selector or one.is_opaque}
+    services.add(_API_SERVICE)
+    rewound = {name: old for name, old in states.backup[kind].items() if _find_service(kind, old) not in services}
+    kept = {name: one for name, one in states.latest[kind].items() if _find_service(kind, one) in services}
+    return {**rewound, **kept}
+
+
+def mark_not_ready(old: KubeObject, status: str, now: datetime) -> KubeObject:
+    """Return a Pod or Node whose Ready condition has this status until its kubelet reports."""
+    one = old.edit()
+    for condition in one.body.status.conditions:
+        if condition.type == "Ready":
+            condition.status = status
+            condition.reason = "RestoredFromBackup"
+            condition.message = "The kubelet has not reported since this object was restored from a backup."
+            condition.lastTransitionTime.FromSeconds(int(now.timestamp()))
+    return one
+
+
+def _rewind_pod(states: States, old: KubeObject, new: KubeObject | None) -> KubeObject:
+    """Return the backup's version of a pod without a controller, with the latest knowledge of where and if it runs."""
+    if new is not None and new.uid == old.uid and not new.is_terminating:
+        return _copy_status(old, new)
+    last = states.final[Kind.POD].get(old.name)
+    if last is not None and last.body.status.phase in {"Succeeded", "Failed"}:
+        return _copy_status(old, last)
+    # The pod does not run, and another pod may have its address.
+    return mark_not_ready(old, "False", states.now) if old.has_condition("Ready") else old
+
+
+def _copy_status(old: KubeObject, new: KubeObject) -> KubeObject:
+    if (old.body.spec.nodeName, old.body.status) == (new.body.spec.nodeName, new.body.status):
+        return old
+    pod = old.edit()
+    pod.body.spec.nodeName = new.body.spec.nodeName
+    pod.body.status.CopyFrom(new.body.status)
+    return pod
+
+
+def _blocks_rollback(states: States, pod: KubeObject) -> bool:
+    """Return True for a broken pod of a later revision. Its StatefulSet would wait for it for ever."""
+    owner = pod.controller
+    if owner is None or owner.kind != "StatefulSet" or pod.has_condition("Ready"):
+        return False
+    stateful_set = states.backup[Kind.STATEFUL_SET].get(f"{pod.namespace}/{owner.name}")
+    if (
+        stateful_set is None
+        or stateful_set.uid != owner.uid
+        or stateful_set.body.spec.updateStrategy.type == "OnDelete"
+    ):
+        return False
+    status = stateful_set.body.status
+    return pod.body.metadata.labels.get("controller-revision-hash") not in {
+        status.currentRevision,
+        status.updateRevision,
+    }
+
+
+def _start_deletion(old: KubeObject, now: datetime) -> KubeObject:
+    """Return a pod as `kubectl delete` leaves it."""
+    pod = old.edit()
+    # With a grace period of 0, the next deletion would not wait for the kubelet.
+    seconds = max(1, pod.body.spec.terminationGracePeriodSeconds)
+    pod.body.metadata.deletionGracePeriodSeconds = seconds
+    pod.body.metadata.deletionTimestamp.FromSeconds(int((now + timedelta(seconds=seconds)).timestamp()))
+    return pod
+
+
+def _find_service(kind: Kind, one: KubeObject) -> str:
+    """Return the Service whose pods an Endpoints object or an EndpointSlice may list, or "" if there is none."""
+    if kind is Kind.ENDPOINTS or one.name == _API_SERVICE:
+        return one.name
+    labels = one.body.metadata.labels
+    if labels.get("endpointslice.kubernetes.io/managed-by") != _SLICE_CONTROLLER:
+        return ""
+    return f"{one.namespace}/{labels.get('kubernetes.io/service-name')}"
+
+
+def _list_custom_groups(state: State) -> set[str]:
+    return {name.partition(".")[2] for name in state[Kind.DEFINITION]}

@@ -1,0 +1,148 @@
+"""The rules for PersistentVolumes and their claims. No I/O.
+
+A provisioner erases the disk of a volume that has the policy Delete and whose claim is missing. No volume may be in
+that state after a restore, unless it already was before.
+"""
+
+from __future__ import annotations
+
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.owners import follow_pods, is_owned_by_pod, will_keep_running
+from etcdmanager.stored.backups._facts.states import States
+
+#: Marks a volume whose policy a restore changed from Delete to Retain, so that the undo can change it back.
+RETAINED_ANNOTATION = "node-agents.kops.k8s.io/retained-by-restore"
+
+
+def keep_claims(states: States, kind: Kind) -> Objects:
+    """Rewind claims, but keep a newer one that a running pod needs, or that replaces one whose disk was erased."""
+    claims = dict(follow_pods(states, kind))
+    running = (pod for pod in states.result[Kind.POD].values() if will_keep_running(states, pod))
+    used = {name for pod in running for name in list_claim_names(pod)}
+    for name, new in states.select_latest(kind).items():
+        is_kept = _supersedes(states, new, claims[name]) if name in claims else name in used
+        if is_kept:
+            claims[name] = new
+    return claims
+
+
+def keep_volumes(states: States, kind: Kind) -> Objects:
+    """Give every disk a volume, bound to its claim if that exists after the restore, and otherwise retained."""
+    backup = states.backup[kind]
+    latest = states.latest[kind]
+    by_disk = {_get_disk(volume): volume for volume in latest.values()}
+    volumes = {name: _keep_created(states, new) for name, new in latest.items() if name not in backup}
+    for name, old in backup.items():
+        if name in latest:
+            volumes[name] = _merge_versions(states, old, latest[name])
+        elif _get_disk(old) in by_disk:
+            # The disk has been imported as another volume.
+            volumes[name] = _retain(old)
+        elif _has_claim(states, old) or not (old.is_terminating or _would_be_erased(states, old)):
+            volumes[name] = old
+    return volumes
+
+
+def list_switched_claims(states: States) -> set[str]:
+    """Return the claims that go back to another volume. A pod that keeps running would stay on the later disk."""
+    backup = states.backup[Kind.CLAIM]
+    return {
+        name
+        for name, new in states.latest[Kind.CLAIM].items()
+        if name in backup
+        and backup[name].body.spec.volumeName != new.body.spec.volumeName
+        and not _supersedes(states, new, backup[name])
+    }
+
+
+def list_claim_names(pod: KubeObject) -> list[str]:
+    """Return NAMESPACE/NAME of each claim that a pod mounts, except ephemeral ones."""
+    names = (volume.source.persistentVolumeClaim.claimName for volume in pod.body.spec.volumes)
+    return [f"{pod.namespace}/{name}" for name in names if name]
+
+
+def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:
+    """Return True if a claim has been given a disk since the backup, and has no earlier one to go back to."""
+    if new.is_terminating or not new.body.spec.volumeName:
+        return False
+    return not old.body.spec.volumeName or _is_disk_erased(states, old)
+
+
+def _keep_created(states: States, new: KubeObject) -> KubeObject:
+    """Retain a volume that the backup lacks, because a rewound owner or replica count can delete even a kept claim."""
+    if _is_being_erased(new):
+        return _retain(new) if _has_claim(states, new) else new
+    name = _get_claim_name(new)
+    claim = states.latest[Kind.CLAIM].get(name)
+    is_ephemeral = claim is not None and is_owned_by_pod(claim)
+    old = states.backup[Kind.CLAIM].get(name)
+    is_declared = old is not None and old.uid == new.body.spec.claimRef.uid and _has_claim(states, new)
+    return new if is_declared or is_ephemeral or not new.body.spec.claimRef.uid else _retain(new)
+
+
+def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObject:
+    if _is_being_erased(new) and not _has_claim(states, old):
+        return new
+    # The backup's version is still bound. The latest may be released, which the provisioner would act on at once.
+    is_rebound = new.body.spec.claimRef.uid != old.body.spec.claimRef.uid
+    uses_latest = old.is_terminating or (is_rebound and _has_claim(states, new))
+    volume = new if uses_latest else old
+    is_rescued = not _is_deletable(new) and RETAINED_ANNOTATION not in new.body.metadata.annotations
+    if is_rescued and _is_deletable(volume):
+        volume = volume.edit()
+        volume.body.spec.persistentVolumeReclaimPolicy = "Retain"
+    return _retain(volume) if _would_be_erased(states, volume) else volume
+
+
+def _would_be_erased(states: States, volume: KubeObject) -> bool:
+    is_released = bool(volume.body.spec.claimRef.uid) and not _has_claim(states, volume)
+    return _is_being_erased(volume) or (is_released and _is_deletable(volume))
+
+
+def _retain(old: KubeObject) -> KubeObject:
+    if not _is_deletable(old):
+        return old
+    volume = old.edit()
+    volume.body.spec.persistentVolumeReclaimPolicy = "Retain"
+    volume.body.metadata.annotations[RETAINED_ANNOTATION] = "true"
+    return volume
+
+
+def _has_claim(states: States, volume: KubeObject) -> bool:
+    """Return True if a volume's claim exists after the restore, and is not about to be deleted."""
+    claim = states.result[Kind.CLAIM].get(_get_claim_name(volume))
+    if claim is None or claim.uid != volume.body.spec.claimRef.uid or claim.is_terminating:
+        return False
+    namespace = states.backup[Kind.NAMESPACE].get(claim.namespace)
+    return claim.body.spec.volumeName in {"", volume.name} and namespace is not None and not namespace.is_terminating
+
+
+def _is_disk_erased(states: States, claim: KubeObject) -> bool:
+    """Return True if the history shows that the provisioner deleted the volume of a claim of the backup."""
+    old = states.backup[Kind.VOLUME].get(claim.body.spec.volumeName)
+    if old is None or old.name in states.latest[Kind.VOLUME]:
+        return False
+    last = states.find_last_version(Kind.VOLUME, old)
+    return last is not None and _is_being_erased(last)
+
+
+def _is_being_erased(volume: KubeObject) -> bool:
+    return _is_deletable(volume) and volume.body.status.phase == "Released"
+
+
+def _is_deletable(volume: KubeObject) -> bool:
+    """Return True if the policy destroys the data when the claim is gone, as Delete and Recycle do."""
+    return bool(volume.body.spec.persistentVolumeReclaimPolicy != "Retain")
+
+
+def _get_claim_name(volume: KubeObject) -> str:
+    reference = volume.body.spec.claimRef
+    return f"{reference.namespace}/{reference.name}"
+
+
+def _get_disk(volume: KubeObject) -> str:
+    """Return the disk's ID without the zone or project that some forms start with, or else the volume's name."""
+    source = volume.body.spec.source
+    disk = source.csi.volumeHandle or source.awsElasticBlockStore.name or source.gcePersistentDisk.name
+    return str(disk).rpartition("/")[2] or volume.name
