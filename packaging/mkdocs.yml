@@ -88,6 +88,7 @@ nav:
           - docs/design/decisions/0013-a-manager-for-each-etcd-cluster.md
           - docs/design/decisions/0014-approve-rollouts-through-the-kubernetes-api.md
           - docs/design/decisions/0015-outlast-the-controllers-leases.md
+          - docs/design/decisions/0016-keep-the-facts.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md

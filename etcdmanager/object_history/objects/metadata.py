@@ -12,6 +12,8 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
+from etcdmanager.stored.backups.contents._message_classes import build_message_classes
+
 _ENVELOPE = b"k8s\0"
 #: The fields that are read, as `name:number:type`. A star marks a repeated field. The numbers are those of
 #: runtime.Unknown and meta/v1 in k8s.io/apimachinery.
@@ -154,24 +156,4 @@ def _protobuf_time(seconds: int) -> datetime | None:
 
 @cache
 def _envelope_class() -> Any:
-    """Build a message class from `_MESSAGES`, so that protobuf's C parser does the decoding."""
-    from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-
-    field = descriptor_pb2.FieldDescriptorProto
-    scalars = {"string": field.TYPE_STRING, "bool": field.TYPE_BOOL, "int64": field.TYPE_INT64}
-    file = descriptor_pb2.FileDescriptorProto(name="metadata.proto", syntax="proto3")
-    for message_name, entries in _MESSAGES.items():
-        message = file.message_type.add(name=message_name)
-        for entry in entries.split():
-            name, number, declared = entry.split(":")
-            type_name = declared.removeprefix("*")
-            message.field.add(
-                name=name,
-                number=int(number),
-                label=field.LABEL_OPTIONAL if declared == type_name else field.LABEL_REPEATED,
-                type=scalars.get(type_name, field.TYPE_MESSAGE),
-                type_name=None if type_name in scalars else f".{type_name}",
-            )
-    pool = descriptor_pool.DescriptorPool()
-    pool.Add(file)
-    return message_factory.GetMessageClass(pool.FindMessageTypeByName("Envelope"))
+    return build_message_classes(_MESSAGES, syntax="proto3")["Envelope"]

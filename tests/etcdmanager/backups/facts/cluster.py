@@ -1,0 +1,163 @@
+"""Create the objects of a cluster through a real API server, with the fields that their controllers write."""
+
+from __future__ import annotations
+
+import base64
+import json
+import secrets
+from contextlib import suppress
+
+from agents.errors import NotFoundError
+from agents.kube.api import PatchType
+from tests.support.recorded_cluster import wait_until
+
+PATHS = {
+    "namespace": "/api/v1/namespaces",
+    "node": "/api/v1/nodes",
+    "pv": "/api/v1/persistentvolumes",
+    "attachment": "/apis/storage.k8s.io/v1/volumeattachments",
+    "crd": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+    "nodeclaim": "/apis/karpenter.sh/v1/nodeclaims",
+    "nodepool": "/apis/karpenter.sh/v1/nodepools",
+    "ipamblock": "/apis/crd.projectcalico.org/v1/ipamblocks",
+    "pod": "/api/v1/namespaces/{}/pods",
+    "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
+    "service": "/api/v1/namespaces/{}/services",
+    "endpoints": "/api/v1/namespaces/{}/endpoints",
+    "configmap": "/api/v1/namespaces/{}/configmaps",
+    "slice": "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices",
+    "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
+    "job": "/apis/batch/v1/namespaces/{}/jobs",
+    "cronjob": "/apis/batch/v1/namespaces/{}/cronjobs",
+}
+#: No controller creates the service accounts.
+API_SERVER_FLAGS = ("--disable-admission-plugins=ServiceAccount,TaintNodesByCondition",)
+CONTAINERS = [{"name": "c", "image": "c"}]
+JOB = {"template": {"spec": {"containers": CONTAINERS, "restartPolicy": "Never"}}}
+READY = {"conditions": [{"type": "Ready", "status": "True"}]}
+STORAGE = {"storage": "1Gi"}
+TIME = "2026-01-01T00:00:00Z"
+
+
+class Objects:
+    """A client whose namespaced objects are all in one namespace."""
+
+    def __init__(self, api, namespace="default"):
+        self.api = api
+        self.namespace = namespace
+
+    def path(self, kind, name=""):
+        return f"{PATHS[kind].format(self.namespace)}/{name}".removesuffix("/")
+
+    def get(self, kind, name):
+        with suppress(NotFoundError):
+            return self.api.get(self.path(kind, name))
+        return None
+
+    def create(self, kind, name, /, *, owner=None, labels=None, status=None, **fields):
+        metadata = {"name": name, "labels": labels}
+        if owner:
+            reference = {"name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"], "controller": True}
+            metadata["ownerReferences"] = [{"apiVersion": owner["apiVersion"], "kind": owner["kind"], **reference}]
+        created = self.api.create(self.path(kind), {"metadata": metadata, **fields})
+        return self.set_status(kind, name, status) if status else created
+
+    def patch(self, kind, name, **fields):
+        return self.api.patch(self.path(kind, name), fields, kind=PatchType.MERGE)
+
+    def set_status(self, kind, name, status):
+        return self.patch(kind, f"{name}/status", status=status)
+
+    def start_deletion(self, kind, name):
+        self.patch(kind, name, metadata={"finalizers": ["example.com/controller"]})
+        self.api.delete(self.path(kind, name))
+
+    def remove(self, kind, name):
+        """Delete an object, and do the part of the controllers that hold its finalizers."""
+        self.api.delete(self.path(kind, name), immediately=True)
+        if self.get(kind, name):
+            self.patch(kind, name, metadata={"finalizers": None})
+
+    def define(self, group, kind):
+        plural = f"{kind.lower()}s"
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        version = {"name": "v1", "served": True, "storage": True, "schema": schema, "subresources": {"status": {}}}
+        names = {"kind": kind, "plural": plural}
+        spec = {"group": group, "scope": "Cluster", "names": names, "versions": [version]}
+        self.create("crd", f"{plural}.{group}", spec=spec)
+        wait_until(lambda: self._is_served(f"/apis/{group}/v1/{plural}"))
+
+    def add_node(self, name, pod_range="", **status):
+        spec = {"podCIDR": pod_range, "providerID": f"aws:///eu-west-1a/{name}"}
+        return self.create("node", name, spec=spec, status={**READY, **status})
+
+    def add_node_claim(self, name, pool=None):
+        status = {"providerID": f"aws:///eu-west-1a/{name}"}
+        return self.create("nodeclaim", name, owner=pool, status=status, apiVersion="karpenter.sh/v1", kind="NodeClaim")
+
+    def add_pod(self, name, *, owner=None, node="a", claim="", labels=None, status=READY):
+        volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}] if claim else []
+        spec = {"containers": CONTAINERS, "nodeName": node, "volumes": volumes}
+        return self.create("pod", name, owner=owner, labels=labels, spec=spec, status={"phase": "Running", **status})
+
+    def add_stateful_set(self, name):
+        template = {"metadata": {"labels": {"app": name}}, "spec": {"containers": CONTAINERS}}
+        spec = {"selector": {"matchLabels": {"app": name}}, "template": template}
+        status = {"replicas": 1, "currentRevision": "good", "updateRevision": "good"}
+        return self.create("statefulset", name, spec=spec, status=status)
+
+    def add_claim(self, name, volume, *, owner=None):
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": STORAGE}, "volumeName": volume}
+        claim = self.create("pvc", name, owner=owner, spec=spec, status={"phase": "Bound"})
+        return {
+            "kind": "PersistentVolumeClaim",
+            **{key: claim["metadata"][key] for key in ("namespace", "name", "uid")},
+        }
+
+    def add_volume(self, name, claim, *, disk="", owner=None):
+        """Add a claim and its volume as a provisioner does."""
+        spec = {
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": STORAGE,
+            "persistentVolumeReclaimPolicy": "Delete",
+            "csi": {"driver": "ebs.csi.aws.com", "volumeHandle": disk or f"vol-{name}"},
+            "claimRef": self.add_claim(claim, name, owner=owner),
+        }
+        return self.create("pv", name, spec=spec, status={"phase": "Bound"})
+
+    def release(self, volume, claim):
+        self.remove("pvc", claim)
+        self.set_status("pv", volume, {"phase": "Released"})
+
+    def attach(self, volume, node):
+        spec = {"attacher": "ebs.csi.aws.com", "nodeName": node, "source": {"persistentVolumeName": volume}}
+        self.create("attachment", f"{volume}-{node}", spec=spec, status={"attached": True})
+
+    def finish(self, job):
+        conditions = [{"type": kind, "status": "True"} for kind in ("SuccessCriteriaMet", "Complete")]
+        self.set_status(
+            "job", job, {"conditions": conditions, "startTime": TIME, "completionTime": TIME, "succeeded": 1}
+        )
+
+    def get_policy(self, volume):
+        return self.get("pv", volume)["spec"]["persistentVolumeReclaimPolicy"]
+
+    def _is_served(self, path):
+        with suppress(NotFoundError):
+            return self.api.get(path)
+        return None
+
+
+def write_encryption_config(path, providers):
+    """Write a configuration that encrypts each resource with its provider and a new key."""
+    entries = [
+        {"resources": [resource], "providers": [{provider: {"keys": [{"name": "one", "secret": _generate_key()}]}}]}
+        for resource, provider in providers.items()
+    ]
+    header = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
+    path.write_text(json.dumps({**header, "resources": entries}))
+    return path
+
+
+def _generate_key():
+    return base64.b64encode(secrets.token_bytes(32)).decode()

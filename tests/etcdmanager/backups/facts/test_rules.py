@@ -1,0 +1,437 @@
+"""Apply the table to objects that a real API server stored, and read the result through that server.
+
+A revision of etcd stands in for the backup. Nodes are encrypted with aescbc, and Pods with aesgcm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from datetime import UTC, datetime
+
+import pytest
+
+from agents.errors import NotFoundError, RefusedError
+from agents.host.local import LocalHost
+from agents.kube.access import read_kubeconfig_access
+from agents.kube.api import KubeApi
+from agents.kube.encryption_config import EncryptionConfig
+from agents.secret import Secret
+from etcdmanager.etcd.client import EtcdClient
+from etcdmanager.stored.backups._facts import merge
+from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
+from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
+from tests.etcdmanager.backups.facts.cluster import API_SERVER_FLAGS, JOB, TIME, Objects, write_encryption_config
+from tests.support.etcd_server import running_etcd
+from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
+
+pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
+
+_NAMES = (f"test-{number}" for number in itertools.count())
+PROVIDERS = {"nodes": "aescbc", "pods": "aesgcm"}
+UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}
+NOT_READY = {"conditions": [{"type": "Ready", "status": "False"}]}
+
+
+class Cluster(Objects):
+    """Rewinds the kept kinds in place. All other kinds stay as they are."""
+
+    def __init__(self, api, url, config):
+        super().__init__(api, next(_NAMES))
+        self.url = url
+        self.configs = [EncryptionConfig.parse(Secret(config.read_bytes()), where="test")]
+        self.create("namespace", self.namespace)
+        self.revision = 0
+
+    def call(self, work):
+        async def run():
+            async with EtcdClient([self.url]) as client:
+                return await work(client)
+
+        return asyncio.run(run())
+
+    def back_up(self):
+        self.revision = self.call(lambda client: client.read_revision())
+
+    def restore(self, *, has_history=True, quota_bytes=0):
+        return self.call(lambda client: self._restore(client, has_history=has_history, quota_bytes=quota_bytes))
+
+    def revert(self):
+        self.call(lambda client: RestoredEtcd(client, self.revision).revert(before_batch=lambda: None))
+
+    async def _restore(self, client, *, has_history, quota_bytes):
+        cipher = AtRestCipher(lambda: self.configs)
+        restored = RestoredEtcd(client, self.revision)
+        backup = merge.decode_backup(await _read_values(restored), cipher)
+        latest = merge.decode_later(await _read_values(RestoredEtcd(client, 0)), backup, cipher)
+        keys = merge.list_history_keys(backup, latest) if has_history else ()
+        revisions = range(self.revision, await client.read_revision())
+        history = {key: await _read_versions(client, key, revisions) for key in keys}
+        final = merge.decode_final(history, backup, cipher)
+        merged = merge.merge(backup, latest, final, cipher, now=datetime.now(UTC))
+        await restored.write(merged.values, quota_bytes=quota_bytes, before_batch=lambda: None)
+        return merged.summary
+
+
+async def _read_versions(client, key, revisions):
+    pages = [await client.read_page(key, range_end=b"", revision=revision) for revision in revisions]
+    return [one.value for page in pages for one in page.keys]
+
+
+async def _read_values(etcd):
+    await etcd.read_backup()
+    return {kind: {key: one.value for key, one in keys.items()} for kind, keys in etcd.backup.items()}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    require_program(PROGRAM, "Kubernetes' API server")
+    directory = tmp_path_factory.mktemp("server")
+    config = write_encryption_config(directory / "encryption.json", PROVIDERS)
+    flags = [*API_SERVER_FLAGS, f"--encryption-provider-config={config}", "--watch-cache=false"]
+    with (
+        running_etcd(directory) as etcd,
+        running_api_server_on(directory, etcd.url, flags) as kubeconfig,
+        KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig))) as api,
+    ):
+        for group, kind in (
+            ("karpenter.sh", "NodeClaim"),
+            ("karpenter.sh", "NodePool"),
+            ("crd.projectcalico.org", "IPAMBlock"),
+        ):
+            Objects(api).define(group, kind)
+        yield api, etcd.url, config
+
+
+@pytest.fixture
+def cluster(server):
+    one = Cluster(*server)
+    one.back_up()
+    empty = one.revision
+    yield one
+    one.revision = empty
+    one.revert()
+
+
+def _get_ready(document):
+    return next(one["status"] for one in document["status"]["conditions"] if one["type"] == "Ready")
+
+
+def _add_pool(cluster, name, **spec):
+    return cluster.create("nodepool", name, apiVersion="karpenter.sh/v1", kind="NodePool", spec=spec)
+
+
+def test_nodes_keep_their_latest_state_and_the_summary_names_the_edits_of_users(cluster):
+    cluster.add_node("old", "10.0.0.0/24")
+    cluster.back_up()
+    new = cluster.add_node("new", "10.0.1.0/24")
+    taints = [
+        {"key": "gpu", "effect": "NoSchedule"},
+        {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"},
+    ]
+    old = cluster.patch(
+        "node", "old", metadata={"labels": {"team": "a"}}, spec={"unschedulable": True, "taints": taints}
+    )
+    summary = cluster.restore()
+    assert [cluster.get("node", one["metadata"]["name"])["spec"] for one in (old, new)] == [old["spec"], new["spec"]]
+    assert summary.edits == ("node/old: cordon added, label team added, taint gpu:NoSchedule added",)
+
+
+@pytest.mark.parametrize(("new_range", "expected"), [("10.0.1.0/24", "10.0.0.0/24"), ("10.0.0.0/24", None)])
+def test_deleted_node_returns_unreachable_without_disks_or_the_range_of_another_node(cluster, new_range, expected):
+    disk = "kubernetes.io/csi/ebs.csi.aws.com^vol-1"
+    before = cluster.add_node(
+        "gone",
+        "10.0.0.0/24",
+        volumesInUse=[disk],
+        volumesAttached=[{"name": disk, "devicePath": ""}],
+        nodeInfo={"kubeletVersion": "v1.34.1"},
+    )
+    cluster.back_up()
+    cluster.remove("node", "gone")
+    cluster.add_node("new", new_range)
+    cluster.restore()
+    node = cluster.get("node", "gone")
+    assert (_get_ready(node), node["spec"]["taints"]) == ("Unknown", [UNREACHABLE])
+    assert (node["spec"].get("podCIDR"), node["spec"].get("podCIDRs")) == (expected, expected and [expected])
+    assert not {"volumesInUse", "volumesAttached"} & node["status"].keys()
+    assert node["status"]["nodeInfo"] == before["status"]["nodeInfo"]
+    assert node["metadata"] | {"resourceVersion": ""} == before["metadata"] | {"resourceVersion": ""}
+
+
+def test_deletion_of_a_machine_is_canceled_and_its_disks_stay_in_use(cluster):
+    cluster.add_node("a")
+    cluster.add_node_claim("a")
+    cluster.back_up()
+    cluster.set_status("node", "a", {"volumesInUse": ["disk"]})
+    for kind in ("node", "nodeclaim"):
+        cluster.start_deletion(kind, "a")
+    cluster.restore()
+    assert not any("deletionTimestamp" in cluster.get(kind, "a")["metadata"] for kind in ("node", "nodeclaim"))
+    assert (cluster.get("node", "a")["status"]["volumesInUse"], _get_ready(cluster.get("node", "a"))) == (
+        ["disk"],
+        "True",
+    )
+
+
+def test_node_pool_is_rewound_unless_the_backup_lacks_the_owner_of_a_node_claim(cluster):
+    _add_pool(cluster, "edited", weight=1)
+    _add_pool(cluster, "recreated")
+    cluster.back_up()
+    cluster.add_node_claim("a", cluster.patch("nodepool", "edited", spec={"weight": 2}))
+    cluster.remove("nodepool", "recreated")
+    recreated = _add_pool(cluster, "recreated")
+    cluster.add_node_claim("b", recreated)
+    cluster.add_node_claim("c", _add_pool(cluster, "new"))
+    _add_pool(cluster, "unused")
+    cluster.restore()
+    assert all(cluster.get("nodeclaim", name) for name in "abc")
+    assert cluster.get("nodepool", "edited")["spec"] == {"weight": 1}
+    assert cluster.get("nodepool", "recreated")["metadata"]["uid"] == recreated["metadata"]["uid"]
+    assert (bool(cluster.get("nodepool", "new")), cluster.get("nodepool", "unused")) == (True, None)
+
+
+def test_moved_pod_of_a_stateful_set_stays_with_its_attachment(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.add_volume("disk", "data")
+    cluster.add_pod("db-0", owner=owner, claim="data")
+    cluster.add_pod("db-1", owner=owner)
+    cluster.attach("disk", "a")
+    cluster.back_up()
+    for kind, name in (("pod", "db-0"), ("pod", "db-1"), ("attachment", "disk-a")):
+        cluster.remove(kind, name)
+    moved = cluster.add_pod("db-0", owner=owner, claim="data", node="b")
+    cluster.attach("disk", "b")
+    assert cluster.restore().edits == ()
+    pod = cluster.get("pod", "db-0")
+    assert (pod["metadata"]["uid"], pod["metadata"].get("deletionTimestamp")) == (moved["metadata"]["uid"], None)
+    assert (cluster.get("pod", "db-1"), cluster.get("attachment", "disk-a")) == (None, None)
+    assert cluster.get("attachment", "disk-b")["status"]["attached"]
+    assert cluster.get_policy("disk") == "Delete"
+
+
+@pytest.mark.parametrize(("revision", "is_deleted"), [("bad", True), ("good", False)])
+def test_broken_pod_is_deleted_gracefully_only_if_it_would_block_the_rollback(cluster, revision, is_deleted):
+    owner = cluster.add_stateful_set("db")
+    cluster.back_up()
+    cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": revision}, status=NOT_READY)
+    cluster.restore()
+    assert cluster.get("pod", "db-0")["metadata"].get("deletionGracePeriodSeconds") == (30 if is_deleted else None)
+
+
+def test_bare_pods_are_rewound_but_do_not_run_twice_or_get_traffic_before_they_run(cluster):
+    for name in ("deleted", "edited", "finished", "finished-and-deleted"):
+        cluster.add_pod(name, labels={"version": "1"})
+    cluster.back_up()
+    cluster.patch("pod", "edited", metadata={"labels": {"version": "2"}})
+    for name in ("finished", "finished-and-deleted"):
+        cluster.set_status("pod", name, {"phase": "Succeeded"})
+    cluster.remove("pod", "deleted")
+    cluster.remove("pod", "finished-and-deleted")
+    cluster.add_pod("created")
+    cluster.restore()
+    assert (_get_ready(cluster.get("pod", "deleted")), cluster.get("pod", "created")) == ("False", None)
+    assert cluster.get("pod", "edited")["metadata"]["labels"] == {"version": "1"}
+    assert {cluster.get("pod", name)["status"]["phase"] for name in ("finished", "finished-and-deleted")} == {
+        "Succeeded"
+    }
+
+
+def test_pod_is_not_kept_if_nothing_could_ever_delete_it(cluster):
+    cluster.back_up()
+    cluster.define("example.com", "Database")
+    owner = {"apiVersion": "example.com/v1", "kind": "Database", "metadata": {"name": "db", "uid": "1"}}
+    cluster.add_pod("of-unknown-kind", owner=owner)
+    other = Objects(cluster.api, "created-since")
+    other.create("namespace", other.namespace)
+    other.add_pod("db-0", owner=other.add_stateful_set("db"))
+    cluster.restore()
+    assert (cluster.get("pod", "of-unknown-kind"), other.get("pod", "db-0")) == (None, None)
+
+
+def test_volume_created_since_is_retained_and_the_undo_brings_back_its_policy(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.back_up()
+    cluster.add_volume("unused", "unused")
+    cluster.add_volume("used", "used")
+    cluster.add_volume("scratch", "db-0-tmp", owner=cluster.add_pod("db-0", owner=owner, claim="used"))
+    pre_restore = cluster.call(lambda client: client.read_revision())
+    assert cluster.restore().retained == ("unused", "used")
+    assert [cluster.get_policy(name) for name in ("unused", "used", "scratch")] == ["Retain", "Retain", "Delete"]
+    assert [bool(cluster.get("pvc", name)) for name in ("unused", "used", "db-0-tmp")] == [False, True, True]
+    cluster.set_status("pv", "unused", {"phase": "Released"})
+    cluster.revision = pre_restore
+    assert cluster.restore().retained == ()
+    assert [cluster.get_policy(name) for name in ("unused", "used")] == ["Delete", "Delete"]
+    assert cluster.get("pv", "unused")["status"]["phase"] == "Bound"
+
+
+def test_released_volume_is_bound_again_before_the_provisioner_can_see_it(cluster):
+    cluster.add_volume("disk", "data")
+    cluster.back_up()
+    cluster.release("disk", "data")
+    cluster.restore()
+    assert (cluster.get("pv", "disk")["status"]["phase"], bool(cluster.get("pvc", "data"))) == ("Bound", True)
+
+
+@pytest.mark.parametrize("rescue", ["retain", "rebind", "import"])
+def test_rescued_disk_is_not_erased_by_the_deletion_that_the_backup_resumes(cluster, rescue):
+    cluster.add_volume("disk", "data")
+    cluster.start_deletion("pvc", "data")
+    cluster.back_up()
+    cluster.release("disk", "data")
+    if rescue == "retain":
+        cluster.patch("pv", "disk", spec={"persistentVolumeReclaimPolicy": "Retain"})
+    elif rescue == "rebind":
+        cluster.patch("pv", "disk", spec={"claimRef": cluster.add_claim("rescue", "disk")})
+        cluster.set_status("pv", "disk", {"phase": "Bound"})
+    else:
+        cluster.remove("pv", "disk")
+        cluster.add_volume("imported", "rescue", disk="vol-disk")
+    cluster.restore()
+    volumes = cluster.api.get(cluster.path("pv"))["items"]
+    assert {volume["spec"]["persistentVolumeReclaimPolicy"] for volume in volumes} == {"Retain"}
+
+
+@pytest.mark.parametrize("is_erased", [True, False])
+def test_recreated_claim_goes_back_to_its_old_disk_unless_that_was_erased(cluster, is_erased):
+    owner = cluster.add_stateful_set("db")
+    cluster.add_volume("old", "data")
+    cluster.back_up()
+    if not is_erased:
+        cluster.patch("pv", "old", spec={"persistentVolumeReclaimPolicy": "Retain"})
+    cluster.release("old", "data")
+    cluster.remove("pv", "old")
+    cluster.add_volume("new", "data")
+    cluster.add_pod("db-0", owner=owner, claim="data")
+    cluster.restore()
+    assert cluster.get("pvc", "data")["spec"]["volumeName"] == ("new" if is_erased else "old")
+    assert bool(cluster.get("pv", "old")) is not is_erased
+    assert ("deletionTimestamp" in cluster.get("pod", "db-0")["metadata"]) is not is_erased
+    assert cluster.get_policy("new") == "Retain"
+
+
+def test_finished_jobs_do_not_run_again_and_a_deleted_one_that_was_running_returns(cluster):
+    for name in ("finished", "finished-and-deleted", "deleted", "terminating"):
+        cluster.create("job", name, spec=JOB)
+    cluster.back_up()
+    cluster.create("job", "created-and-finished", spec=JOB)
+    cluster.create("job", "created", spec=JOB)
+    finished = ("finished", "finished-and-deleted", "created-and-finished")
+    for name in finished:
+        cluster.finish(name)
+    cluster.remove("job", "finished-and-deleted")
+    cluster.remove("job", "deleted")
+    cluster.start_deletion("job", "terminating")
+    cluster.restore()
+    jobs = {job["metadata"]["name"]: job for job in cluster.api.get(cluster.path("job"))["items"]}
+    assert {name: job["status"].get("succeeded") for name, job in jobs.items()} == {
+        **dict.fromkeys(finished, 1),
+        "deleted": None,
+        "terminating": None,
+    }
+    assert "deletionTimestamp" not in jobs["terminating"]["metadata"]
+
+
+def test_without_a_history_only_a_job_that_cleans_up_after_itself_counts_as_finished(cluster):
+    cluster.create("job", "plain", spec=JOB)
+    cluster.create("job", "expiring", spec={**JOB, "ttlSecondsAfterFinished": 0})
+    cluster.back_up()
+    for name in ("plain", "expiring"):
+        cluster.remove("job", name)
+    cluster.restore(has_history=False)
+    assert (bool(cluster.get("job", "plain")), cluster.get("job", "expiring")) == (True, None)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_cron_job_gets_its_old_schedule_and_does_not_repeat_a_run(cluster, is_deleted):
+    cluster.create("cronjob", "report", spec={"schedule": "0 0 * * *", "jobTemplate": {"spec": JOB}})
+    cluster.back_up()
+    cluster.patch("cronjob", "report", spec={"schedule": "* * * * *"})
+    cluster.set_status("cronjob", "report", {"lastScheduleTime": TIME})
+    if is_deleted:
+        cluster.remove("cronjob", "report")
+    cluster.restore()
+    cron_job = cluster.get("cronjob", "report")
+    assert (cron_job["spec"]["schedule"], cron_job["status"]["lastScheduleTime"]) == ("0 0 * * *", TIME)
+
+
+def test_endpoints_follow_the_pods_unless_a_user_has_written_them(cluster):
+    def point(service, address):
+        for kind in ("slice", "endpoints"):
+            if cluster.get(kind, service):
+                cluster.remove(kind, service)
+        manager = "endpointslice-controller.k8s.io" if service == "web" else "staff"
+        labels = {"kubernetes.io/service-name": service, "endpointslice.kubernetes.io/managed-by": manager}
+        cluster.create("slice", service, labels=labels, addressType="IPv4", endpoints=[{"addresses": [address]}])
+        cluster.create("endpoints", service, subsets=[{"addresses": [{"ip": address}]}])
+
+    cluster.create("service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 80}]})
+    cluster.create("service", "external", spec={"ports": [{"port": 80}]})
+    for service in ("web", "external"):
+        point(service, "10.0.0.1")
+    cluster.back_up()
+    for service in ("web", "external"):
+        point(service, "10.0.0.2")
+    cluster.restore()
+    for service, address in (("web", "10.0.0.2"), ("external", "10.0.0.1")):
+        assert cluster.get("slice", service)["endpoints"][0]["addresses"] == [address]
+        assert cluster.get("endpoints", service)["subsets"][0]["addresses"] == [{"ip": address}]
+
+
+@pytest.mark.parametrize(("latest", "expected"), [(["new"], ["new"]), ([], ["old"])])
+def test_address_records_are_the_latest_unless_all_were_deleted(cluster, latest, expected):
+    header = {"apiVersion": "crd.projectcalico.org/v1", "kind": "IPAMBlock"}
+    cluster.create("ipamblock", "old", **header)
+    cluster.back_up()
+    cluster.remove("ipamblock", "old")
+    for name in latest:
+        cluster.create("ipamblock", name, **header)
+    cluster.restore()
+    assert [one["metadata"]["name"] for one in cluster.api.get(cluster.path("ipamblock"))["items"]] == expected
+
+
+def test_objects_that_cannot_be_decrypted_are_kept_by_name(cluster):
+    cluster.add_node("deleted")
+    cluster.back_up()
+    cluster.remove("node", "deleted")
+    cluster.add_node("new")
+    cluster.configs = []
+    assert cluster.restore().opaque == ("Nodes",)
+    assert [_get_ready(cluster.get("node", name)) for name in ("deleted", "new")] == ["True", "True"]
+
+
+def test_nothing_is_kept_if_the_api_servers_lack_the_key_of_a_latest_object(cluster, tmp_path):
+    cluster.back_up()
+    cluster.add_node("new")
+    other = write_encryption_config(tmp_path / "other.json", PROVIDERS)
+    cluster.configs = [EncryptionConfig.parse(Secret(other.read_bytes()), where="test")]
+    with pytest.raises(
+        NotFoundError, match="/registry/minions/new: the encryption configuration lacks its aescbc key one"
+    ):
+        cluster.restore()
+
+
+def test_corrupt_latest_object_is_replaced_by_that_of_the_backup(cluster):
+    cluster.create("job", "a", spec=JOB)
+    cluster.back_up()
+    for name in "ab":
+        cluster.call(
+            lambda client, name=name: client.put(f"/registry/jobs/{cluster.namespace}/{name}".encode(), b"k8s\0?")
+        )
+    cluster.restore()
+    assert [job["metadata"]["name"] for job in cluster.api.get(cluster.path("job"))["items"]] == ["a"]
+
+
+def test_many_objects_are_kept_in_batches_and_can_be_taken_back(cluster):
+    cluster.add_node("old")
+    cluster.back_up()
+    for number in range(130):
+        cluster.create("node", f"n{number}")
+    for name in ("large-1", "large-2", "large-3"):
+        cluster.create("nodeclaim", name, apiVersion="karpenter.sh/v1", kind="NodeClaim", spec={"data": "x" * 700_000})
+    with pytest.raises(RefusedError, match="quota"):
+        cluster.restore(quota_bytes=4 << 20)
+    assert {one.noun: one.count for one in cluster.restore().counts} == {"Nodes": 130, "NodeClaims": 3}
+    cluster.revert()
+    assert [node["metadata"]["name"] for node in cluster.api.get(cluster.path("node"))["items"]] == ["old"]

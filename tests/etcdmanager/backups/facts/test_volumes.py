@@ -1,0 +1,55 @@
+"""Check the rules for volumes on every combination of a disk's states in the backup and afterwards."""
+
+from __future__ import annotations
+
+import itertools
+from datetime import UTC, datetime
+
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.merge import apply_table
+from etcdmanager.stored.backups._facts.objects import parse_document
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+
+def _build_state(policy="", claim="", condition=""):
+    """Return a cluster with one volume, whose claim has the UID `claim`. Without a policy, it has neither."""
+    documents = {Kind.NAMESPACE: {"metadata": {"name": "a", **(TERMINATING if condition == "namespace" else {})}}}
+    reference = {"namespace": "a", "name": "data", "uid": claim}
+    if policy:
+        documents[Kind.VOLUME] = {
+            "metadata": {"name": "disk", **(TERMINATING if condition == "volume" else {})},
+            "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": reference},
+            "status": {"phase": "Released" if condition == "released" else "Bound"},
+        }
+    if policy and condition != "released":
+        metadata = {**reference, **(TERMINATING if condition == "claim" else {})}
+        documents[Kind.CLAIM] = {"metadata": metadata, "spec": {"volumeName": "disk"}}
+    objects = {kind: parse_document(kind, document) for kind, document in documents.items()}
+    return {kind: {objects[kind].name: objects[kind]} if kind in objects else {} for kind in Kind}
+
+
+def _will_erase(state):
+    """Follow syncVolume in Kubernetes' pv_controller.go, and shouldDelete in the provisioner's library."""
+    volume = state[Kind.VOLUME].get("disk")
+    if volume is None or volume.body.spec.persistentVolumeReclaimPolicy == "Retain":
+        return False
+    claim = state[Kind.CLAIM].get("a/data")
+    if claim is None or claim.uid != volume.body.spec.claimRef.uid or volume.body.status.phase == "Released":
+        return True
+    return claim.is_terminating or state[Kind.NAMESPACE]["a"].is_terminating
+
+
+def test_no_disk_is_erased_unless_that_had_begun_before_the_restore():
+    conditions = ("", "released", "claim", "volume", "namespace")
+    versions = [(), *itertools.product(("Delete", "Retain"), ("1", "2"), conditions)]
+    erased_by_exact_restore = 0
+    for old, new in itertools.product(versions, repeat=2):
+        backup = _build_state(*old)
+        latest = _build_state(*new)
+        result = apply_table(backup, latest, _build_state(), now=NOW)
+        assert not _will_erase(result) or _will_erase(latest), (old, new)
+        assert "disk" in result[Kind.VOLUME] or not new, (old, new)
+        erased_by_exact_restore += _will_erase(backup) and not _will_erase(latest)
+    assert erased_by_exact_restore
