@@ -16,13 +16,16 @@ from agents.cli.progress import print_progress
 from agents.codec.encode import encode_attributes
 from agents.values.names import format_names
 from etcdmanager.operations.recovery.kubernetes._health import find_longer_leases
+from etcdmanager.operations.recovery.kubernetes._impact import find_repairs
+from etcdmanager.operations.recovery.kubernetes._keeping import add_kept_objects
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern, RestoreImpact
-from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey, complete_survey
+from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey, _apply_outcome, complete_survey
 from etcdmanager.operations.recovery.kubernetes.wait import (
     describe_unchecked,
     list_urgent_problems,
     wait_for_kubernetes,
 )
+from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.stored.control.hold import ClientHold
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
@@ -35,10 +38,16 @@ _VERDICTS = {
     "degraded": "The restore succeeded, so do not repeat it. Kubernetes needs the fixes above.",
     "unknown": "The restore succeeded, so do not repeat it. Kubernetes was not fully checked.",
 }
-_OUTAGE = (
-    "The Kubernetes API will be cut off from etcd for up to 30 s, so that its controllers restart.\n"
+_OUTAGE = "The Kubernetes API will be cut off from etcd for up to 30 s, so that its controllers restart."
+_FORCED = (
     "Pods created since the backup are force-deleted: the restored pods start while those are still shutting down."
 )
+_KEPT = (
+    "Kept in their latest state: Nodes, NodeClaims, disk attachments, retained volumes, controllers' Pods and their "
+    "addresses, and Jobs' progress."
+)
+#: The number of edits that text output lists.
+_MAX_EDITS = 20
 _UNELECTED = "Controllers without leader election are not covered: restart their pods if they keep state in memory."
 _MANUAL_CHECK = "To check: each Lease in use must get a new renewTime in `kubectl get leases -A -o yaml`."
 
@@ -60,8 +69,10 @@ def add_impact_to_plan(plan: CommandPlan, survey: KubernetesSurvey) -> CommandPl
     """Return the plan with its effects on Kubernetes."""
     if not survey.is_kubernetes:
         return plan
-    outage = () if plan.document.get("upstream") else (_OUTAGE,)
-    text = "\n".join((plan.text, *format_impact(survey.impact), *outage))
+    lines = [plan.text, *format_impact(survey.impact)]
+    if not plan.document.get("upstream"):
+        lines += [_OUTAGE] if survey.impact.keeps_latest else [_OUTAGE, _FORCED]
+    text = "\n".join(lines)
     return replace(
         plan,
         document={**plan.document, "kubernetes": survey.impact},
@@ -71,11 +82,12 @@ def add_impact_to_plan(plan: CommandPlan, survey: KubernetesSurvey) -> CommandPl
 
 
 def format_impact(impact: RestoreImpact) -> list[str]:
-    """Return the lines that say what a restore loses."""
-    title = f"Kubernetes, compared with {impact.compared_with}:" if impact.compared_with else "Kubernetes:"
-    if impact.compared_with and not impact.changes:
-        title += " no nodes, volumes, load balancers or Jobs are affected."
-    return [title, *_format_findings(impact.changes, impact.not_checked)]
+    """Return the lines that say what a restore loses and what it keeps."""
+    return [
+        *_format_comparison(impact),
+        _KEPT if impact.keeps_latest else f"The restore is exact, because {impact.exact_because}.",
+        *_format_edits("These edits since the backup are NOT undone, unless you add --exact:", impact.edits),
+    ]
 
 
 def print_restore_result(
@@ -89,52 +101,141 @@ def print_restore_result(
     if not survey.is_kubernetes and (hold is None or survey.target.etcd != "main"):
         print_result(options, restore.kind, restore.document, restore.text)
         return
-    planned, outcome = survey.impact, describe_unchecked("upstream etcd-manager does not report when clients are back")
-    urgent = list_urgent_problems(survey, restore.receipt)
+    if not survey.is_kubernetes:
+        # The plan has promised nothing.
+        survey = replace(survey, impact=RestoreImpact(not_checked=survey.impact.not_checked))
+    printer = _ResultPrinter(options, restore, survey, is_quiet=is_quiet)
     try:
-        if not options.json:
-            lines = [restore.text, *_format_hold(hold), *_format_findings(urgent, ()), _UNELECTED]
-            print_result(options, restore.kind, {}, "\n".join(lines))
-            print(end="", flush=True)
-        if restore.receipt is not None:
-            started, seconds = time.monotonic(), min(timeout, _MAX_WAIT).total_seconds()
-            if not is_quiet:
-                print_progress(f"etcd is restored; waiting up to {seconds:.0f} s for Kubernetes (Ctrl-C ends the wait)")
-            survey = complete_survey(
-                survey, restore.receipt.backup, restore.pre_restore, deadline=started + seconds / 3
-            )
-            outcome = wait_for_kubernetes(survey, restore.receipt, deadline=started + seconds)
+        printer.print_restore()
+        outcome = printer.wait(min(timeout, _MAX_WAIT).total_seconds())
     except KeyboardInterrupt:
         outcome = describe_unchecked("the wait was interrupted")
     except Exception as error:  # Any exit code but 0 would lead a script to repeat the restore.
         log.debug("the check of Kubernetes failed", exc_info=True)
         outcome = describe_unchecked(f"the check failed: {error}")
-    outcome = outcome if outcome.source else replace(outcome, notes=find_longer_leases(hold))
-    if survey.live.context:
-        outcome = _name_context(outcome, survey.live.context)
-    overall = replace(outcome, problems=urgent + outcome.problems)
-    document = {
-        **encode_attributes(overall, "state", "source", "working", "problems", "not_checked", "notes"),
-        "hold": hold,
-        "notCovered": _UNELECTED,
-        "impact": survey.impact,
-    }
-    lines = [
-        *(format_impact(survey.impact) if survey.impact.changes != planned.changes else ()),
-        *_format_outcome(outcome),
-        _VERDICTS[overall.state],
-    ]
-    print_result(options, restore.kind, {**restore.document, "kubernetes": document}, "\n".join(lines))
+    printer.print_verdict(outcome)
+
+
+class _ResultPrinter:
+    """Prints each part of the result as soon as it is known, and no finding twice."""
+
+    def __init__(
+        self, options: CommonOptions, restore: FinishedRestore, survey: KubernetesSurvey, *, is_quiet: bool
+    ) -> None:
+        self._options = options
+        self._restore = restore
+        self._survey = survey
+        self._is_quiet = is_quiet
+        self._planned = survey.impact
+        self._hold = restore.receipt.hold if restore.receipt else None
+        self._kept = restore.receipt.kept if restore.receipt else None
+        #: The problems that are known without observing the cluster.
+        self._urgent: tuple[Concern, ...] = ()
+        self._shown_changes = set(survey.impact.changes)
+
+    def print_restore(self) -> None:
+        """Print what the leader did, and the problems that cannot wait."""
+        self._print_now([self._restore.text, *_format_hold(self._hold), _UNELECTED])
+        self._survey = _apply_outcome(self._survey, self._restore.receipt)
+        if self._kept is not None and self._survey.impact.keeps_latest:
+            self._print_now(_format_kept(self._kept, self._planned))
+        elif reason := self._survey.impact.exact_because:
+            title = "NOTHING WAS KEPT, unlike planned: the" if self._planned.keeps_latest else "The"
+            self._print_now([f"{title} restore was exact, because {reason}."], is_urgent=self._planned.keeps_latest)
+        self._print_new_findings()
+
+    def wait(self, seconds: float) -> ClusterOutcome:
+        """Compare what the plan could not, and wait for Kubernetes."""
+        receipt = self._restore.receipt
+        if receipt is None:
+            return describe_unchecked("upstream etcd-manager does not report when clients are back")
+        started = time.monotonic()
+        if not self._is_quiet:
+            print_progress(f"etcd is restored; waiting up to {seconds:.0f} s for Kubernetes (Ctrl-C ends the wait)")
+        survey = complete_survey(
+            self._survey, receipt.backup, self._restore.pre_restore, deadline=started + seconds / 3
+        )
+        self._survey = _apply_outcome(survey, receipt)
+        self._print_new_findings()
+        return wait_for_kubernetes(self._survey, receipt, deadline=started + seconds)
+
+    def print_verdict(self, outcome: ClusterOutcome) -> None:
+        """Print the state of Kubernetes, or the whole result as JSON."""
+        if not outcome.source:
+            outcome = replace(outcome, notes=find_longer_leases(self._hold))
+        outcome = _name_context(add_kept_objects(outcome, self._kept), self._survey.live.context)
+        overall = replace(outcome, problems=self._urgent + outcome.problems)
+        document = {
+            **encode_attributes(overall, "state", "source", "working", "problems", "not_checked", "notes"),
+            "hold": self._hold,
+            "kept": self._kept,
+            "notCovered": _UNELECTED,
+            "impact": self._survey.impact,
+        }
+        text = "\n".join([*_format_outcome(outcome), _VERDICTS[overall.state]])
+        print_result(self._options, self._restore.kind, {**self._restore.document, "kubernetes": document}, text)
+
+    def _print_new_findings(self) -> None:
+        survey = self._survey
+        urgent = list_urgent_problems(survey, self._restore.receipt)
+        if not survey.impact.keeps_latest and survey.backup is not None and survey.replaced is not None:
+            was_announced = bool(self._planned.compared_with) and not self._planned.keeps_latest
+            urgent += find_repairs(survey.backup, survey.replaced, was_announced=was_announced)
+        urgent = _add_context(urgent, survey.live.context)
+        shown = {(problem.id, problem.objects) for problem in self._urgent}
+        problems = [problem for problem in urgent if (problem.id, problem.objects) not in shown]
+        covered = {problem.id for problem in urgent}
+        changes = [one for one in survey.impact.changes if one not in self._shown_changes and one.id not in covered]
+        self._urgent = urgent
+        self._shown_changes.update(changes)
+        self._print_now(_format_findings(problems, ()), is_urgent=True)
+        if changes:
+            self._print_now(_format_comparison(replace(survey.impact, changes=tuple(changes))))
+
+    def _print_now(self, lines: Sequence[str], *, is_urgent: bool = False) -> None:
+        """Print text before the wait. With --json, only urgent text is printed, to stderr."""
+        if lines and not self._options.json:
+            print_result(self._options, self._restore.kind, {}, "\n".join(lines))
+            print(end="", flush=True)
+        elif lines and is_urgent and not self._is_quiet:
+            print_progress("\n".join(lines))
 
 
 def _name_context(outcome: ClusterOutcome, context: str) -> ClusterOutcome:
+    return replace(
+        outcome, problems=_add_context(outcome.problems, context), notes=_add_context(outcome.notes, context)
+    )
+
+
+def _add_context(concerns: tuple[Concern, ...], context: str) -> tuple[Concern, ...]:
     """Add --context to the fixes, because the current context may be that of another cluster."""
-    kubectl = f"kubectl --context {shlex.quote(context)} "
+    kubectl = f"kubectl --context {shlex.quote(context)} " if context else "kubectl "
+    return tuple(replace(concern, fix=concern.fix.replace("kubectl ", kubectl)) for concern in concerns)
 
-    def rewrite(concerns: Sequence[Concern]) -> tuple[Concern, ...]:
-        return tuple(replace(concern, fix=concern.fix.replace("kubectl ", kubectl)) for concern in concerns)
 
-    return replace(outcome, problems=rewrite(outcome.problems), notes=rewrite(outcome.notes))
+def _format_comparison(impact: RestoreImpact) -> list[str]:
+    title = f"Kubernetes, compared with {impact.compared_with}:" if impact.compared_with else "Kubernetes:"
+    if impact.compared_with and not impact.changes:
+        subjects = "disks or load balancers" if impact.keeps_latest else "nodes, volumes, load balancers or Jobs"
+        title += f" no {subjects} are affected."
+    return [title, *_format_findings(impact.changes, impact.not_checked)]
+
+
+def _format_kept(kept: KeptObjects, planned: RestoreImpact) -> list[str]:
+    counts = ", ".join(f"{one.noun} ({one.count})" for one in kept.counts)
+    summary = f", from {kept.source}: {counts}" if counts else ": none differed from the backup"
+    edits = [edit for edit in kept.edits if edit not in planned.edits]
+    return [
+        f"Objects kept in their latest state{summary}.",
+        *_format_edits("These edits, which the plan did not name, were NOT undone; only --exact undoes them:", edits),
+    ]
+
+
+def _format_edits(title: str, edits: Sequence[str]) -> list[str]:
+    lines = [f"  {edit}" for edit in edits[:_MAX_EDITS]]
+    if len(edits) > _MAX_EDITS:
+        lines.append(f"  and {len(edits) - _MAX_EDITS} more, which --json lists")
+    return [title, *lines] if lines else []
 
 
 def _format_hold(hold: ClientHold | None) -> list[str]:

@@ -186,7 +186,9 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
     if backup is None and request.point is not None:
         point = plan_point_in_time_restore(target, target.control, request.point, request.overrides)
         preview = preview_point_in_time_restore(point, target, request.overrides, request.binaries)
-        survey = survey_plan(target, point, scratch=request.scratch, clone=request.overrides.clone)
+        survey = survey_plan(
+            target, point, scratch=request.scratch, clone=request.overrides.clone, exact=request.overrides.exact
+        )
         if (exit_code := confirm(add_impact_to_plan(preview, survey), point.judgement)) is not None:
             return exit_code
         backup = create_backup_for_plan(point, target.backups, scratch=request.scratch, report=show_percentage)
@@ -196,12 +198,19 @@ def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -
     else:
         # Skip verifying the backup on this machine if the restore is already confirmed and the command will wait for
         # its result. Each member verifies the backup before anything is stopped, so corruption is still reported.
-        is_confirmed, unpacked = mode is ConfirmationMode.GIVEN, UnpackedBackup()
+        is_confirmed, unpacked = mode is ConfirmationMode.GIVEN, UnpackedBackup(target)
         plan = _plan(
             target, backup or request.backup, request, verify=not (is_confirmed and arguments.wait), unpacked=unpacked
         )
         preview = preview_restore(plan, request.overrides, request.binaries)
-        survey = survey_plan(target, plan, scratch=request.scratch, clone=request.overrides.clone, unpacked=unpacked)
+        survey = survey_plan(
+            target,
+            plan,
+            scratch=request.scratch,
+            clone=request.overrides.clone,
+            exact=request.overrides.exact,
+            unpacked=unpacked,
+        )
         if (exit_code := confirm(add_impact_to_plan(preview, survey), plan.judgement)) is not None:
             return exit_code
         warnings = [*format_data_warnings(plan), *format_store_warnings(plan)] if is_confirmed else []

@@ -147,3 +147,37 @@ def test_coordinator_of_a_restored_rollout_is_not_awaited() -> None:
     baseline = replace(BASELINE, backup=cluster(SERVER, KUBELET, SCHEDULER, lease))
 
     assert list_problems(assess(cluster(*RENEWED, lease), baseline)) == []
+
+
+def with_endpoints(inventory: Inventory, *pods: str) -> Inventory:
+    endpoints = tuple(replace(ENDPOINT, pod=f"shop/{pod}", pod_uid=pod) for pod in pods)
+    slices = {"shop/web-1": Summary(name="shop/web-1", endpoints=endpoints)}
+    return replace(inventory, objects={**inventory.objects, Kind.ENDPOINTS: slices})
+
+
+@pytest.mark.parametrize(("pod", "is_rolled_back"), [("web-5d8f-b", False), ("web-77c9-b", True)])
+def test_kept_pods_interrupt_a_service_only_if_they_are_from_a_later_rollout(pod: str, is_rolled_back: bool) -> None:
+    backup = with_endpoints(BACKUP, "web-5d8f-a")
+    now = with_endpoints(cluster(*RENEWED), pod)
+
+    assert bool(find_changes(backup, now, keeps_latest=True)) == is_rolled_back
+    assert assess(now, replace(BASELINE, backup=backup, keeps_latest=True)).has_outdated_endpoints == is_rolled_back
+
+
+@pytest.mark.parametrize(
+    ("now", "problems", "notes"),
+    [
+        (cluster(*RENEWED, KUBELET), ["nodes-silent"], []),
+        (cluster(*RENEWED, KUBELET, nodes=()), [], []),
+        (cluster(*RENEWED, KUBELET, nodes=(Summary(name="a", is_returned=True),)), [], ["nodes-returned"]),
+        (cluster(*RENEWED, nodes=(Summary(name="a", is_returned=True),)), ["nodes-not-ready"], []),
+    ],
+)
+def test_kept_node_must_report_but_a_returned_or_deleted_one_need_not(
+    now: Inventory, problems: list[str], notes: list[str]
+) -> None:
+    found = assess(now, replace(BASELINE, keeps_latest=True))
+
+    assert list_problems(found) == problems
+    assert [note.id for note in found.notes] == notes
+    assert found.is_recovering == bool(problems)

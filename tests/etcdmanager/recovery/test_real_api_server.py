@@ -36,6 +36,14 @@ WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfiguration
 LEASES = "/apis/coordination.k8s.io/v1/namespaces"
 SERVICES = "/api/v1/namespaces/default/services"
 BATCH = "/apis/batch/v1/namespaces/default"
+PODS = "/api/v1/namespaces/default/pods"
+SCHEMA = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+CLAIM_TYPE = {
+    "group": "karpenter.sh",
+    "scope": "Cluster",
+    "names": {"kind": "NodeClaim", "plural": "nodeclaims"},
+    "versions": [{"name": "v1", "served": True, "storage": True, "schema": SCHEMA}],
+}
 POD = {"containers": [{"name": "c", "image": "c"}], "restartPolicy": "Never"}
 
 
@@ -156,8 +164,12 @@ def cluster(running_cluster: Cluster) -> Cluster:
     cluster.add_machine("kept", "100.96.0.0/24", "v1.30.1")
     cluster.add_machine("old", "100.96.1.0/24", "v1.30.1")
     cluster.attach("kept", "old")
-    cluster.create("/api/v1/namespaces/default/pods", "db-0", {**POD, "nodeName": "old"})
-    job = {"template": {"spec": POD}}
+    cluster.attach("old", "kept")
+    cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "nodeclaims.karpenter.sh", CLAIM_TYPE)
+    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "1", "controller": True}
+    api.create(PODS, {"metadata": {"name": "web-a", "ownerReferences": [owner]}, "spec": POD})
+    cluster.create(PODS, "db-0", {**POD, "nodeName": "old"})
+    job = {"template": {"metadata": {"labels": {"app": "job"}}, "spec": POD}}
     for name in ("migrate", "running"):
         cluster.create(f"{BATCH}/jobs", name, job)
     cluster.create(f"{BATCH}/cronjobs", "invoices", {"schedule": "@daily", "jobTemplate": {"spec": job}})
@@ -174,6 +186,12 @@ def cluster(running_cluster: Cluster) -> Cluster:
         api.delete(f"{path}/old")
     cluster.add_machine("new", "100.96.1.0/24", "v1.31.0")
     cluster.attach("kept", "new")
+    api.delete("/apis/storage.k8s.io/v1/volumeattachments/csi-kept")
+    launched = {"metadata": {"name": "default-a"}, "status": {"providerID": "aws:///eu-west-1a/i-new"}}
+    api.create("/apis/karpenter.sh/v1/nodeclaims", {"apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", **launched})
+    api.patch("/api/v1/nodes/kept", {"spec": {"unschedulable": True}})
+    for name in ("web-a", "db-0"):
+        api.patch(f"{PODS}/{name}", {"metadata": {"labels": {"debug": "true"}}})
     now = f"{datetime.now(UTC):%FT%TZ}"
     conditions = [{"type": name, "status": "True"} for name in ("SuccessCriteriaMet", "Complete")]
     api.patch(
@@ -214,25 +232,42 @@ CHANGES = {
     "nodes-deleted": ["old"],
     "volumes-created": ["new (vol-new)"],
     "volumes-deleted": ["old (vol-old, policy Retain)"],
-    "volumes-moved": ["kept (on new)"],
+    "volumes-moved": ["kept (vol-kept, on new)"],
+    "attachments-stale": ["csi-kept (old on kept)"],
+    "machines-terminated": ["i-new (NodeClaim default-a)"],
     "load-balancers-created": ["default/new (new.example.com)"],
     "load-balancers-deleted": ["default/old (old.example.com)"],
     "jobs-repeat": ["default/migrate"],
     "cron-jobs-repeat": ["default/invoices"],
 }
+CHANGES_IF_KEPT = {
+    name: CHANGES[name]
+    for name in (
+        "version-differs",
+        "volumes-created",
+        "volumes-deleted",
+        "load-balancers-created",
+        "load-balancers-deleted",
+    )
+}
+EDITS = ["node/kept: cordon added", "pv/kept: policy Retain added", "pod/default/web-a: label debug added"]
 
 
 def by_id(concerns: list[dict]) -> dict[str, list[str]]:
     return {concern["id"]: concern["objects"] for concern in concerns}
 
 
-def test_plan_finds_the_same_changes_in_etcd_the_api_and_the_history(cluster: Cluster) -> None:
-    on_node = cluster.plan(cluster.backup, *cluster.on_node)
-    recorded = cluster.plan(cluster.backup)
+@pytest.mark.parametrize(("options", "changes", "edits"), [(["--exact"], CHANGES, []), ([], CHANGES_IF_KEPT, EDITS)])
+def test_plan_finds_the_same_changes_in_etcd_the_api_and_the_history(
+    cluster: Cluster, options: list[str], changes: dict[str, list[str]], edits: list[str]
+) -> None:
+    on_node = cluster.plan(cluster.backup, *options, *cluster.on_node)
+    recorded = cluster.plan(cluster.backup, *options)
 
-    assert by_id(on_node["changes"]) == by_id(recorded["changes"]) == CHANGES
+    assert by_id(on_node["changes"]) == by_id(recorded["changes"]) == changes
+    assert on_node["edits"] == recorded["edits"] == edits
     assert on_node["comparedWith"] == "the running cluster"
-    assert cluster.plan(cluster.backup, kubeconfig=cluster.kubeconfig) == on_node
+    assert cluster.plan(cluster.backup, *options, kubeconfig=cluster.kubeconfig) == on_node
     assert "no kubeconfig" in recorded["notChecked"][0]
 
 
@@ -260,14 +295,15 @@ def test_api_server_of_another_cluster_is_not_trusted(cluster: Cluster, tmp_path
     assert not found["impact"]["changes"]
 
 
-def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster) -> None:
-    output = cluster.run("restore-backup", cluster.backup, *YES, "--json", "--timeout", "30s", *cluster.on_node)
-    result = json.loads(output)
-    undone = cluster.run("restore-backup", result["preRestoreBackup"], *YES, kubeconfig=cluster.kubeconfig)
+def test_exact_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster) -> None:
+    words = ("--exact", "--json", "--timeout", "30s", *cluster.on_node)
+    result = json.loads(cluster.run("restore-backup", cluster.backup, *YES, *words))
+    undone = cluster.run("restore-backup", result["preRestoreBackup"], *YES, "--exact", kubeconfig=cluster.kubeconfig)
 
     assert result["kubernetes"]["state"] == "degraded"
     assert by_id(result["kubernetes"]["problems"]) == {
         "volumes-at-risk": ["kept"],
+        "attachments-stale": ["csi-kept (old on kept)"],
         "webhooks-down": ["down (Service default/down)"],
         "services-down": ["default/up"],
         "nodes-silent": ["old"],
@@ -279,6 +315,22 @@ def test_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster)
     assert "1 of 1 API servers answer, 1 of 1 controllers have new leaders, 2 of 2 nodes report Ready" in undone
     assert "1 of 1 Services have endpoints" in undone
     assert undone.endswith("Kubernetes is ready.\n")
+
+
+@pytest.mark.slow
+def test_restore_that_keeps_objects_is_ready_although_a_deleted_node_returns(cluster: Cluster) -> None:
+    cluster.add_machine("gone", "100.96.2.0/24", "v1.31.0")
+    backup = cluster.back_up()
+    cluster.running.remove("gone")
+    cluster.api.delete("/api/v1/nodes/gone")
+    cluster.add_machine("newest", "100.96.3.0/24", "v1.31.0")
+
+    result = json.loads(cluster.run("restore-backup", backup, *YES, "--json", *cluster.on_node))["kubernetes"]
+
+    assert result["state"] == "ready"
+    assert by_id(result["notes"]) == {"nodes-returned": ["gone"]}
+    assert "3 of 3 nodes report Ready" in result["working"]
+    assert {"noun": "Nodes", "count": 2} in result["kept"]["counts"]
 
 
 @pytest.mark.slow

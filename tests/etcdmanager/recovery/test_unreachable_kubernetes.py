@@ -10,18 +10,28 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from agents.kube.encryption_config import EncryptionConfig
+from agents.secret import Secret
 from etcdmanager.cli import run_command_line
+from etcdmanager.operations.recovery.kubernetes._inventory import Kind, summarize_stored
 from etcdmanager.operations.recovery.kubernetes.survey import UnpackedBackup, survey_plan
 from etcdmanager.operations.recovery.restore_checks import RestoreOverrides
 from etcdmanager.operations.recovery.restore_plan import LocalVerification, plan_restore
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
+from etcdmanager.stored.backups.formats.keyspace import StoredValue
 from etcdmanager.stored.backups.progress import ignore_progress
+from etcdmanager.stored.control.leader_report import LeaderReport
+from etcdmanager.stored.control.store import ControlStore
 from tests.fakes.leader import run_fake_leader
 from tests.support.etcd_binaries import CACHE
+from tests.support.kube_api_server import write_encryption_config
 from tests.support.ports import free_port
 from tests.support.recorded_cluster import CLUSTER_NAME, RecordedCluster, recorded_etcd
 
@@ -90,6 +100,46 @@ def test_result_names_what_is_neither_covered_nor_checked(etcd: RecordedCluster,
     assert "Not checked: API servers, controllers and nodes; no kubeconfig found" in output
 
 
+def test_result_names_the_repairs_if_the_leader_keeps_nothing_against_the_plan(
+    etcd: RecordedCluster, restore: Run
+) -> None:
+    backup = back_up_kubernetes(etcd)
+    claim = {"metadata": {"name": "a"}, "status": {"providerID": "aws:///eu-west-1a/i-1"}}
+    etcd.call(etcd.client.put(b"/registry/karpenter.sh/nodeclaims/a", json.dumps(claim).encode()))
+    etcd.sync()
+    report = LeaderReport(
+        reported_at=datetime.now(UTC),
+        leader="a",
+        epoch=1,
+        has_quorum=True,
+        revision=etcd.revision(),
+        etcd_version="3.5.16",
+        healthy=("a",),
+        members=("a",),
+    )
+    ControlStore(etcd.backups.store).write_leader_report(report)
+    plan = restore(backup, "--discard-newer")
+
+    output = restore(backup, "--yes", "--cluster", CLUSTER_NAME, "--discard-newer", "--json")
+
+    assert "Kept in their latest state" in plan
+    assert "i-1" not in plan
+    assert "NOTHING WAS KEPT, unlike planned: the restore was exact, because a manager runs release 0.5.0" in output
+    assert "i-1 (NodeClaim a)\n    fix: at once" in output
+    assert '"state": "degraded"' in output
+
+
+def test_plan_reads_encrypted_objects_with_the_keys_of_the_cluster(tmp_path: Path) -> None:
+    config = EncryptionConfig.parse(Secret(write_encryption_config(tmp_path / "config", b"a").read_bytes()), where="")
+    key = b"/registry/minions/a"
+    value = (
+        b"k8s:enc:aesgcm:v1:one:" + bytes(12) + AESGCM(b"a" * 32).encrypt(bytes(12), b'{"spec":{"podCIDR":"x"}}', key)
+    )
+    stored = StoredValue(key=key, value=value, create_revision=1, mod_revision=1, version=1, lease=0)
+
+    assert summarize_stored(Kind.NODE, [stored], AtRestCipher(lambda: [config]))["a"].pod_range == "x"
+
+
 @pytest.mark.parametrize("value", [b"k8s\0\xff", b"k8s:enc:aescbc:v1:key:secret", b"[1]"])
 def test_unreadable_object_does_not_block_a_restore(etcd: RecordedCluster, restore: Run, value: bytes) -> None:
     etcd.call(etcd.client.put(b"/registry/minions/a", value))
@@ -107,7 +157,7 @@ def test_plan_for_a_revision_uses_the_history_if_the_api_server_hangs(etcd: Reco
         etcd.call(etcd.client.put(b"/registry/minions/" + name, b"{}"))
     etcd.sync()
     started = time.monotonic()
-    output = restore("--at", str(revision), "--binaries", str(CACHE))
+    output = restore("--at", str(revision), "--exact", "--binaries", str(CACHE))
 
     assert time.monotonic() - started < 20
     assert "lose their Node and their pods: late\n" in output

@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
+from etcdmanager.operations.recovery.kubernetes._impact import find_rolled_back_services
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.operations.recovery.kubernetes.model import Concern
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
@@ -83,6 +84,14 @@ _MESSAGES = {
         "Nodes that have not reported since the restore, even if they look Ready",
         "if the machine runs, restart its kubelet; if it is gone: kubectl delete node NAME",
     ),
+    "nodes-returned": (
+        "Deleted Nodes that came back as unreachable, and do not report",
+        "none is needed if their machines are gone, because the cloud controller deletes them; else restart kubelet",
+    ),
+    "volumes-retained": (
+        "Volumes that the restore set to Retain, so that their disks are not erased",
+        "bind each Released volume to a new claim, or delete it and its disk: kubectl get pv",
+    ),
     "nodes-missing": (
         "Nodes from before the restore that have not registered again",
         "on each machine, run `systemctl restart kubelet`, or replace the machine",
@@ -125,6 +134,8 @@ class Baseline:
     first: Inventory
     #: Every higher revision was written after the restore. 0 if revisions do not show that.
     revision: int
+    #: True if the restore kept the latest Nodes, Pods and endpoints.
+    keeps_latest: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,11 +147,13 @@ class Assessment:
     notes: tuple[Concern, ...]
     #: True if a controller with a long Lease has not renewed it, so that it may still turn out to be running.
     has_unrenewed_leases: bool
+    #: True if a Service has only kept pods of a later rollout, which the controllers are about to delete.
+    has_outdated_endpoints: bool
     #: True if any Lease has been renewed, which shows that an API server works.
     has_writes: bool
     #: True if a part that is expected to come back has not yet done so.
     is_recovering: bool
-    #: The nodes that do not report, including those whose Node has been deleted since the restore.
+    #: The nodes that do not report. After an exact restore, this includes those whose Node has been deleted since.
     absent_nodes: frozenset[str]
 
 
@@ -158,12 +171,16 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     waiting = slow - renewed
     controllers -= continued | waiting
     survivors = {name for name in controllers & unchanged if _PROCESS_IDENTITY.fullmatch(now[Kind.LEASE][name].holder)}
-    nodes = set(now[Kind.NODE])
+    returned = {name for name, node in now[Kind.NODE].items() if node.is_returned} - _select_nodes(renewed)
+    nodes = now[Kind.NODE].keys() - returned
     reporting = _select_nodes(renewed) & nodes
     ready = {name for name in reporting if "Ready" in now[Kind.NODE][name].conditions}
     were_silent = _select_nodes(baseline.replaced[Kind.LEASE].keys() - was_active)
-    missing = baseline.replaced[Kind.NODE].keys() - were_silent - nodes
-    serving, served = _list_serving(now, nodes - reporting), _list_serving(baseline.backup)
+    # A kept Node is missing only if a controller has deleted it since, together with its machine.
+    missing = set() if baseline.keeps_latest else baseline.replaced[Kind.NODE].keys() - were_silent - nodes
+    serving = _list_serving(now, now[Kind.NODE].keys() - reporting)
+    served = _list_serving(baseline.backup)
+    rewound_nodes = () if baseline.keeps_latest else baseline.backup[Kind.NODE]
     found: dict[str, Iterable[str]] = {
         "api-servers-silent": servers - renewed,
         "controllers-leaderless": controllers - renewed,
@@ -180,9 +197,10 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     }
     # Without an API server, nothing else can report.
     problems = describe_problems(found if renewed else {"api-servers-silent": ["all"]})
-    notes = {
+    notes: dict[str, Iterable[str]] = {
         "controllers-continued": [_describe_lease(now[Kind.LEASE][name]) for name in continued],
         "controllers-waiting": [_describe_lease(now[Kind.LEASE][name]) for name in waiting if renewed],
+        "nodes-returned": returned if renewed else (),
     }
     counts = (
         ("API servers answer", servers & renewed, servers),
@@ -196,10 +214,11 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         problems=problems,
         notes=describe_problems(notes),
         has_unrenewed_leases=bool(waiting),
+        has_outdated_endpoints=baseline.keeps_latest and bool(find_rolled_back_services(baseline.backup, now)),
         has_writes=bool(renewed),
         is_recovering=not renewed
         or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving),
-        absent_nodes=frozenset((nodes | baseline.backup[Kind.NODE].keys()) - reporting),
+        absent_nodes=frozenset({*nodes, *rewound_nodes} - reporting),
     )
 
 

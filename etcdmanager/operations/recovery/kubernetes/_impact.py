@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
@@ -11,15 +12,32 @@ from etcdmanager.operations.recovery.kubernetes.model import Concern
 from etcdmanager.stored.control.hold import ControllerLease, plan_hold
 
 _FINISHED = frozenset({"Complete", "Failed"})
+#: The attacher then attaches the disk again. Unlike a deletion, this never detaches a disk that is in use. Source:
+#: kubernetes-csi/external-attacher, syncAttach in pkg/controller/csi_handler.go.
+_REATTACH = """kubectl patch volumeattachment NAME --subresource status -p '{"status":{"attached":false}}'"""
+#: Karpenter's garbage collector lists instances by this tag. Scaling Karpenter down does not help, because the restore
+#: rewinds that too. Source: aws/karpenter-provider-aws, List in pkg/providers/instance/instance.go.
+_UNTAG = "aws ec2 delete-tags --tags Key=karpenter.sh/nodepool --resources ID"
 #: The summary and the fix for each ID.
 _MESSAGES = {
     "volumes-at-risk": (
         "DISKS MAY BE ERASED: volumes that were retained or rebound since return to their old claim and policy Delete",
         "snapshot these disks first, or choose a backup from before their claims were deleted",
     ),
+    "machines-terminated": (
+        "MACHINES WILL BE TERMINATED without a drain: Karpenter launched them since, and their NodeClaims are lost",
+        f"before the restore, hide each from Karpenter, and later drain and terminate it yourself: {_UNTAG}",
+    ),
+    "attachments-stale": (
+        "PODS WILL NOT GET THEIR DISKS: VolumeAttachments come back as attached, but their disks were detached since",
+        f"after the restore, for each: {_REATTACH}",
+    ),
     "pods-duplicated": (
         "TWO COPIES MAY WRITE TO ONE VOLUME: StatefulSet pods replaced since start while their replacements still run",
-        "before the restore, scale their StatefulSets to 0 and wait until the pods are gone; the restore reverts that",
+        (
+            "before the restore, scale their StatefulSets to 0 and wait until the pods are gone; "
+            f"after it, for each VolumeAttachment of their disks: {_REATTACH}"
+        ),
     ),
     "services-interrupted": (
         "Services whose ready pods have all changed since are interrupted until the backup's pods are ready",
@@ -59,7 +77,7 @@ _MESSAGES = {
     ),
     "volumes-moved": (
         "Disks attached since stay attached without a VolumeAttachment",
-        "if a pod cannot attach such a disk, detach the disk in the cloud",
+        "once the restore has stopped the pod on that node, detach the disk: aws ec2 detach-volume --volume-id ID",
     ),
     "load-balancers-deleted": (
         "LoadBalancer Services deleted since come back with new load balancers",
@@ -74,15 +92,49 @@ _MESSAGES = {
         "if that is unsafe, choose a later backup or time",
     ),
 }
+#: The messages that differ if the restore keeps the objects that record the outside world.
+_MESSAGES_IF_KEPT = {
+    "services-interrupted": (
+        "Services whose ready pods are all from later rollouts are interrupted until the backup's version is ready",
+        "none is needed",
+    ),
+    "volumes-created": (
+        "PersistentVolumes created since stay, with the policy Retain, but may lose their claims",
+        "afterwards, bind each Released volume to a new claim, or delete it and its disk",
+    ),
+}
+#: The findings of an exact restore that need action, with the fixes that remain once it has happened.
+_LATE_FIXES = {
+    "machines-terminated": f"at once, hide each from Karpenter, and later drain and terminate it yourself: {_UNTAG}",
+    "pods-duplicated": "check the data on their volumes once the later copies have stopped",
+    "volumes-created": _MESSAGES["volumes-created"][1],
+    "volumes-moved": _MESSAGES["volumes-moved"][1],
+    "jobs-repeat": "if a second run is unsafe, at once: kubectl delete job -n NAMESPACE NAME",
+    "cron-jobs-repeat": "if that is unsafe, suspend them at once, and delete the Jobs that they have just started",
+}
 
 
-def find_changes(backup: Inventory, current: Inventory) -> tuple[Concern, ...]:
+def find_changes(backup: Inventory, current: Inventory, *, keeps_latest: bool = False) -> tuple[Concern, ...]:
     """Return what the operator loses or has to repair if `backup` replaces `current`."""
-    return tuple(
-        Concern(id=name, summary=_MESSAGES[name][0], objects=objects, fix=_MESSAGES[name][1])
-        for name, found in _compare(backup, current)
-        if (objects := tuple(sorted(found)))
-    )
+    if keeps_latest:
+        own = [("services-interrupted", find_rolled_back_services(backup, current))]
+        return _describe([*own, *_compare_declared(backup, current)], _MESSAGES | _MESSAGES_IF_KEPT)
+    return _describe([*_compare_records(backup, current), *_compare_declared(backup, current)], _MESSAGES)
+
+
+def find_repairs(backup: Inventory, current: Inventory, *, was_announced: bool) -> tuple[Concern, ...]:
+    """Return the findings that need action after an exact restore.
+
+    If the plan announced an exact restore, the operator has accepted its findings or has dealt with them beforehand.
+    Only stale attachments cannot be repaired earlier.
+    """
+    repairs = []
+    for change in find_changes(backup, current):
+        if change.id == "attachments-stale":
+            repairs.append(replace(change, fix=f"now, for each: {_REATTACH}"))
+        elif change.id in _LATE_FIXES and not was_announced:
+            repairs.append(replace(change, fix=_LATE_FIXES[change.id]))
+    return tuple(repairs)
 
 
 def find_rescued_volumes(backup: Inventory, current: Inventory) -> Iterator[Summary]:
@@ -95,14 +147,25 @@ def find_rescued_volumes(backup: Inventory, current: Inventory) -> Iterator[Summ
             yield old
 
 
-def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
-    yield "volumes-at-risk", (_label(one.name, one.disk) for one in find_rescued_volumes(backup, current))
-    yield from _compare_pods(backup, current)
+def _describe(
+    found: Iterable[tuple[str, Iterable[str]]], messages: Mapping[str, tuple[str, str]]
+) -> tuple[Concern, ...]:
+    """Return a concern for each ID that has objects, in the order of `messages`, which starts with the worst."""
+    objects = {name: tuple(sorted(names)) for name, names in found}
+    return tuple(
+        Concern(id=name, summary=summary, objects=objects[name], fix=fix)
+        for name, (summary, fix) in messages.items()
+        if objects.get(name)
+    )
+
+
+def _compare_declared(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    """Yield the findings of every restore."""
     yield "leases-too-long", map(str, _find_longer_leases(current))
-    old, new = _find_minor_version(backup), _find_minor_version(current)
+    old = _find_minor_version(backup)
+    new = _find_minor_version(current)
     if old and new and old != new:
         yield "version-differs", [f"{old} (the cluster runs {new})"]
-    yield "nodes-created", current[Kind.NODE].keys() - backup[Kind.NODE].keys()
     yield "volumes-created", (_label(one.name, one.disk) for one in _subtract_volumes(current, backup))
     yield "load-balancers-created", _subtract_load_balancers(current, backup)
     if backup.cluster_uid != current.cluster_uid:
@@ -110,11 +173,24 @@ def _compare(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Itera
         yield "other-cluster", [*backup[Kind.VOLUME], *_subtract_load_balancers(backup, current)]
     else:
         deleted = _subtract_volumes(backup, current)
-        yield "nodes-deleted", backup[Kind.NODE].keys() - current[Kind.NODE].keys()
         yield "volumes-deleted", (_label(one.name, one.disk, f"policy {one.reclaim_policy}") for one in deleted)
         yield "load-balancers-deleted", _subtract_load_balancers(backup, current)
-    attached = (one for name, one in current[Kind.ATTACHMENT].items() if name not in backup[Kind.ATTACHMENT])
-    yield "volumes-moved", (f"{one.volume} (on {one.node})" for one in attached if one.volume in backup[Kind.VOLUME])
+
+
+def _compare_records(backup: Inventory, current: Inventory) -> Iterator[tuple[str, Iterable[str]]]:
+    """Yield the findings that only an exact restore has, because it rewinds the records of the outside world."""
+    yield "volumes-at-risk", (_label(one.name, one.disk) for one in find_rescued_volumes(backup, current))
+    yield "machines-terminated", _find_unclaimed_machines(backup, current)
+    yield from _compare_pods(backup, current)
+    yield "nodes-created", current[Kind.NODE].keys() - backup[Kind.NODE].keys()
+    if backup.cluster_uid == current.cluster_uid:
+        yield "nodes-deleted", backup[Kind.NODE].keys() - current[Kind.NODE].keys()
+        # The attachments of a machine that is gone are removed with its Node.
+        stale = (one for one in _subtract_attachments(backup, current) if one.node in current[Kind.NODE])
+        yield "attachments-stale", (_label(one.name, f"{one.volume} on {one.node}") for one in stale)
+    volumes = backup[Kind.VOLUME]
+    moved = (one for one in _subtract_attachments(current, backup) if one.volume in volumes)
+    yield "volumes-moved", (_label(one.volume, volumes[one.volume].disk, f"on {one.node}") for one in moved)
     unfinished = {job.uid for job in current[Kind.JOB].values() if not job.conditions & _FINISHED}
     active = (job for job in backup[Kind.JOB].values() if not job.conditions & {*_FINISHED, "Suspended"})
     yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
@@ -130,6 +206,27 @@ def _compare_pods(backup: Inventory, current: Inventory) -> Iterator[tuple[str, 
     kept = {one.service for one in backup.endpoints} & {one.service for one in current.endpoints}
     changed = {service for service, _ in then ^ now} - {service for service, _ in then & now}
     yield "services-interrupted", kept & changed
+
+
+def find_rolled_back_services(backup: Inventory, current: Inventory) -> set[str]:
+    """Return the Services whose ready pods all belong to ReplicaSets that the restore removes or scales to 0."""
+    groups = {one.pod_group for one in backup.endpoints}
+    ready = [one for one in current.endpoints if one.is_ready and one.pod_uid]
+    lasting = {one.service for one in ready if one.pod_group in groups}
+    return ({one.service for one in ready} - lasting) & {one.service for one in backup.endpoints}
+
+
+def _find_unclaimed_machines(backup: Inventory, current: Inventory) -> Iterator[str]:
+    """Yield the instances that have no NodeClaim in the backup, or one from before their launch."""
+    for name, claim in current[Kind.NODE_CLAIM].items():
+        old = backup[Kind.NODE_CLAIM].get(name)
+        if old is None or (old.body is not None and old.provider_id != claim.provider_id):
+            yield _label(claim.provider_id.rpartition("/")[2] or "instance unknown", f"NodeClaim {name}")
+
+
+def _subtract_attachments(these: Inventory, those: Inventory) -> list[Summary]:
+    """Compare by name, which is a hash of the disk and the node."""
+    return [one for name, one in these[Kind.ATTACHMENT].items() if name not in those[Kind.ATTACHMENT]]
 
 
 def _find_longer_leases(inventory: Inventory) -> tuple[ControllerLease, ...]:

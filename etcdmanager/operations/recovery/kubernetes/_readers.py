@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -11,25 +12,38 @@ from typing import IO, TYPE_CHECKING, TypeVar
 
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError
 from agents.kube.options import list_unattended_logins
+from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, parse_object_key
 from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
 from etcdmanager.operations.backup_queries.key_selection import KeySelection
 from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
 from etcdmanager.operations.recovery.kubernetes._decryption import list_undecryptable
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, summarize_documents, summarize_stored
+from etcdmanager.operations.recovery.kubernetes._inventory import (
+    Inventory,
+    Kind,
+    Summary,
+    UnreadableObjectError,
+    decrypt_stored,
+    summarize_documents,
+    summarize_stored,
+)
 from etcdmanager.operations.target.node_config import load_config_for_target
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
+from etcdmanager.stored.backups._facts.objects import Cipher
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted
-from etcdmanager.stored.backups.formats.keyspace import open_keyspace
+from etcdmanager.stored.backups.formats.keyspace import StoredValue, open_keyspace
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
-#: Pods are too many to read in the time that a plan may take.
+#: Pods may be too many to read in the time that a plan may take.
 PLAN_KINDS: tuple[Kind, ...] = tuple(kind for kind in Kind if kind is not Kind.POD)
+#: A recorded state includes its Pods only up to this number.
+_MAX_PODS = 5000
 _SYSTEM_NAMESPACE = b"/registry/namespaces/kube-system"
 _REQUEST_TIMEOUT = timedelta(seconds=5)
 #: The time for the server to read all objects of the encrypted resources.
@@ -47,23 +61,31 @@ class ClusterIdentity:
     revision: int
 
 
+def make_cipher(target: Target | None) -> Cipher:
+    """Return a cipher with the keys of this machine's API server, or else with those in the target's state store."""
+    return AtRestCipher(lambda: find_encryption_configs(target.kops_config_base if target else ""))
+
+
 def read_recorded(target: Target, point: TimelinePoint, *, scratch: Path, deadline: float) -> Inventory:
     """Read a backup or a point in the object history. The download stops at the monotonic time `deadline`."""
     with Timeline(_ExpiringBackups(target.backups, deadline)).open_state(point, scratch=scratch) as state:
-        return _read_state(state)
+        return _read_state(state, make_cipher(target))
 
 
-def read_database(file: IO[bytes], size_bytes: int) -> Inventory:
+def read_database(file: IO[bytes], size_bytes: int, cipher: Cipher) -> Inventory:
     """Read an unpacked backup, and close its file."""
     with file, open_keyspace(file, size_bytes=size_bytes) as state:
-        return _read_state(state)
+        return _read_state(state, cipher)
 
 
-def _read_state(state: KeyState) -> Inventory:
+def _read_state(state: KeyState, cipher: Cipher) -> Inventory:
     if _SYSTEM_NAMESPACE not in state:
         return Inventory(cluster_uid="", objects={})
-    objects = {kind: summarize_stored(kind, map(state.get, state.keys(kind.prefix))) for kind in PLAN_KINDS}
-    uid = _read_uid(state.get(_SYSTEM_NAMESPACE).value)
+    objects = {kind: summarize_stored(kind, map(state.get, state.keys(kind.prefix)), cipher) for kind in PLAN_KINDS}
+    if len(pods := state.keys(Kind.POD.prefix)) <= _MAX_PODS:
+        with suppress(UnreadableObjectError):
+            objects[Kind.POD] = summarize_stored(Kind.POD, map(state.get, pods), cipher)
+    uid = _read_uid(state.get(_SYSTEM_NAMESPACE), cipher)
     return Inventory(cluster_uid=uid, objects=objects, encrypted=_list_encrypted(state))
 
 
@@ -72,14 +94,15 @@ def _list_encrypted(state: KeyState) -> frozenset[str]:
     return frozenset(name.qualified_resource for name in names if name)
 
 
-def read_local_etcd(target: Target, kinds: Sequence[Kind]) -> Inventory:
+def read_local_etcd(target: Target, kinds: Sequence[Kind], cipher: Cipher) -> Inventory:
     """Read this node's etcd. Raise NotFoundError if this machine is not a member of the target."""
     if (config := load_config_for_target(target)) is None:
         raise NotFoundError("this machine is not a control-plane node of the cluster")
     reader = LiveEtcdReader(config)
-    namespaces = {one.key: one.value for one in reader.read(KeySelection(prefix=_SYSTEM_NAMESPACE))}
-    objects = {kind: summarize_stored(kind, reader.read(KeySelection(prefix=kind.prefix))) for kind in kinds}
-    return Inventory(cluster_uid=_read_uid(namespaces.get(_SYSTEM_NAMESPACE, b"")), objects=objects)
+    namespaces = {one.key: one for one in reader.read(KeySelection(prefix=_SYSTEM_NAMESPACE))}
+    objects = {kind: summarize_stored(kind, reader.read(KeySelection(prefix=kind.prefix)), cipher) for kind in kinds}
+    uid = _read_uid(namespaces[_SYSTEM_NAMESPACE], cipher) if _SYSTEM_NAMESPACE in namespaces else ""
+    return Inventory(cluster_uid=uid, objects=objects)
 
 
 class LiveReader:
@@ -87,6 +110,7 @@ class LiveReader:
 
     def __init__(self, target: Target) -> None:
         self._target = target
+        self._cipher = make_cipher(target)
         self._clients: dict[tuple[str, timedelta], KubeApi] = {}
         #: The source of the last reading, or "" if there was none.
         self.source = ""
@@ -97,7 +121,7 @@ class LiveReader:
         """Return the objects of `kinds`. A TransientError means that a retry may succeed."""
         errors: list[AgentError] = []
         try:
-            inventory = read_local_etcd(self._target, kinds)
+            inventory = read_local_etcd(self._target, kinds, self._cipher)
         except (NotFoundError, AccessError):
             pass
         except AgentError as error:
@@ -120,7 +144,7 @@ class LiveReader:
 
     def _read_api(self, kinds: Sequence[Kind], identity: ClusterIdentity) -> Inventory:
         def read(api: KubeApi, uid: str, context: str) -> Inventory:
-            objects = {kind: summarize_documents(kind, api.iter_objects(kind.path)) for kind in kinds}
+            objects = {kind: _list_objects(api, kind) for kind in kinds}
             self.source = api.server
             self.context = context
             return Inventory(cluster_uid=uid, objects=objects)
@@ -162,6 +186,15 @@ class _ExpiringBackups(BackupStore):
             yield chunk
 
 
+def _list_objects(api: KubeApi, kind: Kind) -> dict[str, Summary]:
+    try:
+        return summarize_documents(kind, api.iter_objects(kind.path))
+    except NotFoundError:
+        if kind is not Kind.NODE_CLAIM:
+            raise
+        return {}
+
+
 def _require_cluster(api: KubeApi, identity: ClusterIdentity, *, is_named: bool) -> str:
     """Return the UID of kube-system, or raise RefusedError unless the API server is that of the right cluster."""
     listed = api.get("/api/v1/namespaces", {"fieldSelector": "metadata.name=kube-system"})
@@ -174,6 +207,6 @@ def _require_cluster(api: KubeApi, identity: ClusterIdentity, *, is_named: bool)
     return uid
 
 
-def _read_uid(namespace: bytes) -> str:
-    metadata = read_metadata(namespace)
+def _read_uid(namespace: StoredValue, cipher: Cipher) -> str:
+    metadata = read_metadata(decrypt_stored(namespace, cipher))
     return metadata.uid if metadata else ""

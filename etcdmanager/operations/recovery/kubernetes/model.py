@@ -24,6 +24,12 @@ class RestoreImpact:
     compared_with: str = ""
     changes: tuple[Concern, ...] = ()
     not_checked: tuple[str, ...] = ()
+    #: True if the objects that record the outside world keep their latest state.
+    keeps_latest: bool = False
+    #: The reason why the restore is exact instead, or "".
+    exact_because: str = ""
+    #: The users' edits since the backup that the restore does not undo, one line for each object.
+    edits: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,14 +11,18 @@ from typing import IO
 
 from agents.stores.kops_state import ClusterState
 from agents.values.timestamps import format_second
+from etcdmanager.daemon.status.upstream import find_upstream_cluster
 from etcdmanager.object_history.timeline.timeline import Timeline, TimelinePoint
 from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
+from etcdmanager.operations.recovery.kubernetes._edits import find_surviving_edits
 from etcdmanager.operations.recovery.kubernetes._impact import find_changes
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, UnreadableObjectError
+from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, UnreadableObjectError
+from etcdmanager.operations.recovery.kubernetes._keeping import explain_exact_restore, has_kept_objects
 from etcdmanager.operations.recovery.kubernetes._readers import (
     PLAN_KINDS,
     ClusterIdentity,
     LiveReader,
+    make_cipher,
     read_database,
     read_local_etcd,
     read_recorded,
@@ -28,6 +32,7 @@ from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
 from etcdmanager.operations.recovery.restore_plan import RestorePlan
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.verifying.verify import VerifiedBackup
+from etcdmanager.stored.control.receipt import RestoreReceipt
 
 #: The longest time by which the comparison delays a restore.
 _PLAN_SECONDS = 5.0
@@ -57,11 +62,14 @@ class UnpackedBackup:
     #: None if no Kubernetes data was unpacked.
     attempt: Attempt[Inventory] | None = None
 
+    def __init__(self, target: Target | None = None) -> None:
+        self._cipher = make_cipher(target)
+
     def inspect(self, file: IO[bytes], verified: VerifiedBackup) -> None:
         """Start to read the database. The caller may close `file`."""
         if verified.survey is not None and verified.survey.kubernetes_prefixes:
             copy = os.fdopen(os.dup(file.fileno()), "rb")
-            self.attempt = Attempt(lambda: read_database(copy, verified.snapshot.db_size_bytes))
+            self.attempt = Attempt(lambda: read_database(copy, verified.snapshot.db_size_bytes, self._cipher))
 
 
 def survey_plan(
@@ -71,10 +79,13 @@ def survey_plan(
     scratch: Path,
     clone: bool,
     unpacked: UnpackedBackup | None = None,
+    exact: bool = True,
 ) -> KubernetesSurvey:
     """Compare the data that a plan restores with the running cluster, or else with its last recorded state."""
     deadline = time.monotonic() + _PLAN_SECONDS
-    survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target))
+    reason = _explain_exact(target, plan, deadline, clone=clone, exact=exact)
+    impact = RestoreImpact(keeps_latest=not reason, exact_because=reason)
+    survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target), impact=impact)
     if isinstance(plan, PointInTimePlan):
         path = plan.point.path
         point = TimelinePoint(revision=path.revision, time=plan.point.at, chain=path.lineage, backup=path.full.name)
@@ -92,7 +103,8 @@ def survey_plan(
     identity = ClusterIdentity(
         uid="" if clone else survey.backup.cluster_uid, revision=report.revision if report else 0
     )
-    return _add_current(survey, identity, deadline)
+    survey = _add_current(survey, identity, deadline)
+    return _add_pods(survey, identity, deadline)
 
 
 def survey_backup(target: Target, name: str, *, scratch: Path) -> KubernetesSurvey:
@@ -112,6 +124,26 @@ def complete_survey(survey: KubernetesSurvey, backup: str, pre_restore: str, *, 
     return survey
 
 
+def _apply_outcome(survey: KubernetesSurvey, receipt: RestoreReceipt | None) -> KubernetesSurvey:
+    """Return the comparison for the restore that the leader really ran. `receipt` is None if upstream ran it."""
+    reason = explain_exact_restore(receipt, survey.impact)
+    impact = replace(survey.impact, keeps_latest=has_kept_objects(receipt), exact_because=reason)
+    return _update_findings(replace(survey, impact=impact))
+
+
+def _explain_exact(
+    target: Target, plan: RestorePlan | PointInTimePlan, deadline: float, *, clone: bool, exact: bool
+) -> str:
+    """Return the reason why the restore will be exact, or "" if none is known yet."""
+    if clone or exact:
+        return "--clone was given" if clone else "--exact was given"
+    if isinstance(plan, RestorePlan):
+        may_run_upstream = plan.may_run_upstream
+    else:
+        may_run_upstream = Attempt(lambda: find_upstream_cluster(target.store, target.etcd)).wait(deadline) is not None
+    return "upstream etcd-manager is or may be the leader" if may_run_upstream else ""
+
+
 def _add_backup(
     survey: KubernetesSurvey, point: TimelinePoint, deadline: float, attempt: Attempt[Inventory] | None = None
 ) -> KubernetesSurvey:
@@ -128,7 +160,9 @@ def _add_backup(
     if (backup := attempt.wait(deadline)) is None:
         is_kubernetes = survey.is_kubernetes or isinstance(attempt.error, UnreadableObjectError)
         return replace(
-            survey, is_kubernetes=is_kubernetes, impact=_explain_failure(f"cannot read the backup: {attempt.error}")
+            survey,
+            is_kubernetes=is_kubernetes,
+            impact=_explain_failure(survey, f"cannot read the backup: {attempt.error}"),
         )
     return replace(survey, is_kubernetes=bool(backup.cluster_uid), backup=backup)
 
@@ -136,7 +170,7 @@ def _add_backup(
 def _has_sign_of_kubernetes(target: Target) -> bool:
     if target.kops_config_base and ClusterState(target.kops_config_base, os.environ).kubernetes_version:
         return True
-    return bool(read_local_etcd(target, ()).cluster_uid)
+    return bool(read_local_etcd(target, (), make_cipher(target)).cluster_uid)
 
 
 def _add_current(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> KubernetesSurvey:
@@ -154,18 +188,50 @@ def _add_current(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: 
     cause = f"cannot read the running cluster: {live.error}"
     if found := history.wait(deadline):
         return replace(found, impact=replace(found.impact, not_checked=(f"later changes; {cause}",)))
-    return replace(survey, impact=_explain_failure(f"{cause}; cannot read its history: {history.error}"))
+    return replace(survey, impact=_explain_failure(survey, f"{cause}; cannot read its history: {history.error}"))
 
 
 def _compare(survey: KubernetesSurvey, replaced: Inventory, source: str) -> KubernetesSurvey:
     if survey.backup is None:
         return replace(survey, replaced=replaced)
-    impact = RestoreImpact(compared_with=source, changes=find_changes(survey.backup, replaced))
-    return replace(survey, replaced=replaced, impact=impact)
+    impact = replace(survey.impact, compared_with=source, not_checked=())
+    if impact.keeps_latest and survey.backup.cluster_uid != replaced.cluster_uid:
+        impact = replace(impact, keeps_latest=False, exact_because="the backup is from another Kubernetes cluster")
+    return _update_findings(replace(survey, replaced=replaced, impact=impact))
 
 
-def _explain_failure(cause: str) -> RestoreImpact:
-    return RestoreImpact(not_checked=(f"changes to nodes, volumes, load balancers, Jobs and the version; {cause}",))
+def _update_findings(survey: KubernetesSurvey) -> KubernetesSurvey:
+    if survey.backup is None or survey.replaced is None:
+        return survey
+    keeps_latest = survey.impact.keeps_latest
+    changes = find_changes(survey.backup, survey.replaced, keeps_latest=keeps_latest)
+    edits = find_surviving_edits(survey.backup, survey.replaced, datetime.now(UTC)) if keeps_latest else ()
+    return replace(survey, impact=replace(survey.impact, changes=changes, edits=edits))
+
+
+def _add_pods(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> KubernetesSurvey:
+    """Add the edits of Pods if there is time left. Pods are read last, because they are the largest kind."""
+    backup = survey.backup
+    replaced = survey.replaced
+    if backup is None or replaced is None or not survey.impact.keeps_latest:
+        return survey
+    if Kind.POD in backup.objects:
+        if Kind.POD in replaced.objects or not backup[Kind.POD]:
+            return survey
+        if live := Attempt(lambda: survey.live.read((Kind.POD,), identity)).wait(deadline):
+            replaced = replace(replaced, objects={**replaced.objects, **live.objects})
+            return _update_findings(replace(survey, replaced=replaced))
+    not_checked = (
+        *survey.impact.not_checked,
+        "edits of Pods, which only the result names; they are too many or unreadable",
+    )
+    return replace(survey, impact=replace(survey.impact, not_checked=not_checked))
+
+
+def _explain_failure(survey: KubernetesSurvey, cause: str) -> RestoreImpact:
+    edits = ", and edits that only --exact undoes" if survey.impact.keeps_latest else ""
+    text = f"changes to nodes, volumes, load balancers, Jobs and the version{edits}; {cause}"
+    return replace(survey.impact, not_checked=(text,))
 
 
 def _start_reading(survey: KubernetesSurvey, point: TimelinePoint, deadline: float) -> Attempt[Inventory]:

@@ -19,6 +19,7 @@ from etcdmanager.operations.recovery.kubernetes._health import (
 )
 from etcdmanager.operations.recovery.kubernetes._impact import find_rescued_volumes
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind
+from etcdmanager.operations.recovery.kubernetes._keeping import has_kept_objects
 from etcdmanager.operations.recovery.kubernetes._readers import DECRYPTION_TIMEOUT, ClusterIdentity
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey
@@ -30,6 +31,8 @@ _POLL_SECONDS = 1.0
 _GRACE_SECONDS = 20.0
 #: The number of consecutive readings without a problem. Endpoints are stale until the new leaders have started work.
 _CLEAN_READINGS = 6
+#: The same, while Services have only pods that the garbage collector or a ReplicaSet has yet to delete.
+_CLEAN_READINGS_IF_OUTDATED = 20
 #: The time by which a reading may exceed the deadline.
 _OVERTIME_SECONDS = 5.0
 _UNKNOWN = Inventory(cluster_uid="", objects={})
@@ -39,11 +42,13 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
     """Poll until the cluster works, nothing more is expected to recover, or the monotonic time `deadline` passes."""
     uid = (survey.backup or _UNKNOWN).cluster_uid
     identity = ClusterIdentity(uid=uid, revision=receipt.revision if receipt.bumped else 0)
-    outcome = _poll(survey, identity, deadline)
+    outcome = _poll(survey, identity, deadline, keeps_latest=has_kept_objects(receipt))
     return _check_decryption(survey, identity, outcome) if outcome.source else outcome
 
 
-def _poll(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> ClusterOutcome:
+def _poll(
+    survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float, *, keeps_latest: bool
+) -> ClusterOutcome:
     live, backup, replaced = survey.live, survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN
     baseline, clean_readings, grace_ends = None, 0, time.monotonic() + _GRACE_SECONDS
     while True:
@@ -63,13 +68,16 @@ def _poll(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) 
                 return replace(describe_unchecked(str(attempt.error)), problems=problems)
         else:
             is_first = baseline is None
-            baseline = baseline or Baseline(backup=backup, replaced=replaced, first=now, revision=identity.revision)
+            baseline = baseline or Baseline(
+                backup=backup, replaced=replaced, first=now, revision=identity.revision, keeps_latest=keeps_latest
+            )
             found = assess(now, baseline)
             if is_first or not found.has_writes:
                 grace_ends = time.monotonic() + _GRACE_SECONDS
             clean_readings = 0 if found.problems else clean_readings + 1
             is_late = time.monotonic() >= grace_ends
-            is_clean = clean_readings >= _CLEAN_READINGS and (is_late or not found.has_unrenewed_leases)
+            needed = _CLEAN_READINGS_IF_OUTDATED if found.has_outdated_endpoints else _CLEAN_READINGS
+            is_clean = clean_readings >= needed and (is_late or not found.has_unrenewed_leases)
             is_stuck = found.problems and not found.is_recovering and is_late
             if is_clean or is_stuck or time.monotonic() >= deadline:
                 return _conclude(survey, identity, found)
@@ -83,6 +91,8 @@ def describe_unchecked(cause: str) -> ClusterOutcome:
 
 def list_urgent_problems(survey: KubernetesSurvey, receipt: RestoreReceipt | None) -> tuple[Concern, ...]:
     """Return the problems that are known without waiting. `receipt` is None after a restore by upstream."""
+    if has_kept_objects(receipt):
+        return find_uncovered(receipt, survey.backup)
     rescued = find_rescued_volumes(survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN)
     at_risk = describe_problems({"volumes-at-risk": (volume.name for volume in rescued)})
     return at_risk + find_uncovered(receipt, survey.backup)
@@ -98,7 +108,7 @@ def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assess
             problems += find_stranded(now, found.absent_nodes)
         else:
             not_checked.append(f"pods and VolumeAttachments of machines that do not report; {attempt.error}")
-    if survey.replaced is None and survey.impact.not_checked:
+    if survey.replaced is None and survey.impact.not_checked and not survey.impact.keeps_latest:
         not_checked.append("nodes that joined after the backup; cannot read the replaced data")
     return ClusterOutcome(
         source=survey.live.source,
