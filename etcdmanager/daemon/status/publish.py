@@ -226,9 +226,9 @@ def _summarize_members(picture: ObservedState) -> str:
 
 
 def _summarize_data(picture: ObservedState) -> str:
-    """Summarize which etcd cluster is live and whether it has data, because `restore-backup` bases its checks on that.
+    """Summarize which etcd cluster is live and whether it has data and quorum, which `restore-backup` checks.
 
     A small restore can start and finish between two observations, and then changes nothing else in the status.
     """
     report = build_leader_report(picture)
-    return f" {report.cluster_id}/{report.revision > 1}" if report is not None else ""
+    return f" {report.cluster_id}/{report.revision > 1}/{report.has_quorum}" if report is not None else ""

@@ -13,7 +13,15 @@ from agents.values.timestamps import format_timestamp
 from etcdmanager.daemon.leader.actions import describe_action
 from etcdmanager.daemon.leader.rules.restore_refusals import find_runnable_versions
 from etcdmanager.daemon.leader.rules.versions import find_common_versions
-from etcdmanager.daemon.leader.state.view import ClusterView, DataDirState, ObservedPeer, Running, determine_phase
+from etcdmanager.daemon.leader.state.view import (
+    ClusterView,
+    DataDirState,
+    ObservedPeer,
+    Restoring,
+    Running,
+    determine_phase,
+    find_majority_token,
+)
 from etcdmanager.daemon.status import model as m
 from etcdmanager.daemon.status.advice import insert_cluster_name, strip_kops_hints
 from etcdmanager.daemon.status.observed_state import ObservedState, is_member_ready
@@ -66,12 +74,17 @@ def build_leader_report(picture: ObservedState) -> LeaderReport | None:
     if view is None:
         return None
     phase = determine_phase(view)
+    # The view is not refreshed during a step of a restore, so the report must not appear to be newer than the view.
+    reported_at = min(view.now, picture.now) if isinstance(phase, Restoring) else picture.now
+    if isinstance(phase, Restoring) and view.configured_peers:
+        # The members have quorum during most of a restore, and the report outlives the restore.
+        phase = Running(seen=view, token=find_majority_token(view.configured_peers))
     serving = phase.healthy_peers if isinstance(phase, Running) else ()
     newest = max(
         (p.etcd for p in view.configured_peers if p.etcd is not None), key=lambda etcd: etcd.revision, default=None
     )
     return LeaderReport(
-        reported_at=picture.now,
+        reported_at=reported_at,
         leader=picture.lock.holder if picture.lock is not None else "",
         epoch=picture.news.epoch,
         has_quorum=isinstance(phase, Running) and phase.etcd_has_quorum,

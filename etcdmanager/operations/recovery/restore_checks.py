@@ -26,6 +26,7 @@ from etcdmanager.stored.backups.restoring.safety_rules import (
     infer_cluster_id,
     is_origin_unknown,
 )
+from etcdmanager.stored.control.leader_report import LeaderReport
 from etcdmanager.stored.control.receipt import RestoreReceipt
 from etcdmanager.stored.control.restore_command import RestoreCommand
 from etcdmanager.stored.control.store import ControlStore, ControlStoreView
@@ -90,7 +91,8 @@ def check_restore(
         again=overrides.again,
         clone=overrides.clone,
     )
-    live = control.read_leader_report()
+    last = _find_last_restore(control)
+    live = _update_report(control.read_leader_report(), last)
     chosen = infer_cluster_id(chosen, live)
     versions = read_cluster_versions(target.store, target.etcd, spec) or ClusterVersions(wanted=spec.version)
     version = choose_restore_version(parse_data_version(chosen.server_version, chosen.storage_version), versions)
@@ -103,7 +105,7 @@ def check_restore(
         silent=()
         if live is None or live.has_quorum
         else find_unresponsive_members_with_data(read_report(target.store, target.etcd)),
-        last=_find_last_restore(control),
+        last=last,
         pause=view.pause,
         now=datetime.now(UTC),
     )
@@ -167,6 +169,28 @@ def cancel_if_another_restore_is_ahead(
         target, control, command, reason="another restore was queued before it"
     ):
         raise restore_in_progress_error(target, control, first)
+
+
+def _update_report(live: LeaderReport | None, last: RestoreReceipt | None) -> LeaderReport | None:
+    """Return the leader's report, corrected by the receipt of a restore that finished after the report was made.
+
+    The leader reports again a few seconds after a restore. Until then, its report may show the replaced data or stopped
+    members. A receipt proves that the restored members accepted a write.
+    """
+    if live is None or last is None or live.reported_at >= last.finished_at:
+        return live
+    shows_restored_data = last.bumped and live.revision >= last.revision
+    if shows_restored_data and live.has_quorum:
+        return live
+    return replace(
+        live,
+        reported_at=last.finished_at,
+        has_quorum=True,
+        healthy=last.members,
+        members=last.members,
+        revision=live.revision if shows_restored_data else last.revision,
+        cluster_id=live.cluster_id if shows_restored_data else 0,
+    )
 
 
 def _read_ancestry(target: Target, control: ControlStore, view: ControlStoreView) -> ClusterAncestry:

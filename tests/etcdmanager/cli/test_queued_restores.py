@@ -905,3 +905,36 @@ def test_restore_stuck_in_verify_phase_reports_reason(
     assert code == ExitCode.TIMEOUT
     assert err.count("still in verify: etcd-permission: permission denied") == 1
     assert "timed out waiting for the restore to finish (etcd-permission" in err
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(-1, "3 of 3 members are serving"), (1, "no quorum")])
+def test_plan_ignores_a_report_from_before_the_end_of_the_last_restore(
+    run: Run, control: ControlStore, seconds: int, expected: str
+) -> None:
+    finished_at = datetime.now(UTC) - timedelta(seconds=2)
+    members = ("a", "b", "c")
+    control.finish_restore(
+        RestoreReceipt(
+            command="2026-01-05T00:00:00Z-000000",
+            backup="2026-01-01T00:00:00Z-000001",
+            finished_at=finished_at,
+            members=members,
+            revision=1_000_000_008,
+            keys=7,
+            bumped=True,
+        )
+    )
+    control.write_leader_report(
+        LeaderReport(
+            reported_at=finished_at + timedelta(seconds=seconds),
+            leader="a",
+            epoch=1,
+            has_quorum=False,
+            revision=0,
+            etcd_version="",
+            healthy=(),
+            members=(),
+        )
+    )
+    code, out, _ = run("restore-backup", "latest", "--plan", "--again", "--discard-newer")
+    assert (code, expected in out) == (ExitCode.OK, True), out

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -19,11 +19,14 @@ from etcdmanager.daemon.election.lock import LeaderLock
 from etcdmanager.daemon.election.lock_record import TTL, LockCandidate
 from etcdmanager.daemon.leader.actions import Notice, Rest
 from etcdmanager.daemon.leader.decide import LeaderDecision
+from etcdmanager.daemon.leader.state.view import QueuedRestore
 from etcdmanager.daemon.status.observed_state import ObservedState, last_known_spec
-from etcdmanager.daemon.status.report import build_status, build_status_details
+from etcdmanager.daemon.status.report import build_leader_report, build_status, build_status_details
+from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
 from tests.etcdmanager.status.test_metrics import make_observed_state
+from tests.etcdmanager.status.views import leading
 from tests.fakes.clock import FakeClock
 from tests.fakes.store_faults import Fault, FaultyStore
 
@@ -177,3 +180,16 @@ def test_every_status_hint_about_full_store_suggests_prune_command() -> None:
 
     assert len(reported) == 2
     assert all("etcd-manager prune events deletes backups" in reason.hint for reason in reported)
+
+
+def test_leader_report_shows_quorum_of_serving_members_during_a_restore() -> None:
+    state = leading(datetime.now(UTC))
+    command = ControlStore(MemoryStore()).queue_restore(
+        backup="2026-01-01T00:00:00Z-000001",
+        spec=ClusterSpec(member_count=3, etcd_version="3.5.16"),
+        queued_at=state.now,
+    )
+    view = replace(state.cluster, queue=(QueuedRestore(command=command, done=True),))
+    report = build_leader_report(replace(state, news=replace(state.news, view=view)))
+    assert report.has_quorum
+    assert report.healthy == build_leader_report(state).healthy
