@@ -6,7 +6,9 @@ The command only reads the store that it exports from.
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 
 from agents.cli.options import get_common_options
@@ -35,8 +37,10 @@ from etcdmanager.operations.backup_admin.exporting.to_upstream import export_to_
 from etcdmanager.operations.recovery.point_in_time import PointRequest
 from etcdmanager.operations.target.lookup import open_store_with_node_credentials
 from etcdmanager.operations.target.node_config import find_binary_directories
+from etcdmanager.operations.target.target import Target
 from etcdmanager.programs.etcd_for_backup import require_etcd_for_backup
 from etcdmanager.stored.backups.restoring.revision_bump import compute_revision_bump
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.deltas.latest_point import is_latest_alias
 
@@ -72,22 +76,25 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Export the snapshot, and print the commands that restore it."""
     backup, file = _parse_backup_and_file(arguments)
-    job = _export(arguments, backup, file)
+    find_target = cache(lambda: resolve_target(arguments, arguments.etcd))
+    job = retry_without_corrupt_backups(lambda: _export(arguments, find_target, backup, file))
     is_newest = is_latest_alias(arguments.at) or not (backup or arguments.at or arguments.before)
     return warn_about_missing_data(job.backups) if is_newest and not arguments.nearest else ExitCode.OK
 
 
-def _export(arguments: argparse.Namespace, backup: str, file: Path | None) -> ExportJob:
+def _export(
+    arguments: argparse.Namespace, find_target: Callable[[], Target], backup: str, file: Path | None
+) -> ExportJob:
     if file is None:
         store = open_store_with_node_credentials(arguments.to_upstream, arguments.etcd, config_path=arguments.config)
         read_upstream_spec(store)
-        job = _prepare_job(arguments, backup)
+        job = _prepare_job(arguments, find_target, backup)
         stored = export_to_upstream(job, store, overwrite=arguments.overwrite, anyway=arguments.anyway)
         steps, content = plan_upstream_restore(store.url, stored.name), {"store": store.url, "name": stored.name}
         _print_export(arguments, job, stored.snapshot, f"backup {stored.name} to {store.url}", steps, dict(content))
         return job
     require_usable_path(file, overwrite=arguments.overwrite)
-    job = _prepare_job(arguments, backup)
+    job = _prepare_job(arguments, find_target, backup)
     highest = find_highest_revision(job.backups)
     exported = export_to_file(job, file, overwrite=arguments.overwrite)
     bump = compute_revision_bump(exported.snapshot.contents.revision, above=highest)
@@ -123,9 +130,9 @@ def _is_backup_name(file: str) -> bool:
     return BackupName.parse(file) is not None and not Path(file).suffix
 
 
-def _prepare_job(arguments: argparse.Namespace, backup: str) -> ExportJob:
+def _prepare_job(arguments: argparse.Namespace, find_target: Callable[[], Target], backup: str) -> ExportJob:
     request = parse_point_in_time_options(arguments) or PointRequest(at="", nearest=arguments.nearest)
-    target = resolve_target(arguments, arguments.etcd)
+    target = find_target()
     backups, directories = target.backups, tuple[str, ...]()
     source = choose_export_source(target, backup, request, history=arguments.history)
     if source.path is not None:

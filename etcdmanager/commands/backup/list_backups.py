@@ -83,7 +83,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     earlier = tuple(backup for backup in listed if windows and backup not in selected)
     windows = exclude_refused_bases(windows, [*rows, *read_backup_details(backups, earlier, versions)])
     headers = (*_COLUMNS, *_WIDE_COLUMNS) if arguments.output == "wide" else _COLUMNS
-    latest = backups.find_latest(listed) if listed else None
+    latest = backups.resolve("latest", listed) if listed else None
     cells = [
         _format_cells(row, "L" if row.listed is latest else number, now)[: len(headers)]
         for number, row in enumerate(rows)
@@ -96,6 +96,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     text += f"\n! {describe_deleted_backups(deleted)}; {format_recovery_hint(backups.url)}" if deleted else ""
     text += _format_read_errors(rows)
+    text += "".join(
+        f"\n! {row.listed.text} is corrupt: {row.corruption}; after a repair, run verify-backup on it"
+        for row in rows
+        if row.corruption
+    )
     if refusals := [row.refusal for row in rows if row.refusal is not None]:
         text += f"\n! {len(refusals)} of {len(rows)} backups cannot be restored: {format_error_with_hint(refusals[0])}"
     command = _choose_restore_command(target) if windows else ""
@@ -208,6 +213,8 @@ def _build_document(row: BackupDetails) -> dict[str, object]:
     }
     if (error := row.error or row.refusal) is not None:
         document |= {"code": error.code, "error": str(error)}
+    if row.corruption:
+        document["corruption"] = row.corruption
     if manifest is not None:
         document |= {
             **encode_attributes(manifest, "revision", "keys", "leases", "db_size_bytes"),

@@ -32,6 +32,7 @@ from etcdmanager.programs.cache import add_download_option
 from etcdmanager.programs.etcd_for_backup import EtcdSearch
 from etcdmanager.stored.backups.restoring.verify_deep import explain_incomparable_hash
 from etcdmanager.stored.backups.storage.metadata_only import describe_newer_without_data, find_newer_without_data
+from etcdmanager.stored.backups.storage.selection import LATEST_ALIASES
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.segment import select_no_keys
 
@@ -70,7 +71,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = resolve_target(arguments, etcd)
     backups = target.backups
     stored = backups.list()
-    chosen = backups.resolve(backup_name, stored)  # This raises for an empty store, so --all cannot report success.
+    if stored and backup_name.lower() in LATEST_ALIASES:
+        chosen = backups.find_latest(stored)  # Do not skip a corrupt backup, which may have been repaired.
+    else:
+        chosen = backups.resolve(backup_name, stored)  # This raises for an empty store, so --all cannot succeed.
     if not arguments.all and (skipped := find_newer_without_data(chosen, stored)):
         print(describe_newer_without_data(skipped), file=sys.stderr)
     deep = (

@@ -7,8 +7,10 @@ import logging
 import os
 import shlex
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import timedelta
 
+from agents.cli.confirm import is_plan_only
 from agents.errors import AgentError, none_on_error
 from agents.stores.protocol import REQUEST_TIMEOUT
 from etcdmanager.config.spec import ManagerConfig
@@ -19,6 +21,7 @@ from etcdmanager.operations.target.selection import KEY_FILE_VARIABLE, STORE_VAR
 from etcdmanager.operations.target.store_urls import infer_kops_cluster
 from etcdmanager.operations.target.store_variable import read_store_variable
 from etcdmanager.operations.target.target import STATUS_REQUEST_TIMEOUT, Target
+from etcdmanager.stored.backups.storage._corruption import CorruptionLog
 from etcdmanager.stored.control.url_hints import DEFAULT_STORE_HINT
 
 log = logging.getLogger(__name__)
@@ -90,13 +93,23 @@ def resolve_target(
     patience: timedelta = REQUEST_TIMEOUT,
 ) -> Target:
     """Return the target that the command line selects (see `find_target`)."""
-    return find_target(
+    target = find_target(
         parse_selection(arguments),
         etcd,
         environment=environment,
         patience=patience,
         on_context_cluster=None if get_option(arguments, "json") else _announce_context_cluster,
     )
+    return replace(target, corruption=CorruptionLog(may_record=lambda: _may_record_corruption(arguments, target)))
+
+
+def _may_record_corruption(arguments: argparse.Namespace, target: Target) -> bool:
+    """Return False for a plan, for --no-record, and for a store that upstream etcd-manager runs."""
+    from etcdmanager.daemon.status.upstream import find_upstream_cluster
+
+    if get_option(arguments, "no_record") or (hasattr(arguments, "plan") and is_plan_only(arguments)):
+        return False
+    return find_upstream_cluster(target.store, target.etcd) is None
 
 
 def format_selection(arguments: argparse.Namespace) -> str:

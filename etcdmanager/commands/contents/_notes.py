@@ -34,7 +34,7 @@ def open_source_with_notes(
     is_baseline: bool = False,
     point_option: str = "--at",
 ) -> Iterator[KeyState]:
-    """Open a source, and report how recent its data is. Nothing is written to the store.
+    """Open a source, and report how recent its data is.
 
     `is_baseline` means that the data is expected to be old, so newer changes are not mentioned. `point_option` is the
     option with which the command would read those changes.

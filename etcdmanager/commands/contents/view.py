@@ -30,6 +30,7 @@ from etcdmanager.commands.contents.open_backup import parse_backup_reading_optio
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.operations.backup_queries.api_server_finder import ApiServerFinder
 from etcdmanager.stored.backups.scratch_directory import blocking_scratch_directory
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 
 if TYPE_CHECKING:
     from etcdmanager.object_history.apiserver.launcher import ScratchApiServer
@@ -71,22 +72,28 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     access = parse_backup_reading_options(arguments)
     timeline = CheckedTimeline(access.find_target().backups)
-    point = timeline.resolve(arguments.at, now=datetime.now(UTC))
+    now = datetime.now(UTC)
+    untried = [timeline.resolve(arguments.at, now=now)]
     finder = ApiServerFinder(parse_api_server_options(arguments), access)
     if arguments.kube_apiserver:
         finder.find()
     else:
         # Without a spec, the version to look for comes from the backup.
         finder.check_before_download()
-    if point.gap is not None:
-        warn_about_gap(access, point.gap)
-    with ExitStack() as cleanup:
-        cleanup.enter_context(interrupt_on_termination())
-        work_dir = cleanup.enter_context(blocking_scratch_directory(access.scratch.absolute()))
+
+    def load_state() -> tuple[TimelinePoint, ApiServerSetup]:
+        point = untried.pop() if untried else timeline.resolve(arguments.at, now=now)
+        if point.gap is not None:
+            warn_about_gap(access, point.gap)
         with timeline.open_state(point, scratch=work_dir) as state:
             point = replace(point, revision=state.revision)
             log.info("starting a view of revision %d, from %s", point.revision, format_second(point.time))
-            setup = cleanup.enter_context(prepare_view(state, finder.find(state), work_dir))
+            return point, cleanup.enter_context(prepare_view(state, finder.find(state), work_dir))
+
+    with ExitStack() as cleanup:
+        cleanup.enter_context(interrupt_on_termination())
+        work_dir = cleanup.enter_context(blocking_scratch_directory(access.scratch.absolute()))
+        point, setup = retry_without_corrupt_backups(load_state)
         status = asyncio.run(_serve(setup, work_dir, point, command, get_common_options(arguments)))
     if status:
         # The command's status is not one of this program's exit codes.

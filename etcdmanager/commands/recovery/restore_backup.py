@@ -77,6 +77,7 @@ from etcdmanager.operations.recovery.restore_plan import LocalVerification, Rest
 from etcdmanager.operations.recovery.restore_queue import QueuedRestore, queue_restore, wait_for_restore
 from etcdmanager.operations.recovery.upstream_restore import describe_queued_restore
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.control.backup_request import BackupResponse
 from etcdmanager.stored.control.receipt import RestoreReceipt
 from etcdmanager.stored.control.recorder import RESTORE_INSTEAD, require_managed_store
@@ -169,7 +170,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if is_latest_alias(arguments.at):
         warn_about_missing_data(target.backups)
     with explaining_deletion(target):
-        return _restore(arguments, request, target)
+        restore = partial(_restore, arguments, request, target)
+        # Without --at, an older backup would mean older data, which the operator must choose.
+        return retry_without_corrupt_backups(restore) if request.point else restore()
 
 
 def _restore(arguments: argparse.Namespace, request: _Request, target: Target) -> ExitCode:

@@ -8,8 +8,10 @@ from datetime import datetime, timedelta
 from agents.errors import NotFoundError
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint
+from etcdmanager.stored.backups.storage._lost_changes import describe_newer_corrupt_backup, read_position
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX
+from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFinder
 from etcdmanager.stored.deltas.store import DeltaStore
@@ -29,11 +31,15 @@ def find_point_by_time(backups: BackupStore, at: datetime) -> TimelinePoint:
     if point and found and found.is_complete:
         return point
     listed = _list_backups(backups)
-    full = next((backup for backup in reversed(listed) if backup.taken_at <= at), None)
-    if full is not None and (point is None or full.taken_at > point.time):
-        manifest = backups.inspect_manifest(full.text).manifest
-        revision = manifest.revision if manifest else 0
-        point = TimelinePoint(revision=revision, time=full.taken_at, chain=None, backup=full.text)
+    earlier = [backup for backup in listed if backup.taken_at <= at]
+    better = [backup for backup in reversed(earlier) if point is None or backup.taken_at > point.time]
+    full = backups.find_first_intact(better)
+    if full is None and point is None and better:
+        full = better[0]  # Reading it reports the corruption.
+    end = found.end if found else BackupPosition(revision=0)
+    if full is not None:
+        end = read_position(backups, full)
+        point = TimelinePoint(revision=end.revision, time=full.taken_at, chain=None, backup=full.text)
     if point is None:
         if not listed:
             raise NotFoundError(f"no backups found in {backups.url}", code="backup-not-found")
@@ -45,6 +51,12 @@ def find_point_by_time(backups: BackupStore, at: datetime) -> TimelinePoint:
     if point.time >= at:
         return point
     shown = f"full backup {point.backup}" if point.chain is None else f"revision {point.revision}"
+    if lost := describe_newer_corrupt_backup(backups, earlier, end=end, at=point.time):
+        reason = f"{lost}, so the data is that of {shown}"
+        gap = HistoryGap(
+            kind=GapKind.UNREADABLE, reason=reason, start=point.time, end=at, first_revision=point.revision + 1
+        )
+        return replace(point, gap=gap)
     reason = f"no readable deltas record this period, so the data is that of {shown}"
     return replace(point, gap=HistoryGap(kind=GapKind.MISSING, reason=reason, start=point.time, end=at))
 
@@ -54,6 +66,8 @@ def find_latest_state(backups: BackupStore, *, now: datetime) -> TimelinePoint:
     # List first, so that a delta that is written during the search is not mistaken for an unusable one.
     chains = DeltaStore(backups.store, backups.keys).list_entries()
     point = find_point_by_time(backups, now + _LATEST_MARGIN)
+    if point.gap is not None and point.gap.kind is GapKind.UNREADABLE:
+        return replace(point, gap=replace(point.gap, end=None))
     if point.gap is None or not chains:
         return replace(point, gap=None)
     chain = max(chains)
@@ -85,6 +99,25 @@ def find_point_by_revision(backups: BackupStore, revision: int, chain: DeltaChai
         ) from error
 
 
+def find_equivalent_point(backups: BackupStore, point: TimelinePoint) -> TimelinePoint:
+    """Return another way to read the state of a point whose full backup is corrupt.
+
+    Raises:
+        NotFoundError: If there is none.
+    """
+    manifest = backups.read_manifest(point.backup)
+    listed = backups.resolve(point.backup)
+    chains = DeltaStore(backups.store, backups.keys).list()
+    chain = max((each for each in chains if each.started_at <= listed.taken_at), default=None)
+    if manifest is None or chain is None or not manifest.is_from_cluster_id(chain.cluster_id):
+        raise NotFoundError(f"no deltas lead to backup {point.backup}", code="no-deltas")
+    revision = point.revision
+    # The corrupt part may be the manifest's revision. If that is too low, the deltas before the backup exceed it.
+    if revision == manifest.revision and (before := _find_in_deltas(backups, listed.taken_at)) is not None:
+        revision = max(revision, before.path.revision)
+    return find_point_by_revision(backups, revision, chain)
+
+
 def _find_in_deltas(backups: BackupStore, at: datetime) -> RestorePoint | None:
     try:
         found = RestorePointFinder(backups).find_by_time(at, nearest=True)
@@ -107,7 +140,8 @@ def _find_backup_with_revision(backups: BackupStore, revision: int, chain: Delta
         manifest = backups.inspect_manifest(backup.text).manifest
         if manifest is None or not manifest.has_statistics or (chain and manifest.cluster_id != chain.cluster_id):
             continue
-        if max(1, manifest.compacted_revision) <= revision <= manifest.revision:
+        has_revision = max(1, manifest.compacted_revision) <= revision <= manifest.revision
+        if has_revision and not backups.describe_corruption(backup, manifest):
             gap = HistoryGap(
                 kind=GapKind.UNDATED,
                 reason=f"revision {revision} is read from the later full backup {backup.text}",

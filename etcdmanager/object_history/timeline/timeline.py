@@ -1,17 +1,25 @@
-"""Read a cluster's history from its backup store. Nothing is written, and neither etcd nor a cluster is needed."""
+"""Read a cluster's history from its backup store. Neither etcd nor a cluster is needed.
+
+Nothing is written, except for the record that a backup is corrupt.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, SpecError, none_on_error
 from agents.values.timestamps import format_second
 from etcdmanager.object_history.timeline._changes import iter_changes
-from etcdmanager.object_history.timeline._points import find_latest_state, find_point_by_revision, find_point_by_time
+from etcdmanager.object_history.timeline._points import (
+    find_equivalent_point,
+    find_latest_state,
+    find_point_by_revision,
+    find_point_by_time,
+)
 from etcdmanager.object_history.timeline._state import OverlaidKeyspace, open_full_backup
 from etcdmanager.object_history.timeline.extent import HistoryExtent
 from etcdmanager.object_history.timeline.model import (
@@ -23,6 +31,7 @@ from etcdmanager.object_history.timeline.model import (
     TimedChange,
     TimelinePoint,
 )
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, parse_restore_point
@@ -111,11 +120,28 @@ class Timeline:
     def open_state(self, point: TimelinePoint, *, scratch: Path) -> Iterator[KeyState]:
         """Yield the keys as etcd served them at `point`. The nearest full backup is unpacked in `scratch`.
 
+        If that backup is corrupt, the same state is read from another backup and the deltas. A point without a revision
+        refers to its backup alone.
+
         Raises:
             NotFoundError: If the backup or a delta no longer exists.
-            VerificationError: If the backup or a delta is corrupt.
+            VerificationError: If a delta is corrupt, or no intact backup leads to the point. `resolve` then returns
+                an earlier point with a gap.
             RefusedError: If `scratch` lacks the space for the database.
         """
+        untried = [point]
+
+        def open_next() -> KeyState:
+            is_same = bool(untried) or point.chain is not None
+            untried.clear()
+            chosen = point if is_same else find_equivalent_point(self._backups, point)
+            return cleanup.enter_context(self._open_once(chosen, scratch))
+
+        with ExitStack() as cleanup:
+            yield retry_without_corrupt_backups(open_next) if point.revision else open_next()
+
+    @contextmanager
+    def _open_once(self, point: TimelinePoint, scratch: Path) -> Iterator[KeyState]:
         if point.chain is None:
             with open_full_backup(self._backups, point.backup, scratch=scratch, revision=point.revision) as keyspace:
                 yield keyspace

@@ -19,6 +19,7 @@ from etcdmanager.object_history.undelete._selection import hold_possible_owners
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import Candidate, Role, get_field, get_uid
 from etcdmanager.object_history.undelete.scope import Scope
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 
 #: The leader stores a change within six seconds (`deltas.collect.FLUSH_AFTER`), plus the time for the upload.
 _RECORDING_DELAY = timedelta(seconds=8)
@@ -59,6 +60,9 @@ class RecordedHistory:
 
     def search(self, request: Request, client: ParallelClient | None) -> SearchResult:
         """Return the objects that a request selects. `client` is None if the cluster is not available."""
+        return retry_without_corrupt_backups(lambda: self._search_once(request, client))
+
+    def _search_once(self, request: Request, client: ParallelClient | None) -> SearchResult:
         is_time_given = bool(request.at)
         if self.no_deltas is not None and not request.at:
             if request.since or not client or not (began := _read_deletion_start(client, request.scope)):

@@ -163,12 +163,12 @@ def _record_result(target: Target, drill: DrillResult, *, kind: str = "drill") -
     """Record the drill's result in the store. A write failure is only logged, so that read-only users can run drills.
 
     `kind` names the last check that ran, which is "light" (reading the backup back) or "drill" (starting etcd from it).
-    A backup that failed the light check counts as verified again once a later light check passes.
+    The light check records corruption itself.
     """
     check = VerificationRecord(checked_at=drill.at, kind=kind, by=drill.by, problem=drill.problem)
     text = f"{drill.backup}: {drill.problem or f'{drill.keys} keys in {drill.took_seconds:.1f} s'}"
     try:
-        manifest = target.backups.read_manifest(drill.backup)
+        manifest = target.backups.read_manifest(drill.backup) if kind == "drill" else None
         if manifest is not None:
             target.backups.write_manifest(drill.backup, manifest.with_verification_record(check))
         DrillFile(target.store.child(CONTROL)).write(drill)

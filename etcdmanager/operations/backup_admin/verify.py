@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -12,8 +13,10 @@ from agents.errors import AgentError, SpecError, VerificationError
 from etcdmanager.operations.target.target import current_user
 from etcdmanager.peering.messages import OperationProgress
 from etcdmanager.programs.etcd_for_backup import EtcdSearch, prepare_etcd_for_backup, require_etcd_for_backup
+from etcdmanager.stored.backups.formats.manifest import VerificationRecord
 from etcdmanager.stored.backups.progress import ProgressCallback
 from etcdmanager.stored.backups.restoring.verify_deep import BootedEtcdStats, verify_deep
+from etcdmanager.stored.backups.storage._corruption import CorruptBackupError
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.backups.verifying.verify import (
     VerifiedBackup,
@@ -21,6 +24,8 @@ from etcdmanager.stored.backups.verifying.verify import (
     verify_for_restore,
     verify_light,
 )
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,10 +66,25 @@ def verify_stored_backup(  # noqa: PLR0913 - each option of the command is an ar
         if deep is not None:
             report(OperationProgress(stage="restore and start etcd"))
             directories = require_etcd_for_backup(backups, name, deep.directories)
-            booted = asyncio.run(verify_deep(backups, verified, scratch=scratch, directories=directories))
+            try:
+                booted = asyncio.run(verify_deep(backups, verified, scratch=scratch, directories=directories))
+            except VerificationError as error:
+                if should_record:
+                    _record_boot_failure(backups, verified, error)
+                raise
         if should_record:
             kind = "deep" if booted else "light"
             record_verification(backups, verified, kind=kind, now=datetime.now(UTC), by=current_user())
     except AgentError as error:
         return VerificationOutcome(name=name, seconds=time.monotonic() - started, error=error)
     return VerificationOutcome(name=name, seconds=time.monotonic() - started, verified=verified, booted=booted)
+
+
+def _record_boot_failure(backups: BackupStore, verified: VerifiedBackup, error: VerificationError) -> None:
+    if verified.manifest is None or isinstance(error, CorruptBackupError):
+        return
+    check = VerificationRecord(checked_at=datetime.now(UTC), kind="deep", by=current_user(), problem=str(error))
+    try:
+        backups.write_manifest(verified.name, verified.manifest.with_verification_record(check))
+    except AgentError as failure:
+        log.warning("cannot record that backup %s failed verification: %s", verified.name, failure)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -14,6 +14,7 @@ from etcdmanager.object_history.timeline.timeline import HistoryGap, Timeline, p
 from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.operations.backup_queries.open_backup import BackupAccess, is_file_source
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.selection import LATEST_ALIASES
 
 if TYPE_CHECKING:
@@ -84,11 +85,16 @@ def open_recorded_point(
     """Find a point in the recorded history and open its state. A gap is reported before anything is downloaded."""
     target = access.find_target()
     timeline = CheckedTimeline(target.backups)
-    point = timeline.resolve(source.text, now=target.now())
-    if point.gap is not None:
-        report_gap(point.gap)
-    with timeline.open_state(point, scratch=access.scratch) as state:
-        yield point, state
+    now = target.now()
+
+    def open_point() -> tuple[TimelinePoint, KeyState]:
+        point = timeline.resolve(source.text, now=now)
+        if point.gap is not None:
+            report_gap(point.gap)
+        return point, cleanup.enter_context(timeline.open_state(point, scratch=access.scratch))
+
+    with ExitStack() as cleanup:
+        yield retry_without_corrupt_backups(open_point)
 
 
 def find_newer_point(target: Target, revision: int) -> TimelinePoint | None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from agents.errors import NotFoundError
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.formats.keyspace import Keyspace, format_key, open_keyspace
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 
 if TYPE_CHECKING:
     from etcdmanager.object_history.timeline.timeline import KeyState
@@ -71,11 +72,12 @@ def open_full_backup(access: BackupAccess, backup: str, *, revision: int = 0) ->
     from etcdmanager.stored.backups.verifying.verify import download_and_verify
 
     backups = access.find_target().backups
-    name = backups.resolve(backup).text
     scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryFile(dir=scratch) as file:
         # Do not scan the database during verification, because `open_keyspace` opens it anyway.
-        verified = download_and_verify(backups, name, file, room=scratch, reopen=False)
+        verified = retry_without_corrupt_backups(
+            lambda: download_and_verify(backups, backups.resolve(backup).text, file, room=scratch, reopen=False)
+        )
         with open_keyspace(file, size_bytes=verified.snapshot.db_size_bytes, revision=revision) as opened:
             yield opened
 

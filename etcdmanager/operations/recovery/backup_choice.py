@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from itertools import chain
 
 from agents.errors import AccessError, NotFoundError, SpecError
 from etcdmanager.operations.target.target import Target
@@ -43,7 +44,7 @@ def is_latest_full_backup(backups: BackupStore, at: str | None, *, on_warning: C
 
 
 def find_backup_before(backups: BackupStore, at: str) -> str:
-    """Return the newest full backup at or before the time or revision `at` (the backup name `auto`).
+    """Return the newest intact full backup at or before the time or revision `at` (the backup name `auto`).
 
     Raises:
         NotFoundError: No backup is old enough.
@@ -60,23 +61,25 @@ def find_backup_before(backups: BackupStore, at: str) -> str:
     listed = [
         backup for backup in reversed(backups.list()) if backup.size_bytes and not backup.text.endswith(IMPORTED_SUFFIX)
     ]
+    matching: Iterator[ListedBackup]
     if isinstance(point, datetime):
         finder, before = RestorePointFinder(backups), (backup for backup in listed if backup.taken_at <= point)
-        name = next((backup.text for backup in before if not finder.has_later_changes(backup, point)), None)
+        matching = (backup for backup in before if not finder.has_later_changes(backup, point))
     else:
-        name = _find_newest_up_to_revision(backups, listed, point)
-    if name is None:
+        matching = _iter_up_to_revision(backups, listed, point)
+    newest = next(matching, None)
+    if newest is None:
         raise NotFoundError(
             f"no backup at or before {at} found in {backups.url}",
             code="backup-not-found",
             hint="to see the available backups, run: etcd-manager list-backups",
         )
-    return name
+    return (backups.find_first_intact(chain([newest], matching)) or newest).text
 
 
-def _find_newest_up_to_revision(
+def _iter_up_to_revision(
     backups: BackupStore, newest_first: list[ListedBackup], target_revision: int
-) -> str | None:
+) -> Iterator[ListedBackup]:
     access_error: AccessError | None = None
     for backup in newest_first:
         inspection = backups.inspect_manifest(backup.text)
@@ -86,7 +89,8 @@ def _find_newest_up_to_revision(
         access_error = None if revision > target_revision else inspection.error or access_error
         if 0 < revision <= target_revision:
             if access_error is None:
-                return backup.text
+                yield backup
+                continue
             access_error.hint = (
                 f"the unreadable backup may be closer to revision {target_revision}; "
                 f"to restore the previous backup instead, specify it by name: {backup.text}"
@@ -94,4 +98,3 @@ def _find_newest_up_to_revision(
             break
     if access_error is not None:
         raise access_error
-    return None

@@ -218,9 +218,12 @@ def _materialize_backup(
     import asyncio
 
     from agents.clock import SystemClock
+    from etcdmanager.stored.deltas._fallback import read_from_intact_base
     from etcdmanager.stored.deltas.materialize import PointInTimeBackupBuilder
 
     builder = PointInTimeBackupBuilder(
         backups, directories=directories, scratch=scratch, clock=SystemClock(), by=current_user()
     )
-    return asyncio.run(builder.build(point, spec=spec, report=report)).name
+    return read_from_intact_base(
+        backups, point, lambda intact: asyncio.run(builder.build(intact, spec=spec, report=report)).name
+    )

@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import NotFoundError, RefusedError, VerificationError
+from agents.values.backup_layout import DELTAS
 from etcdmanager.daemon.status.read import ClusterReport, read_report
 from etcdmanager.daemon.status.upstream import (
     RollbackEvidence,
@@ -25,7 +26,7 @@ from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
 from etcdmanager.operations.recovery.restore_checks import RestoreCheckResult, RestoreOverrides, check_restore
 from etcdmanager.operations.recovery.upstream_restore import check_upstream_version
 from etcdmanager.operations.target.node_config import is_config_for_target, load_node_config
-from etcdmanager.operations.target.target import Target, current_user
+from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.progress import ProgressCallback
 from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate, build_restore_candidate
 from etcdmanager.stored.backups.storage.metadata_only import find_newer_without_data
@@ -34,7 +35,6 @@ from etcdmanager.stored.backups.storage.upstream import find_upstream_expiry
 from etcdmanager.stored.backups.verifying.verify import (
     VerifiedBackup,
     load_verified_from_manifest,
-    record_verification,
     verify_for_restore,
 )
 
@@ -157,8 +157,6 @@ def plan_restore(
             code="upstream-leads",
             hint="choose a backup that is not encrypted, or migrate the control plane first",
         )
-    if from_manifest is None and not is_upstream:
-        record_verification(backups, verified, kind="light", now=datetime.now(UTC), by=current_user())
     chosen = (
         point.judgement.chosen if point is not None else _with_listed_time(listed, build_restore_candidate(verified))
     )
@@ -209,7 +207,7 @@ def _find_later_deltas(
     from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
     from etcdmanager.stored.deltas.store import DeltaStore
 
-    if listed != backups.find_latest(stored):
+    if listed != backups.resolve("latest", stored):
         return None
     windows = value_or_none(try_observe(RestorePointFinder(backups).list_windows)) or ()
     end = chosen.end
@@ -249,6 +247,8 @@ def _verify_backup(
                 f"to restore the newest other verified backup: etcd-manager restore-backup {target.etcd} "
                 f"{alternatives[0].text} {target.options}"
             )
+            if target.store.list(DELTAS):
+                error.hint += "; to add the changes that were recorded since then, replace its name with --at latest"
         raise
 
 

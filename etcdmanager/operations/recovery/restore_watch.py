@@ -28,6 +28,7 @@ from etcdmanager.daemon.status.read import read_report
 from etcdmanager.operations.recovery.cancel import cancel_queued_restore
 from etcdmanager.operations.target.leader_requests import BackupWaitCallback, poll_for_backup, poll_for_response
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.storage._corruption import CorruptBackupError
 from etcdmanager.stored.control.backup_request import BackupResponse
 from etcdmanager.stored.control.progress import RestoreProgressReport
 from etcdmanager.stored.control.receipt import RestoreFailure, RestoreReceipt
@@ -167,7 +168,7 @@ class RestoreWatcher:
                         f"{error}; {self._still_active_warning}", code=error.code, hint=self._next_steps_hint
                     ) from error
             if isinstance(outcome, RestoreFailure):
-                raise error_from_restore_failure(outcome)
+                raise self._explain_failure(outcome)
             if outcome is not None:
                 return outcome
             time.sleep(_POLL_SECONDS)
@@ -190,6 +191,14 @@ class RestoreWatcher:
             code="restore-timeout",
             hint=f"etcd-manager status {self._target.etcd} {self._target.options}",
         )
+
+    def _explain_failure(self, failure: RestoreFailure) -> AgentError:
+        """Return the error for an aborted restore, which names the backup if a member has recorded it as corrupt."""
+        error = error_from_restore_failure(failure)
+        if not isinstance(error, VerificationError) or error.code == "restore-differs":
+            return error
+        corruption = none_on_error(AgentError, lambda: self._target.backups.read_corruption(self._command.backup))
+        return CorruptBackupError(self._command.backup, error) if corruption else error
 
     def _report_stall(self, *, stalled_for: float) -> None:
         """Report why the restore is not advancing, which is either the leader's current problem or a missing leader."""

@@ -61,7 +61,7 @@ def list_recovery_sources(report: ClusterReport, backups: BackupStore, now: date
     )
     # The newest backup may be unverified and turn out to be unusable, so also list the newest verified backup.
     candidates = dict.fromkeys(
-        (*([backups.find_latest(listed)] if listed else []), *backups.find_newest_verified(listed, at_most=1))
+        (*([backups.resolve("latest", listed)] if listed else []), *backups.find_newest_verified(listed, at_most=1))
     )
     sources += (_source_from_backup(backup, backups, now) for backup in candidates)
     # Unreadable deltas must not prevent recovery from a member.

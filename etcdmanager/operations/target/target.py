@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -12,6 +12,7 @@ from agents.errors import AgentError, none_on_error
 from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, Store
 from etcdmanager.config.spec import kops_cluster_from_url
 from etcdmanager.config.wake_socket import send_wakeup
+from etcdmanager.stored.backups.storage._corruption import CorruptionLog
 
 if TYPE_CHECKING:
     from etcdmanager.stored.backups.storage.store import BackupStore
@@ -45,6 +46,8 @@ class Target:
     wake_socket: str = ""
     #: The file given with --config, or "" for this node's default configuration.
     config_path: str = ""
+    #: Shared by all values of `backups`, so that no step of a command chooses a backup that another found corrupt.
+    corruption: CorruptionLog = field(default_factory=CorruptionLog, compare=False, repr=False)
 
     @property
     def backups(self) -> BackupStore:
@@ -53,7 +56,7 @@ class Target:
         from etcdmanager.stored.backups.storage.store import BackupStore
 
         keys = create_key_source(self.key_file, require_encryption=self.require_encryption)
-        return BackupStore(self.store, keys=keys)
+        return BackupStore(self.store, keys=keys, corruption=self.corruption)
 
     @property
     def backups_for_checks(self) -> BackupStore:
@@ -65,7 +68,7 @@ class Target:
 
         backups = self.backups
         has_keys = none_on_error(AgentError, backups.keys) is not None
-        return backups if self.require_encryption or has_keys else BackupStore(self.store)
+        return backups if self.require_encryption or has_keys else BackupStore(self.store, corruption=self.corruption)
 
     @property
     def control(self) -> ControlStore:

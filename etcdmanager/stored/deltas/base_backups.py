@@ -12,6 +12,7 @@ import logging
 import secrets
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from agents.clock import Clock
@@ -49,16 +50,37 @@ class DeltasLostError(NotFoundError):
     """The store has lost deltas without which the later ones of their chain cannot be restored."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _CorruptBase:
+    """A full backup to which deltas cannot be applied, because it is corrupt."""
+
+    listed: ListedBackup
+    #: None if the manifest is invalid or unreadable.
+    manifest: BackupManifest | None
+    problem: str
+
+    def may_be_base_of(self, lineage: DeltaChainId, revision: int) -> bool:
+        """Return whether the backup could be the base of a revision if it were intact."""
+        return self.listed.taken_at >= lineage.started_at and (
+            self.manifest is None
+            or (self.manifest.cluster_id == lineage.cluster_id and self.manifest.revision <= revision)
+        )
+
+
 def iter_base_backups(
-    backups: BackupStore, *, since: datetime | None = None, unreadable: dict[ListedBackup, AccessError] | None = None
+    backups: BackupStore,
+    *,
+    since: datetime | None = None,
+    unreadable: dict[ListedBackup, AccessError] | None = None,
+    corrupt: list[_CorruptBase] | None = None,
 ) -> Iterator[BaseBackup]:
     """Yield the verified full backups whose manifests record a cluster and a revision, newest first.
 
     Backups taken before `since` are skipped without reading their manifests. Backups with an unreadable manifest are
-    skipped and added to `unreadable`. Only manifests are read, so call `check_base_readable` before relying on a
-    backup's data.
+    skipped and added to `unreadable`, and those that are known to be corrupt to `corrupt`. Only manifests are read, so
+    call `check_base_readable` before relying on a backup's data.
     """
-    complete = (listed for listed in reversed(backups.list()) if listed.has_manifest and listed.size_bytes)
+    complete = (listed for listed in reversed(backups.list()) if listed.has_manifest)
     candidates = [listed for listed in complete if since is None or listed.taken_at >= since]
     with ThreadPoolExecutor(max_workers=MANIFEST_READ_CONCURRENCY) as pool:
         # Read the newest manifest first and alone, so that a caller that needs only the newest does not wait for the
@@ -67,13 +89,16 @@ def iter_base_backups(
             for listed, inspection in zip(
                 batch, pool.map(backups.inspect_manifest, (backup.text for backup in batch)), strict=True
             ):
-                if inspection.error is not None and unreadable is not None:
+                if inspection.error is not None and unreadable is not None and listed.size_bytes:
                     unreadable[listed] = inspection.error
-                if (
-                    (manifest := inspection.manifest) is not None
-                    and manifest.revision
-                    and is_verified_and_intact(listed, manifest)
-                ):
+                manifest = inspection.manifest
+                problem = backups.describe_corruption(listed, manifest)
+                if manifest is None and inspection.error is None:
+                    problem = problem or "its manifest is invalid"
+                if problem:
+                    if corrupt is not None:
+                        corrupt.append(_CorruptBase(listed=listed, manifest=manifest, problem=problem))
+                elif manifest is not None and manifest.revision and is_verified_and_intact(listed, manifest):
                     yield BaseBackup(
                         name=listed.text,
                         cluster_id=manifest.cluster_id,

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from agents.errors import AccessError, VerificationError
+from etcdmanager.stored.backups.storage._lost_changes import describe_newer_corrupt_backup, read_position
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 if TYPE_CHECKING:
@@ -31,6 +32,24 @@ def is_latest_alias(at: str | None) -> bool:
 
 def find_latest_point(backups: BackupStore) -> LatestPoint:
     """Return the newest point in time that readable deltas cover. Store errors propagate to the caller."""
+    latest = _find_in_deltas(backups)
+    if latest.problem:
+        return latest
+    return replace(latest, problem=_describe_loss_to_corruption(backups, latest.point))
+
+
+def _describe_loss_to_corruption(backups: BackupStore, point: RestorePoint | None) -> str:
+    """Describe the changes that only a corrupt backup has, or return "". None stands for the newest intact backup."""
+    listed = backups.list()
+    if point is not None:
+        return describe_newer_corrupt_backup(backups, listed, end=point.end, at=point.at)
+    if not listed:
+        return ""
+    intact = backups.resolve("latest", listed)
+    return describe_newer_corrupt_backup(backups, listed, end=read_position(backups, intact), at=intact.taken_at)
+
+
+def _find_in_deltas(backups: BackupStore) -> LatestPoint:
     from etcdmanager.stored.deltas.base_backups import find_newest_base
     from etcdmanager.stored.deltas.chain import find_covering_spans, is_superseded, last_reachable_revision
     from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
@@ -64,7 +83,7 @@ def find_latest_point(backups: BackupStore) -> LatestPoint:
 
 def _has_newer_backup(backups: BackupStore, point: RestorePoint, *, may_be_rolled_back: bool) -> bool:
     """Return whether the newest full backup has later data than `point`, as a backup taken by upstream might."""
-    newest = backups.find_latest(backups.list())
+    newest = backups.resolve("latest")
     manifest = backups.read_manifest(newest.text)
     if manifest is not None and manifest.cluster_id == point.end.cluster_id and not may_be_rolled_back:
         return manifest.revision > point.end.revision

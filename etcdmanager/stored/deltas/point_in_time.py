@@ -16,7 +16,7 @@ from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.deltas import chain
 from etcdmanager.stored.deltas._time_search import TimeSearch, is_written_after
-from etcdmanager.stored.deltas.base_backups import check_base_readable, iter_base_backups
+from etcdmanager.stored.deltas.base_backups import _CorruptBase, check_base_readable, iter_base_backups
 from etcdmanager.stored.deltas.chain import (
     BaseBackup,
     DeltaChainId,
@@ -140,7 +140,8 @@ class RestorePointFinder:
             NotFoundError: If no chain covers it. The message lists the ranges that the newest chain covers.
         """
         unreadable: dict[ListedBackup, AccessError] = {}
-        fulls = tuple(iter_base_backups(self._backups, unreadable=unreadable))
+        corrupt: list[_CorruptBase] = []
+        fulls = tuple(iter_base_backups(self._backups, unreadable=unreadable, corrupt=corrupt))
         newest: NotFoundError | None = None
         chains = self._deltas.list()
         for lineage, spans in sorted(chains.items(), reverse=True):
@@ -153,8 +154,13 @@ class RestorePointFinder:
                     # If an unreadable backup may belong to this chain, raise its error instead of trying an earlier
                     # chain, in which the same revision number refers to different data.
                     _raise_first(cause for backup, cause in unreadable.items() if backup.taken_at >= lineage.started_at)
+                    # The same applies to a corrupt backup.
+                    if bad := next((base for base in corrupt if base.may_be_base_of(lineage, revision)), None):
+                        message = f"{error}; backup {bad.listed.text} is corrupt ({bad.problem})"
+                        raise NotFoundError(message, code=error.code, hint=error.hint) from error
                 newest = newest or error
             else:
+                self._report_fallback(path, corrupt)
                 return RestorePoint(path=path, at=self._first_observed_at(path))
         raise newest or self._no_deltas_error("")
 
@@ -193,7 +199,9 @@ class RestorePointFinder:
         lineage = self._find_chain_at(chains, at)
         spans = chains[lineage]
         unreadable: dict[ListedBackup, AccessError] = {}
-        fulls = select_chain_backups(iter_base_backups(self._backups, unreadable=unreadable), lineage, chains)
+        corrupt: list[_CorruptBase] = []
+        bases = iter_base_backups(self._backups, unreadable=unreadable, corrupt=corrupt)
+        fulls = select_chain_backups(bases, lineage, chains)
         fulls = list(dropwhile(lambda full: self._may_follow_rollback(full, lineage, chains), fulls))
         before = [full for full in fulls if full.taken_at <= at]
         if not before:
@@ -240,6 +248,7 @@ class RestorePointFinder:
                 hint=_format_nearest_hint(seen, revision),
             )
         path = self._find_path(revision, lineage, fulls, chains)
+        self._report_fallback(path, corrupt)
         return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at, doubt=search.doubt)
 
     def has_later_changes(self, backup: ListedBackup, at: datetime) -> bool:
@@ -250,6 +259,12 @@ class RestorePointFinder:
         if manifest is None or lineage is None or lineage.cluster_id != manifest.cluster_id:
             return False
         return self._is_written_after(manifest.revision, lineage, chains[lineage], at + _SNAPSHOT_START_DELAY)
+
+    def _report_fallback(self, path: chain.RestorePath, corrupt: Iterable[_CorruptBase]) -> None:
+        """Warn about the corrupt backups that are newer than the base of a path, and would have been used instead."""
+        for base in corrupt:
+            if base.listed.taken_at >= path.full.taken_at and base.may_be_base_of(path.lineage, path.revision):
+                self._backups.corruption.report_fallback(base.listed.text, base.problem, instead=path.full.name)
 
     def _drop_misdated(
         self, before: list[BaseBackup], lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime

@@ -176,7 +176,7 @@ class _ExpiringBackups(BackupStore):
     """Ends a download that has been abandoned, so that it does not take bandwidth and disk space from the restore."""
 
     def __init__(self, backups: BackupStore, deadline: float) -> None:
-        super().__init__(backups.store, keys=backups.keys)
+        super().__init__(backups.store, keys=backups.keys, corruption=backups.corruption)
         self._deadline = deadline
 
     def stream_snapshot(self, name: str) -> Iterator[bytes]:

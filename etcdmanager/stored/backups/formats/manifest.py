@@ -38,7 +38,7 @@ class VerificationRecord:
     #: "drill" (a restore drill).
     kind: str
     by: str = ""
-    #: The reason that verification failed. Only failed drills record one, so it is empty in all other records.
+    #: The reason that verification failed. It is empty if the backup passed.
     problem: str = field(default="", metadata={"omitempty": True})
 
 
@@ -85,13 +85,18 @@ class BackupManifest:
 
     @property
     def is_verified(self) -> bool:
-        """True if the backup passed verification and has not failed a drill since.
+        """True if the backup passed verification and has not failed one since.
 
         The order of the verification records is their position in the list, not their timestamp. If etcd failed to
         start from the backup, a later successful read-back from the store does not make the backup verified again.
         """
         booted = [check for check in self.checks if check.kind in _BOOT_CHECK_KINDS]
         return bool(self.checks) and not any(last.problem for last in (self.checks[-1], *booted[-1:]))
+
+    @property
+    def corruption(self) -> str:
+        """The reason that the last attempt to read the backup from the store failed, or "" if it did not fail."""
+        return self.checks[-1].problem if self.checks and self.checks[-1].kind == "light" else ""
 
     @property
     def has_statistics(self) -> bool:

@@ -65,6 +65,20 @@ def copy_backup(
         VerificationError: If the source is corrupt. The target store keeps its previous content.
         TransientError: If the data that was read back differs from the data that was written.
     """
+    return source.read_or_record_corruption(
+        name, lambda: _copy(source, target, name, keep_going=keep_going, read_back=read_back, report=report)
+    )
+
+
+def _copy(
+    source: BackupStore,
+    target: BackupStore,
+    name: str,
+    *,
+    keep_going: Callable[[], None],
+    read_back: bool,
+    report: ProgressCallback,
+) -> BackupCopyResult:
     key = f"{require_valid_name(name)}/{META}"
     meta = source.store.read(key)
     size = _read_snapshot_size(source, name)

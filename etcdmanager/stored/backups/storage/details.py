@@ -41,9 +41,14 @@ class BackupDetails:
         )
 
     @property
+    def corruption(self) -> str:
+        """The corruption that is recorded in the manifest, or "" if there is none."""
+        return self.manifest.corruption if self.manifest is not None else ""
+
+    @property
     def is_restorable(self) -> bool:
-        """Whether the backup is complete and readable, and the cluster has an etcd that opens it."""
-        return self.is_complete and self.data_error is None and self.refusal is None
+        """Whether the backup is complete, readable and not corrupt, and the cluster has an etcd that opens it."""
+        return self.is_complete and not self.corruption and self.data_error is None and self.refusal is None
 
     @property
     def state(self) -> str:  # noqa: PLR0911 - one result for each condition
@@ -57,6 +62,8 @@ class BackupDetails:
             return "UNREADABLE MANIFEST"
         if not self.is_complete:
             return f"WRONG SIZE{encrypted_suffix}"
+        if self.corruption:
+            return f"CORRUPT{encrypted_suffix}"
         if self.refusal is not None:
             return f"NOT RESTORABLE{encrypted_suffix}"
         if self.manifest is None or not self.manifest.is_verified:

@@ -1,12 +1,16 @@
-"""List, read and inspect the backups in a backup store. All methods block, like those of `Store`."""
+"""List, read and inspect the backups in a backup store. All methods block, like those of `Store`.
+
+The only write is the record that a backup is corrupt.
+"""
 
 from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from typing import TypeVar
 
 from agents.errors import (
     AccessError,
@@ -18,13 +22,20 @@ from agents.errors import (
 )
 from agents.stores.protocol import Store, StoreEntry, require_readable
 from agents.values.backup_layout import CONTROL, LOCK_KEY, MANIFEST, META, SNAPSHOT, STATUS_KEY
-from etcdmanager.stored.backups.formats.encryption import decrypt_stream, require_encrypted
+from etcdmanager.stored.backups.formats.encryption import NOT_ENCRYPTED, decrypt_stream, require_encrypted
 from etcdmanager.stored.backups.formats.encryption_keys import KeySource, no_keys
 from etcdmanager.stored.backups.formats.key_sources import is_encryption_required, require_key_source
-from etcdmanager.stored.backups.formats.manifest import BackupManifest, parse_manifest
+from etcdmanager.stored.backups.formats.manifest import (
+    BackupManifest,
+    VerificationRecord,
+    parse_manifest,
+    render_manifest,
+)
 from etcdmanager.stored.backups.formats.meta import BackupMeta, parse_meta
+from etcdmanager.stored.backups.storage._corruption import CorruptBackupError, CorruptionLog
 from etcdmanager.stored.backups.storage.listing import (
     ListedBackup,
+    _describe_damage,
     build_listed_backup,
     correct_timestamp,
     group_by_directory,
@@ -43,6 +54,8 @@ from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX, require_vali
 from etcdmanager.stored.control.url_hints import hint_for_empty_store
 
 log = logging.getLogger(__name__)
+
+_Result = TypeVar("_Result")
 
 #: If the local clock is behind the store's clock by at least this much, the store's time is used. The margin keeps
 #: rounded modification times and small offsets from changing any timestamp.
@@ -71,8 +84,9 @@ class BackupInspection:
 class BackupReader:
     """Read access to one store's backups. `keys` supplies the encryption keys, if there are any."""
 
-    def __init__(self, store: Store, *, keys: KeySource = no_keys) -> None:
+    def __init__(self, store: Store, *, keys: KeySource = no_keys, corruption: CorruptionLog | None = None) -> None:
         self.store = store
+        self.corruption = corruption or CorruptionLog()
         self.keys = require_key_source(keys)
         #: Cache for `_read_metadata_time`, keyed by backup name and modification time, because managers list the store
         #: repeatedly.
@@ -189,6 +203,9 @@ class BackupReader:
             NotFoundError: If the backup does not exist.
             VerificationError: If the metadata is invalid.
         """
+        return self.read_or_record_corruption(name, lambda: self._read_meta(name))
+
+    def _read_meta(self, name: str) -> BackupMeta:
         key = f"{require_valid_name(name)}/{META}"
         content = self.store.read(key)
         try:
@@ -198,6 +215,66 @@ class BackupReader:
             raise VerificationError(
                 f"the metadata of backup {name} is corrupt: {error}", code="backup-meta-damaged", hint=hint
             ) from error
+
+    def read_or_record_corruption(self, name: str, read: Callable[[], _Result]) -> _Result:
+        """Call a function that reads and checks a backup, and record the backup as corrupt if it fails twice.
+
+        One failure is not proof, because the data may have been damaged on its way from the store.
+
+        Raises:
+            CorruptBackupError: If the backup is corrupt.
+        """
+        try:
+            return read()
+        except VerificationError as error:
+            if isinstance(error, CorruptBackupError) or error.code == NOT_ENCRYPTED:
+                raise
+            if self.read_corruption(name):
+                raise CorruptBackupError(name, error) from error
+            log.info("reading backup %s again to confirm that it is corrupt: %s", name, error)
+        try:
+            return read()
+        except VerificationError as error:
+            self._record_corruption(name, error)
+            raise CorruptBackupError(name, error) from error
+
+    def _record_corruption(self, name: str, error: VerificationError) -> None:
+        """Record corruption in the backup's manifest, or else remember it in this process."""
+        problem = str(error).removeprefix(f"backup {name}: ")
+        self.corruption.add(name, problem)
+        # Listings show a missing snapshot. Retention may also be deleting the backup, whose manifest must not return.
+        if error.code == "backup-without-data":
+            return
+        check = VerificationRecord(checked_at=datetime.now(UTC), kind="light", problem=problem)
+        try:
+            if (manifest := self.read_manifest(name)) is not None and self.corruption.may_record():
+                self.store.write(f"{name}/{MANIFEST}", render_manifest(manifest.with_verification_record(check)))
+                self.corruption.discard(name)
+        except AgentError as failure:
+            log.warning(
+                "cannot record that backup %s is corrupt, so later commands will read it again: %s", name, failure
+            )
+
+    def read_corruption(self, name: str) -> str:
+        """Return the corruption that an earlier read of a backup found, or "" if there is none."""
+        manifest = self.read_manifest(name)
+        return self.corruption.get(name) or (manifest.corruption if manifest else "")
+
+    def describe_corruption(self, backup: ListedBackup, manifest: BackupManifest | None) -> str:
+        """Like `read_corruption`, but without I/O, and including a snapshot that is missing or has the wrong size."""
+        return self.corruption.get(backup.text) or _describe_damage(backup, manifest)
+
+    def find_first_intact(self, candidates: Iterable[ListedBackup]) -> ListedBackup | None:
+        """Return the first backup that no read has found corrupt, and warn about those before it."""
+        skipped: dict[str, str] = {}
+        for backup in candidates:
+            if problem := self.read_corruption(backup.text):
+                skipped[backup.text] = problem
+                continue
+            for name, reason in skipped.items():
+                self.corruption.report_fallback(name, reason, instead=backup.text)
+            return backup
+        return None
 
     def read_manifest(self, name: str) -> BackupManifest | None:
         """Return the manifest of a backup, or None if it is missing, invalid or unreadable.
@@ -300,7 +377,11 @@ class BackupReader:
         inspection = (
             self.inspect_manifest(backup.text) if backup.has_manifest and backup.size_bytes else BackupInspection()
         )
-        if inspection.manifest is None or not is_verified_and_intact(backup, inspection.manifest):
+        if (
+            inspection.manifest is None
+            or not is_verified_and_intact(backup, inspection.manifest)
+            or self.corruption.get(backup.text)
+        ):
             return replace(inspection, manifest=None)
         return replace(
             inspection, data_error=self.check_readable(backup.text, key_id=inspection.manifest.encryption_key)
@@ -346,7 +427,8 @@ class BackupReader:
         """Find the backup that an operator refers to by name, `latest` or `oldest`.
 
         A pasted name may have surrounding quotes, may be prefixed with all or the end of the store's URL, and may refer
-        to the backup's directory or its snapshot file. If `listed` is None, the store is listed.
+        to the backup's directory or its snapshot file. If `listed` is None, the store is listed. `latest` skips the
+        backups that were found to be corrupt, unless there is no other.
 
         Raises:
             NotFoundError: If no single backup matches. The message suggests the closest names.
@@ -357,11 +439,17 @@ class BackupReader:
                 f"no backups found in {self.url}", code="backup-not-found", hint=hint_for_empty_store(self.store)
             )
         name = clean_backup_name(wanted, store_url=self.url)
-        return (
-            self.find_latest(listed)
-            if name.lower() in LATEST_ALIASES
-            else match_backup_name(name, listed, where=self.url)
-        )
+        if name.lower() not in LATEST_ALIASES:
+            return match_backup_name(name, listed, where=self.url)
+        return self.find_first_intact(self._iter_latest_first(listed)) or self.find_latest(listed)
+
+    def _iter_latest_first(self, listed: Sequence[ListedBackup]) -> Iterator[ListedBackup]:
+        """Yield the backups that `latest` can refer to, starting with the newest data."""
+        remaining = _select_latest_candidates(listed)
+        while remaining:
+            latest = self.find_latest(remaining)
+            yield latest
+            remaining = [backup for backup in remaining if backup is not latest]
 
     def find_latest(self, listed: Sequence[ListedBackup]) -> ListedBackup:
         """Return the backup with the newest data from `listed`, which must be sorted oldest first.
@@ -370,8 +458,7 @@ class BackupReader:
         The first is a backup with metadata but no data, as left by an interrupted copy or a bucket lifecycle rule. The
         second is an imported snapshot, because its data may be of any age.
         """
-        candidates = [backup for backup in listed if backup.size_bytes] or listed
-        candidates = [backup for backup in candidates if not backup.text.endswith(IMPORTED_SUFFIX)] or candidates
+        candidates = _select_latest_candidates(listed)
         possibly_newer = find_possibly_newer_backups(candidates)
         return (
             choose_highest_revision(
@@ -380,6 +467,11 @@ class BackupReader:
             if possibly_newer
             else candidates[-1]
         )
+
+
+def _select_latest_candidates(listed: Sequence[ListedBackup]) -> Sequence[ListedBackup]:
+    candidates = [backup for backup in listed if backup.size_bytes] or listed
+    return [backup for backup in candidates if not backup.text.endswith(IMPORTED_SUFFIX)] or candidates
 
 
 def _select_last_write(*, lock: datetime | None, status: datetime | None) -> datetime | None:

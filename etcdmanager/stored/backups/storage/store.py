@@ -29,6 +29,7 @@ from etcdmanager.stored.backups.formats.encryption_keys import KeySource, no_key
 from etcdmanager.stored.backups.formats.key_sources import require_key_for_writing
 from etcdmanager.stored.backups.formats.manifest import BackupManifest, render_manifest
 from etcdmanager.stored.backups.formats.meta import BackupMeta, parse_pin, render_meta, render_pin
+from etcdmanager.stored.backups.storage._corruption import CorruptionLog
 from etcdmanager.stored.backups.storage.listing import MAX_CLOCK_SKEW, group_by_directory
 from etcdmanager.stored.backups.storage.listing import ListedBackup as ListedBackup  # noqa: PLC0414 - the result type of `list`
 from etcdmanager.stored.backups.storage.reader import BackupReader
@@ -55,8 +56,8 @@ MANIFEST_READ_CONCURRENCY = 16
 class BackupStore(BackupReader):
     """The backups in one store. `keys` supplies the encryption keys, and by default snapshots are not encrypted."""
 
-    def __init__(self, store: Store, *, keys: KeySource = no_keys) -> None:
-        super().__init__(store, keys=keys)
+    def __init__(self, store: Store, *, keys: KeySource = no_keys, corruption: CorruptionLog | None = None) -> None:
+        super().__init__(store, keys=keys, corruption=corruption)
         #: Time of the last failed deletion, by backup name.
         self._undeletable: dict[str, datetime] = {}
 
@@ -245,9 +246,9 @@ class BackupStore(BackupReader):
     def _is_intact(self, backup: ListedBackup) -> bool:
         """Return whether a backup has a snapshot, and its manifest, if it has one, shows no sign of damage."""
         manifest = self.read_manifest(backup.text) if backup.has_manifest and backup.size_bytes else None
-        if manifest is None:
-            return backup.size_bytes > 0
-        return manifest.gz_size_bytes == backup.size_bytes and (manifest.is_verified or not manifest.checks)
+        if self.describe_corruption(backup, manifest):
+            return False
+        return manifest is None or manifest.is_verified or not manifest.checks
 
     def find_orphans(self) -> tuple[str, ...]:
         """Return the names of interrupted backups (data without metadata) that are over a day old, oldest first.

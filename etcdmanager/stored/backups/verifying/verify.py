@@ -1,8 +1,8 @@
 """Verify a stored backup by reading it back, without running etcd.
 
 This checks the gzip stream, the snapshot's SHA-256 trailer and every database page, and compares the digests and counts
-with the manifest if there is one. Only the manifest is modified, to record the result. `verify_deep` additionally
-starts an etcd from the backup.
+with the manifest if there is one. Every reader of a backup uses `download_and_verify`, which records the corruption
+that it finds. Only the manifest is modified. `verify_deep` additionally starts an etcd from the backup.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import IO
 
 from agents.errors import AccessError, NotFoundError, RefusedError, TransientError, VerificationError
 from agents.host.os_errors import translate_os_errors
-from etcdmanager.etcd.snapshot import SnapshotDigest, SnapshotVerifier
+from etcdmanager.etcd.snapshot import TRAILER_BYTES, SnapshotDigest, SnapshotVerifier
 from etcdmanager.peering.messages import OperationProgress
-from etcdmanager.stored.backups.formats.bolt import DatabaseContents, scan_contents
+from etcdmanager.stored.backups.formats.bolt import DatabaseContents, read_summary, scan_contents
 from etcdmanager.stored.backups.formats.compression import inflate
 from etcdmanager.stored.backups.formats.manifest import BackupManifest, VerificationRecord
 from etcdmanager.stored.backups.formats.meta import BackupMeta
@@ -153,6 +153,28 @@ def download_and_verify(
     Raises the errors of `verify_light`, and AccessError if the backup's encryption key is not available.
     """
     meta = backups.read_meta(name)
+
+    def download() -> VerifiedBackup:
+        if into.tell():
+            into.seek(0)
+            into.truncate()
+        return _download(backups, name, meta, into, room=room, report=report, reopen=reopen)
+
+    verified = backups.read_or_record_corruption(name, download)
+    backups.corruption.discard(name)
+    return verified
+
+
+def _download(  # noqa: PLR0913 - the arguments of `download_and_verify`
+    backups: BackupStore,
+    name: str,
+    meta: BackupMeta,
+    into: IO[bytes],
+    *,
+    room: Path,
+    report: ProgressCallback | None,
+    reopen: bool,
+) -> VerifiedBackup:
     manifest = backups.read_manifest(name)
     total = manifest.db_size_bytes if manifest else 0
     with _name_backup_in_errors(name):
@@ -173,6 +195,7 @@ def download_and_verify(
     check = SnapshotVerifier()
     with (
         _name_backup_in_errors(name),
+        _detect_changed_key_id(backups, manifest),
         read_ahead(backups.decrypt_snapshot(name, source)) as compressed,
         read_ahead(inflate(compressed)) as unpacked,
     ):
@@ -192,7 +215,7 @@ def download_and_verify(
         snapshot = (
             check.finish()
             if known is None
-            else SnapshotDigest(db_size_bytes=known.db_size_bytes, db_sha256=known.db_sha256)
+            else SnapshotDigest(db_size_bytes=into.tell() - TRAILER_BYTES, db_sha256=known.db_sha256)
         )
         contents = _scan_database(into, snapshot.db_size_bytes, known, report or ignore_progress)
     verified = VerifiedBackup(
@@ -215,7 +238,8 @@ def _scan_database(
     def report_scanned(done_bytes: int) -> None:
         report(OperationProgress(stage="verify", done_bytes=done_bytes, total_bytes=size_bytes))
 
-    if known is not None:
+    # No checksum covers the manifest. With a wrong revision, the wrong deltas would be applied to the backup.
+    if known is not None and read_summary(file).revision == known.revision:
         report_scanned(size_bytes)
         return _contents_from_manifest(known)
     report_scanned(0)
@@ -235,6 +259,20 @@ def _name_backup_in_errors(name: str) -> Iterator[None]:
         raise VerificationError(
             f"backup {name}: {str(error).removeprefix(f'backup {name}: ')}", code=error.code, hint=hint
         ) from error
+
+
+@contextmanager
+def _detect_changed_key_id(backups: BackupStore, manifest: BackupManifest | None) -> Iterator[None]:
+    """Report a snapshot as corrupt if it asks for an unknown key, although the key in its manifest is available."""
+    try:
+        yield
+    except AccessError as error:
+        key_id = manifest.encryption_key if manifest else ""
+        if error.code == "backup-key-missing" and key_id and backups.keys().find(key_id) is not None:
+            raise VerificationError(
+                f"its encryption header does not name key {key_id}, which its manifest records", code="backup-decrypt"
+            ) from error
+        raise
 
 
 def _contents_from_manifest(manifest: BackupManifest) -> DatabaseContents:
