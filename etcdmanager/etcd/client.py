@@ -17,6 +17,7 @@ endpoint if it matters which member serves the call.
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -173,6 +174,7 @@ class EtcdClient:
             else grpc.aio.secure_channel(self._target, self._credentials, options=options)
         )
         self._snapshots: set[SnapshotStream] = set()
+        self._guards: tuple[rpc_pb2.Compare, ...] = ()
 
     async def __aenter__(self) -> Self:
         return self
@@ -495,9 +497,19 @@ class EtcdClient:
         written = [rpc_pb2.PutRequest(key=kv.key, value=kv.value, lease=kv.lease_id) for kv in puts]
         operations = [rpc_pb2.RequestOp(request_put=put) for put in written]
         operations += [rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key)) for key in deletes]
-        return (
-            await self._call_unary(rpc_pb2.TxnResponse, "commit a transaction", deadline, success=operations)
-        ).header.revision
+        response = await self._call_unary(
+            rpc_pb2.TxnResponse, "commit a transaction", deadline, compare=self._guards, success=operations
+        )
+        if not response.succeeded:
+            raise ConflictError("cannot commit a transaction: a later writer has taken over", code="etcd-writer-fenced")
+        return response.header.revision
+
+    def _with_guard(self, key: bytes, value: bytes) -> Self:
+        """Return a client on the same channel whose `write_transaction` fails unless `key` has this value."""
+        guarded = copy.copy(self)
+        guard = rpc_pb2.Compare(result=rpc_pb2.Compare.EQUAL, target=rpc_pb2.Compare.VALUE, key=key, value=value)
+        guarded._guards = (guard,)  # noqa: SLF001
+        return guarded
 
     async def delete(self, key: bytes, *, range_end: bytes = b"", deadline: timedelta = CALL_TIMEOUT) -> int:
         """Delete a key, or the range [key, range_end), and return the number of deleted keys."""

@@ -9,6 +9,9 @@ from dataclasses import dataclass
 
 from agents.codec.fields import Int64
 
+#: The etcd key that names the only attempt that may write. The leader deletes it before it records the outcome.
+ATTEMPT_KEY = b"/etcd-manager/restore-attempt"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeepLatestRequest:
@@ -25,6 +28,8 @@ class KeepLatestRequest:
     replaced_token: str = ""
     #: True if that copy has every acknowledged write, so that the store cannot have a later state.
     is_copy_complete: bool = False
+    #: The value that `ATTEMPT_KEY` must have during each write, or "" to write unconditionally.
+    attempt: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,8 +23,12 @@ class RestoreExactly:
 
     claim: RestoreClaim
     reason: str
-    #: The peer through which the objects of a failed attempt are reverted, or "" if clients may have written since.
+    #: The peer whose etcd the leader uses.
     peer: str
+    #: False if the writes of failed attempts must stay, because clients may have written since or reverting failed.
+    reverts: bool = True
+    #: True if clients were admitted without the hold.
+    is_open: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -101,6 +101,7 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore.fence_differing,
     restore.verify_restored,
     _restore_keep.keep_latest,
+    _restore_keep.restore_exactly,
     _restore_keep.hold_restored,
     _restore_keep.open_restored,
     restore.finish_restore,

@@ -244,7 +244,7 @@ class CommitRestoreResponse(_message.Message):
     def __init__(self, archived_token: _Optional[str] = ...) -> None: ...
 
 class KeepLatestRequest(_message.Message):
-    __slots__ = ("header", "cluster_token", "storage", "restored_revision", "backup_revision", "replaced_token", "is_copy_complete")
+    __slots__ = ("header", "cluster_token", "storage", "restored_revision", "backup_revision", "replaced_token", "is_copy_complete", "attempt")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     STORAGE_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +252,7 @@ class KeepLatestRequest(_message.Message):
     BACKUP_REVISION_FIELD_NUMBER: _ClassVar[int]
     REPLACED_TOKEN_FIELD_NUMBER: _ClassVar[int]
     IS_COPY_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     header: _manager_pb2.CommonRequestHeader
     cluster_token: str
     storage: str
@@ -259,7 +260,8 @@ class KeepLatestRequest(_message.Message):
     backup_revision: int
     replaced_token: str
     is_copy_complete: bool
-    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ...) -> None: ...
+    attempt: str
+    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ..., attempt: _Optional[str] = ...) -> None: ...
 
 class KeptObjects(_message.Message):
     __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision")

@@ -1,18 +1,25 @@
-"""Choose the member that keeps the latest objects in a restore, and take back a failed attempt."""
+"""Choose the member that keeps the latest objects in a restore, and take back a failed attempt.
+
+A member can outlive the request of a leader that timed out or died. etcd therefore accepts only the writes of the
+attempt that `ATTEMPT_KEY` names, and that key is deleted before the outcome is recorded.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from datetime import timedelta
 
 from agents.errors import AgentError, DeadlineError
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, RestoreExactly
-from etcdmanager.daemon.leader.execution.member_calls import ActionContext, MemberCalls
+from etcdmanager.daemon.leader.execution.member_calls import SHORT_TIMEOUT, ActionContext, MemberCalls
 from etcdmanager.daemon.leader.rules._restore_keep import TIMEOUT_CODE
-from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
+from etcdmanager.etcd.client import EtcdClient
+from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
 from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
+from etcdmanager.stored.control.replaced_data import ReplacedData
 
 log = logging.getLogger(__name__)
 
@@ -22,45 +29,71 @@ _LOCAL_TIMEOUT = timedelta(minutes=2)
 _STORE_TIMEOUT = timedelta(minutes=10)
 
 
-async def request_keeping(calls: MemberCalls, order: ActionContext, action: KeepLatest, storage: str) -> KeptObjects:
-    """Have the member with the newest copy of the replaced data keep the objects, or another one after a failure."""
+async def request_keeping(
+    calls: MemberCalls, order: ActionContext, action: KeepLatest, *, storage: str, replaced: ReplacedData | None
+) -> KeptObjects:
+    """Have the member with the newest copy of `replaced` keep the objects, or another one after a failure."""
     claim = action.claim
     complete: tuple[str, ...] = ()
     peers = action.peers
-    if claim.replaces is not None:
-        copies, _ = await calls._rank_copies(claim.replaces, action.peers)  # noqa: SLF001
+    if replaced is not None:
+        copies, _ = await calls._rank_copies(replaced, action.peers)  # noqa: SLF001
         complete = copies.whole
         peers = (*copies.whole, *copies.lesser)
     peer = peers[action.failures % len(peers)]
+    client = calls.get_etcd_client(order.get_peer(peer))
     bump = claim.bump or BUMP
     request = KeepLatestRequest(
         cluster_token=claim.token,
         storage=storage,
         restored_revision=claim.revision,
         backup_revision=claim.revision - bump if claim.revision >= bump else claim.revision,
-        replaced_token=claim.replaces.token if claim.replaces is not None else "",
+        replaced_token=replaced.token if replaced is not None else "",
         is_copy_complete=peer in complete,
+        attempt=await _start_attempt(client, order),
     )
     timeout = _LOCAL_TIMEOUT if request.is_copy_complete else _STORE_TIMEOUT
     try:
         kept = await calls.get_connection(peer)._keep_latest(request, order.authority.header, deadline=timeout)  # noqa: SLF001
     except DeadlineError as error:
         raise DeadlineError(f"timed out keeping objects on {peer}: {error}", code=TIMEOUT_CODE) from error
+    await _end_attempts(client, order)
     counts = ", ".join(f"{one.count} {one.noun}" for one in kept.counts)
     log.info("peer %s kept the latest objects from %s: %s", peer, kept.source, counts or "none differ")
     return kept
 
 
 async def revert_keeping(calls: MemberCalls, order: ActionContext, action: RestoreExactly) -> KeptObjects:
-    """Take back the writes of failed attempts, and return the outcome. If that fails too, the outcome says so."""
+    """Stop all attempts, take their writes back if `action` allows that, and return the outcome."""
     log.error("restoring %s exactly: %s", action.claim.backup, action.reason)
-    if not action.peer:
-        return KeptObjects(failure=action.reason)
-    try:
-        async with asyncio.timeout(_LOCAL_TIMEOUT.total_seconds()):
-            etcd = RestoredEtcd(calls.get_etcd_client(order.get_peer(action.peer)), action.claim.revision)
-            await etcd.revert(before_batch=order.authority.require_valid)
-    except (AgentError, TimeoutError) as error:
-        log.warning("failed to revert the kept objects: %r", error)
+    client = calls.get_etcd_client(order.get_peer(action.peer))
+    if not action.reverts:
+        try:
+            await _end_attempts(client, order)
+        except AgentError as error:
+            log.warning("failed to stop the attempts to keep objects: %s", error)
         return KeptObjects(failure=f"{action.reason}; any objects that were already written remain")
+    # An etcd at its quota has accepted no attempt, and would reject this one too.
+    if await client.read_revision(deadline=SHORT_TIMEOUT) > action.claim.revision:
+        attempt = await _start_attempt(client, order)
+        etcd = RestoredEtcd(client._with_guard(ATTEMPT_KEY, attempt.encode()), action.claim.revision)  # noqa: SLF001
+        try:
+            async with asyncio.timeout(_LOCAL_TIMEOUT.total_seconds()):
+                await etcd.revert(before_batch=order.authority.require_valid)
+        except TimeoutError as error:
+            raise DeadlineError(f"timed out reverting the kept objects on {action.peer}", code=TIMEOUT_CODE) from error
+        await _end_attempts(client, order)
     return KeptObjects(failure=action.reason)
+
+
+async def _start_attempt(client: EtcdClient, order: ActionContext) -> str:
+    """Make etcd reject the writes of all earlier attempts, and return the name of a new one."""
+    attempt = secrets.token_hex(8)
+    order.authority.require_valid()
+    await client.put(ATTEMPT_KEY, attempt.encode(), deadline=order.authority.limit_deadline(SHORT_TIMEOUT))
+    return attempt
+
+
+async def _end_attempts(client: EtcdClient, order: ActionContext) -> None:
+    order.authority.require_valid()
+    await client.delete(ATTEMPT_KEY, deadline=order.authority.limit_deadline(SHORT_TIMEOUT))

@@ -199,8 +199,8 @@ class RestoreExecutor:
         highest_revision = max([*live, *restored, newest.revision if newest is not None else 0])
         return compute_revision_bump(chosen.revision if chosen is not None else 0, above=highest_revision)
 
-    async def _update_claim(self, order: ActionContext, before: RestoreClaim, after: RestoreClaim) -> None:
-        """Update the restore's progress record (its claim) from `before` to `after`.
+    async def _update_claim(self, order: ActionContext, before: RestoreClaim, after: RestoreClaim) -> str:
+        """Update the restore's progress record (its claim) from `before` to `after`, and return its new version.
 
         Raises:
             ConflictError: If the stored claim has changed.
@@ -212,7 +212,7 @@ class RestoreExecutor:
                 f"the record of the running restore (command {before.command}) was changed or deleted after the "
                 "leader read it"
             )
-        await asyncio.to_thread(self._dependencies.control.update_claim, after, stored.version)
+        return (await asyncio.to_thread(self._dependencies.control.update_claim, after, stored.version)).version
 
     async def _prepare_members(self, order: ActionContext, action: a.PrepareRestore) -> None:
         """Prepare the restore on all members concurrently, and publish their progress while they work."""
@@ -280,12 +280,33 @@ class RestoreExecutor:
             )
 
     async def _keep_latest(self, order: ActionContext, action: KeepLatest | RestoreExactly) -> None:
-        async with self._report_phase_concurrently("keep", action.claim):
+        """Keep or revert the objects, and record the outcome.
+
+        The claim has no outcome while the data changes. The first write also fails if an earlier write of the outcome
+        took effect although its response was lost.
+        """
+        claim = replace(action.claim, kept=None)
+        async with self._report_phase_concurrently("keep", claim):
+            version = await self._update_claim(order, action.claim, claim)
             if isinstance(action, KeepLatest):
-                kept = await request_keeping(self._calls, order, action, self._dependencies.backups.url)
+                replaced = await asyncio.to_thread(self._find_data_with_latest_state, order, claim)
+                storage = self._dependencies.backups.url
+                kept = await request_keeping(self._calls, order, action, storage=storage, replaced=replaced)
             else:
                 kept = await revert_keeping(self._calls, order, action)
-            await self._update_claim(order, action.claim, replace(action.claim, kept=kept))
+                claim = replace(claim, hold=None) if action.is_open else claim
+            order.authority.require_valid()
+            await asyncio.to_thread(self._dependencies.control.update_claim, replace(claim, kept=kept), version)
+
+    def _find_data_with_latest_state(self, order: ActionContext, claim: RestoreClaim) -> ReplacedData | None:
+        """Return the replaced data, or None if it is that of a restore that was abandoned while it kept objects."""
+        superseded = next((q.supersedes for q in order.view.queue if q.command.name == claim.command), "")
+        stored = self._dependencies.control.read_claim(superseded) if superseded else None
+        if stored is None or claim.replaces is None:
+            return claim.replaces
+        earlier = stored.document
+        is_partial = earlier.token == claim.replaces.token and earlier.keeps_latest and earlier.kept is None
+        return None if is_partial else claim.replaces
 
     async def _open_restored(self, order: ActionContext, action: OpenRestored) -> None:
         request = m.ReconfigureRequest(quarantined=False, restored=True)

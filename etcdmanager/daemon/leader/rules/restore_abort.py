@@ -7,6 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader.rules._restore_keep import must_precede_successor
 from etcdmanager.daemon.leader.rules.restore_peers import (
     find_old_cluster_peers,
     has_served,
@@ -52,6 +53,8 @@ def abandon_superseded(view: Restoring) -> a.RuleResult:
         return None
     if (rejection := find_rejection(Restoring(seen=view.seen, queued=successor))) is not None:
         return rejection
+    if must_precede_successor(view, claim):
+        return None
     if unknown := sorted({claim.token, *claim.outdated} - view.seen.incarnations):
         return a.NoteIncarnation(token=unknown[0])
     return a.AbandonRestore(

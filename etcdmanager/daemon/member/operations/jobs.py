@@ -38,7 +38,7 @@ from etcdmanager.daemon.member.storage.trash import token_from_trash_name
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
+from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
 from etcdmanager.peering.work import WorkKind
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
@@ -354,9 +354,10 @@ class MemberJobs:
             raise TransientError("etcd does not run the restored data in quarantine", code="etcd-not-running")
         replaced = partial(self._find_replaced_data, request.replaced_token)
         async with self._etcd.connection(address) as client:
+            writer = client._with_guard(ATTEMPT_KEY, request.attempt.encode()) if request.attempt else client  # noqa: SLF001
             job = KeepLatestJob(
                 request=request,
-                etcd=RestoredEtcd(client, request.restored_revision),
+                etcd=RestoredEtcd(writer, request.restored_revision),
                 backups=await self._open_backup_store(request.storage),
                 cipher=AtRestCipher(partial(find_encryption_configs, _kops_config_base_from_url(request.storage))),
                 member=setup.peer_id,
