@@ -19,7 +19,7 @@ from tests.crashes.steps import CrashPoint, StepRecorder
 #: RPC methods of etcd and of the managers that make no durable change.
 _READ_ONLY_METHODS = frozenset(
     {"Range", "Status", "MemberList", "HashKV", "Alarm", "LeaseLeases", "LeaseTimeToLive", "LeaseKeepAlive"}
-    | {"Ping", "LeaderNotification", "GetInfo", "Describe"}
+    | {"Ping", "LeaderNotification", "GetInfo", "Describe", "DescribeReplaced"}
 )
 
 

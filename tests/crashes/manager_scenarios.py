@@ -17,9 +17,9 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -30,10 +30,12 @@ from agents.stores.protocol import PROBE_PREFIX
 from agents.values.backup_layout import META
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.backup_request import BackupRequest
+from etcdmanager.stored.control.restore_command import RestoreRequest
 from tests.crashes.forked import fork_server
 from tests.crashes.matrix import CrashScenario, ScenarioFactory, ScenarioResult
 from tests.crashes.steps import CrashPoint, DurableStep, Loss, normalize_name, serialize_crash_point
 from tests.support.etcd_binaries import VERSION
+from tests.support.karpenter_keys import make_node_claim, make_system_namespace
 from tests.support.managers import ManagerGroup, manager_group
 
 CRASHED_MANAGER = "etcd-a"
@@ -72,6 +74,7 @@ class ManagerScenario:
     before: Path
     ask: Callable[[ManagerGroup], object]
     is_done: Callable[[ManagerGroup], Awaitable[bool]]
+    select_steps: Callable[[Sequence[DurableStep]], Sequence[DurableStep]]
     _wanted: Mapping[str, str] = field(default_factory=dict)
 
     def run(self, cut: CrashPoint | None) -> ScenarioResult:
@@ -98,10 +101,12 @@ class ManagerScenario:
         finally:
             group.stop_all()
             _kill_etcd_processes(group.directory)
+        steps = tuple(map(DurableStep.parse, record.read_text().splitlines()))
         if cut is None:
             self._wanted = picture
+            steps = tuple(self.select_steps(steps))
         return ScenarioResult(
-            steps=tuple(map(DurableStep.parse, record.read_text().splitlines())),
+            steps=steps,
             was_cut=was_cut,
             picture=picture,
             said=group.logs(),
@@ -175,6 +180,8 @@ async def _capture_state(group: ManagerGroup) -> Mapping[str, str]:
                 state |= {f"etcd's key {item.key.decode()}": item.value.decode() for item in page.keys}
     except AgentError as error:
         return {"etcd": str(error)}
+    for receipt in group.control.list_receipts():
+        state["kept objects"] = str(receipt.kept and (receipt.kept.source, receipt.kept.failure, receipt.kept.counts))
     # The number of backups and deltas depends on which manager was alive when one was due, so only their completeness
     # is compared. Files that an interrupted backup left without metadata are deleted after a day.
     backups: dict[str, list[str]] = {}
@@ -225,6 +232,11 @@ class ManagerTask:
     members: int = 1
     ask: Callable[[ManagerGroup], object] = lambda _: None
     is_done: Callable[[ManagerGroup], Awaitable[bool]]
+    #: Further keys that are written before the first backup, and after it.
+    backed_up: Sequence[tuple[bytes, bytes]] = ()
+    later: Sequence[tuple[bytes, bytes]] = ()
+    #: Removes the crash points of the steps that other scenarios cover.
+    select_steps: Callable[[Sequence[DurableStep]], Sequence[DurableStep]] = tuple
 
     @contextmanager
     def __call__(self, directory: Path) -> Iterator[CrashScenario]:
@@ -234,20 +246,30 @@ class ManagerTask:
             group.popen = popen
             if self.members:
                 _write_spec(group, self.members)
-                asyncio.run(_form_cluster(group))
+                asyncio.run(_form_cluster(group, self))
                 group.stop_all()
             before.mkdir()
             _copy_state(group.directory, before)
-            yield ManagerScenario(group=group, before=before, ask=self.ask, is_done=self.is_done)
+            yield ManagerScenario(
+                group=group, before=before, ask=self.ask, is_done=self.is_done, select_steps=self.select_steps
+            )
 
 
-async def _form_cluster(group: ManagerGroup) -> None:
+async def _form_cluster(group: ManagerGroup, task: ManagerTask) -> None:
     """Form a cluster, write a key, take a backup, and write the key again."""
     group.start_all()
     await group.until_written(CRASHED_MANAGER, KEY, b"first", within=_DEADLINE_SECONDS)
+    await _write_keys(group, task.backed_up)
     _request_backup(group, "first")
     await group.until(lambda: group.control.read_backup_response("first") is not None, within=_DEADLINE_SECONDS)
     await group.until_written(CRASHED_MANAGER, KEY, b"second")
+    await _write_keys(group, task.later)
+
+
+async def _write_keys(group: ManagerGroup, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+    async with group.client(CRASHED_MANAGER) as client:
+        for key, value in pairs:
+            await client.put(key, value)
 
 
 def _write_spec(group: ManagerGroup, members: int, version: str = VERSION) -> None:
@@ -258,11 +280,25 @@ def _request_backup(group: ManagerGroup, name: str = "asked") -> None:
     group.control.request_backup(BackupRequest(id=name, requested_by="test", requested_at=datetime.now(UTC)))
 
 
-def _request_restore(group: ManagerGroup) -> None:
+def _request_restore(group: ManagerGroup, request: RestoreRequest | None = None) -> None:
     response = group.control.read_backup_response("first")
     assert response is not None
     spec = ClusterSpec(member_count=len(group.names), etcd_version=VERSION)
-    group.control.queue_restore(backup=response.backup, spec=spec, queued_at=datetime.now(UTC))
+    group.control.queue_restore(backup=response.backup, spec=spec, queued_at=datetime.now(UTC), request=request)
+
+
+def _request_keeping_restore(group: ManagerGroup) -> None:
+    request = RestoreRequest(requested_by="test", requested_at=datetime.now(UTC), discard_newer=True, keep_latest=True)
+    _request_restore(group, request)
+
+
+def _select_keeping_steps(steps: Sequence[DurableStep]) -> Sequence[DurableStep]:
+    """Leave only the crash points from the point of no return to the receipt."""
+    names = [step.name for step in steps]
+    assert names.count("call Txn") > 1, "the objects were not kept in several batches"
+    first = names.index("call CommitRestore")
+    last = next(at for at, name in enumerate(names) if "_receipt.json" in name)
+    return [step if first <= at <= last else replace(step, leaves={}) for at, step in enumerate(steps)]
 
 
 async def _is_serving_and_backed_up(group: ManagerGroup) -> bool:
@@ -301,6 +337,14 @@ STAGES: Mapping[str, ScenarioFactory] = {
     "etcd-manager: formation": ManagerTask(members=0, is_done=_is_serving_and_backed_up),
     "etcd-manager: backup": ManagerTask(ask=_request_backup, is_done=_has_backup_response),
     "etcd-manager: restore": ManagerTask(ask=_request_restore, is_done=_is_restored),
+    "etcd-manager: restore that keeps objects": ManagerTask(
+        ask=_request_keeping_restore,
+        is_done=_is_restored,
+        backed_up=(make_system_namespace(), make_node_claim(0)),
+        # One transaction has at most 128 operations.
+        later=tuple(map(make_node_claim, range(1, 131))),
+        select_steps=_select_keeping_steps,
+    ),
     "etcd-manager: upgrade": ManagerTask(ask=lambda group: _write_spec(group, 1, NEWER_VERSION), is_done=_is_upgraded),
     "etcd-manager: growing": ManagerTask(managers=3, ask=lambda group: _write_spec(group, 3), is_done=_has_members(3)),
     "etcd-manager: shrinking": ManagerTask(
