@@ -16,7 +16,7 @@ from typing import Any, TypeVar, cast
 from agents.errors import AgentError, DeadlineError, TransientError
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.elector import Leadership
-from etcdmanager.daemon.leader.actions import Action
+from etcdmanager.daemon.leader.actions import Action, PassPointOfNoReturn
 from etcdmanager.daemon.leader.dependencies import EtcdConnections, KnownManagers, LeaderDependencies
 from etcdmanager.daemon.leader.execution.executor import ActionExecutor
 from etcdmanager.daemon.leader.execution.member_calls import ActionContext
@@ -28,6 +28,7 @@ from etcdmanager.peering import messages as m
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
 from tests.simulator.elections import SimulatedElections
 from tests.simulator.invariants import InvariantChecker
+from tests.simulator.kept_objects import KeepChecker, ReleasedControlStore, RestoredObjects
 from tests.simulator.machines import (
     NAME,
     STARTS_IN,
@@ -87,7 +88,7 @@ class _SimulatedEtcdConnections(EtcdConnections):
         self._world, self._me = world, me
 
     def get_client(self, node: Any, *, quarantined: bool) -> Any:
-        return SimulatedEtcdClient(self._world, self._me, node.name)
+        return SimulatedEtcdClient(self._world, self._me, node.name, quarantined=quarantined)
 
     async def probe_member(self, member: Any, node: Any, addresses: Any, *, deadline: timedelta) -> str:
         for one in self._world.machines.values():
@@ -115,6 +116,8 @@ class SimulatedCluster:
 
     #: True if the backups are those of a Kubernetes cluster.
     has_controllers = False
+    #: True if the backups have Kubernetes objects, and operators want restores to keep their latest state.
+    keeps_latest = False
 
     def __init__(self, names: str, *, wanted: int, seed: int, go: str = "") -> None:  # noqa: PLR0915 - one per field
         self.loop = VirtualLoop()
@@ -140,6 +143,9 @@ class SimulatedCluster:
         #: Tokens of the restored clusters that are allowed to lose newer writes.
         self._may_replace: set[str] = set()
         self.invariants = InvariantChecker(self)
+        self.keeping = KeepChecker(self)
+        #: The restore commands that an operator has deleted.
+        self.unqueued: set[str] = set()
         self.broken = self.invariants.broken
         #: Duration of an operator's pause, in seconds.
         self.pauses_last = 600.0
@@ -381,13 +387,16 @@ class SimulatedCluster:
     def write(self) -> None:
         """Simulate a client that writes one key, if a cluster accepts writes."""
         for etcd in self.invariants.check_serving_clusters()[:1]:
-            _, group = self.get_raft_group(etcd)
-            etcd.revision += 1
-            etcd.keys += 1
-            etcd.ends_with_removal = False
+            self.commit_write(etcd, self.get_raft_group(etcd)[1])
             self.acked, etcd.written_at = etcd.keys, self.loop.time()
-            for name in group:
-                self.machines[name].disk.revision = etcd.revision
+
+    def commit_write(self, etcd: EtcdGeneration, group: frozenset[str]) -> None:
+        """Append one write to the raft logs of the members in `group`."""
+        etcd.revision += 1
+        etcd.keys += 1
+        etcd.ends_with_removal = False
+        for name in group:
+            self.machines[name].disk.revision = etcd.revision
 
     # Effects of leader actions
 
@@ -420,7 +429,7 @@ class SimulatedCluster:
         self.invariants.check_member_restart(machine, machine.etcd, why=why)
         machine.restart_etcd(takes=takes)
 
-    def swap_in_restored_data(self, machine: SimulatedMachine, prepared: PreparedData) -> None:
+    def swap_in_restored_data(self, machine: SimulatedMachine, prepared: PreparedData, *, quarantined: bool) -> None:
         """Replace a member's data with the prepared restore data."""
         if prepared.token not in self.etcds:
             self.invariants.check_first_swap(prepared, by=self.holder or machine.id)
@@ -435,6 +444,8 @@ class SimulatedCluster:
             if self.disaster or self._may_lose_writes(prepared):
                 self._may_replace.add(prepared.token)
             self.disaster = False
+        if not any(one.disk.token == prepared.token for one in self.machines.values()):
+            self._start_from_backup(self.etcds[prepared.token], prepared)
         if prepared.token in self._may_replace:
             self.acked = min(self.acked, self.etcds[prepared.token].keys)
         machine.move_data_to_trash()
@@ -447,7 +458,19 @@ class SimulatedCluster:
         )
         disk.member_id = next((r.id for r in etcd.rows.values() if r.name == machine.id), 0)
         disk.prepared = None
+        disk.quarantined = quarantined and not machine.is_released
+        assert etcd.objects is not None
+        etcd.objects.has_met_earlier_release |= quarantined and machine.is_released
+        if not disk.quarantined:
+            self.keeping.check_opening(machine)
         machine.restart_etcd()
+
+    def _start_from_backup(self, etcd: EtcdGeneration, prepared: PreparedData) -> None:
+        """Give a restored cluster the backup's data, at its first start or after the loss of all its disks."""
+        claim = self.invariants.find_claim(etcd.token)
+        etcd.revision = prepared.revision
+        etcd.keys = prepared.keys
+        etcd.objects = RestoredObjects(prepared.revision, keeps_latest=claim is not None and claim.keeps_latest)
 
     def _may_lose_writes(self, prepared: PreparedData) -> bool:
         """Return whether a restore may lose newer writes.
@@ -496,6 +519,8 @@ class SimulatedCluster:
     def on_action_start(self, me: str, action: Action) -> None:
         """Check the invariants for a starting action, and schedule the pending fault if it is due."""
         self.invariants.check_action_start(me, action)
+        if isinstance(action, PassPointOfNoReturn):
+            self.keeping.fenced_at.setdefault(action.claim.token, self.loop.time())
         if self.ambush is not None:
             left, strike = self.ambush
             self.ambush = (left - 1, strike) if left > 1 else None
@@ -516,7 +541,7 @@ class SimulatedCluster:
             me=name,
             group=_SimulatedPeerGroup(self, name),
             etcds=_SimulatedEtcdConnections(self, name),
-            control=CachingControlStore(store),
+            control=ReleasedControlStore(store) if machine.is_released else CachingControlStore(store),
             backups=CachingBackupStore(store),
         )
         observer = ClusterObserver(

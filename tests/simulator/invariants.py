@@ -12,6 +12,7 @@ For example, a scenario fails in these cases:
 - A manager causes a loss of quorum, or disrupts one member while another is down.
 - A partly applied restore is reported as completed or aborted, or an incomplete pre-restore backup has no warning.
 - One of the three newest verified backups is deleted, or members or versions change without a recent backup.
+- Clients get data whose objects are partly kept (see `kept_objects`).
 - A leader acts after its lock has expired, or two managers have a valid lease at once.
 """
 
@@ -407,6 +408,11 @@ class InvariantChecker:
         if file == "_claim.json" and claim.committing_at is not None and claim.token not in self._committed:
             self._committed.add(claim.token)
             self._check_point_of_no_return(claim)
+        etcd = self._world.etcds.get(claim.token)
+        if etcd is not None and etcd.objects is not None and etcd.objects.keeps_latest and not claim.keeps_latest:
+            etcd.objects.has_met_earlier_release = True
+        if file == "_receipt.json":
+            self._world.keeping.check_receipt(claim)
         runs = [one.id for one in self._world.machines.values() if one.disk.token == claim.token]
         if file == "_receipt.json" and len(runs) < quorum_size(len(claim.members)) and self._is_state_observable():
             self.record_violation(

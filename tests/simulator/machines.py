@@ -7,6 +7,8 @@ table and all store documents use the real code.
 from __future__ import annotations
 
 import asyncio
+import copy
+import itertools
 import zlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -31,17 +33,22 @@ from etcdmanager.daemon.member.operations.join_reservation import JoinReservatio
 from etcdmanager.daemon.member.storage.layout import MemberLayout
 from etcdmanager.daemon.member.work import MemberWorkTracker
 from etcdmanager.etcd.quorum import quorum_size
-from etcdmanager.etcd.responses import HashKV, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
+from etcdmanager.etcd.responses import HashKV, KeyValue, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering.errors import UNIMPLEMENTED
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.work import WorkKind
+from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.formats.manifest import BackupManifest, VerificationRecord
 from etcdmanager.stored.backups.formats.meta import BackupMeta
 from etcdmanager.stored.control.backup_name import BackupName
+from tests.simulator.kept_objects import BATCH_TAKES, LATEST, STORE, TRASH, RestoredObjects, make_key_value
 from tests.simulator.simulated_store import CachingBackupStore
 from tests.simulator.virtual_time import START, VirtualClock
 
 if TYPE_CHECKING:
+    from etcdmanager.etcd.client import EtcdClient
     from tests.simulator.cluster import SimulatedCluster
 
 _T = TypeVar("_T")
@@ -90,6 +97,8 @@ class EtcdGeneration:
     raft_leader: str = ""
     #: True if the last log entry is a member removal. The commit of that entry is then not yet on any disk.
     ends_with_removal: bool = False
+    #: The objects that a restore keeps, or None if no restore made this generation.
+    objects: RestoredObjects | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -161,6 +170,8 @@ class SimulatedMachine:
         self.refuses = ""
         #: True if the disk returns different data than was written.
         self.lies = False
+        #: True if each attempt to keep objects fails after its first batches.
+        self.fails_keeping = False
         self.stands_still_until = float("-inf")
         self.ready_at = 0.0
         #: Cache of (change counter, revision, description).
@@ -212,6 +223,11 @@ class SimulatedMachine:
             finally:
                 self.busy_since.pop(kind, None)
                 self.world.record_change()
+
+    @property
+    def is_released(self) -> bool:
+        """True if the manager is of an earlier release, which cannot keep objects."""
+        return self.id in self.world.elections.released
 
     @property
     def is_awake(self) -> bool:
@@ -285,6 +301,7 @@ class SimulatedMachine:
                 tool="etcdutl",
                 hash=zlib.crc32(prepared.backup.encode()) ^ prepared.lies,
                 has_controllers=self.world.has_controllers,
+                can_keep_latest=self.world.keeps_latest and not self.is_released,
             )
             phase = m.RestorePhase.PREPARED if prepared.is_ready else m.RestorePhase.PREPARING
             report = m.RestoreReport(
@@ -375,6 +392,8 @@ class SimulatedMachine:
             raise RefusedError("cluster not running", code="no-cluster")
         before = (disk.quarantined, disk.version)
         disk.quarantined, disk.version = request.quarantined, request.set_etcd_version or disk.version
+        if not disk.quarantined and disk.token in self.world.etcds:
+            self.world.keeping.check_opening(self)
         if before[1] != disk.version:
             self.world.invariants.check_version_change(self, self.etcd)
         if before != (disk.quarantined, disk.version) or not self.is_ours:
@@ -499,7 +518,7 @@ class SimulatedMachine:
                     disk.prepared = None
         return m.PreparedRestore(revision=prepared.revision, keys=prepared.keys)
 
-    async def commit_restore(self, token: str, header: m.RequestHeader, caller: str) -> str:
+    async def commit_restore(self, token: str, header: m.RequestHeader, caller: str, *, quarantined: bool) -> str:
         self._authorize(header, caller, "commit_restore")
         prepared = self.disk.prepared
         if prepared is None or prepared.token != token:
@@ -512,8 +531,41 @@ class SimulatedMachine:
         await asyncio.sleep(self.world.random.random())
         if self.disk.prepared is not prepared:
             raise BusyError("it is being swapped in", code="member-busy")
-        self.world.swap_in_restored_data(self, prepared)
+        self.world.swap_in_restored_data(self, prepared, quarantined=quarantined)
         return self.disk.trash[-1] if self.disk.trash else ""
+
+    async def keep_latest(self, request: KeepLatestRequest, header: m.RequestHeader, caller: str) -> KeptObjects:
+        if self.is_released:
+            raise NotFoundError("method not found", code=UNIMPLEMENTED)
+        self._authorize(header, caller, "keep_latest")
+        if self.etcd is None or not self.disk.quarantined or self.disk.token != request.cluster_token:
+            raise TransientError("etcd does not run the restored data in quarantine", code="etcd-not-running")
+        client = SimulatedEtcdClient(self.world, self.id, self.id, quarantined=True)
+        writer = client._with_guard(ATTEMPT_KEY, request.attempt.encode())
+        etcd = RestoredEtcd(cast("EtcdClient", writer), request.restored_revision)
+        await etcd.read_backup()
+        source = await self._read_latest_state(request)
+        batches = itertools.count()
+
+        def before_batch() -> None:
+            self.leadership.authorize(header, caller=caller)
+            if self.fails_keeping and next(batches) == 2:
+                raise RefusedError("the latest objects cannot be written", code="refused-for-good")
+
+        revision = await etcd.write(LATEST[source], quota_bytes=0, before_batch=before_batch)
+        return KeptObjects(source=source, revision=revision)
+
+    async def _read_latest_state(self, request: KeepLatestRequest) -> str:
+        """Return the source of the latest state, after the time that reading it takes."""
+        has_copy = request.replaced_token in self.disk.kept
+        if has_copy:
+            self.world.keeping.check_source(self.world.etcds[request.replaced_token])
+        await asyncio.sleep(self.world.restore_takes / 4)
+        if has_copy and request.is_copy_complete:
+            return TRASH
+        if not CachingBackupStore(self.world.open_store_for(self.id)).list():
+            raise NotFoundError("the store has no backup", code="backup-not-found")
+        return STORE
 
     async def defragment(self, header: m.RequestHeader, caller: str) -> None:
         self._authorize(header, caller, "defragment")
@@ -631,8 +683,17 @@ class SimulatedPeerClient:
     ) -> m.PreparedRestore:
         return await self._send_request(lambda one: one.prepare_restore(request, header, self._me), deadline)
 
-    async def commit_restore(self, cluster_token, header, *, deadline, quarantined=False):
-        return await self._send_request(lambda one: one.commit_restore(cluster_token, header, self._me), deadline)
+    async def commit_restore(
+        self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta, quarantined: bool = False
+    ) -> str:
+        return await self._send_request(
+            lambda one: one.commit_restore(cluster_token, header, self._me, quarantined=quarantined), deadline
+        )
+
+    async def _keep_latest(
+        self, request: KeepLatestRequest, header: m.RequestHeader, *, deadline: timedelta
+    ) -> KeptObjects:
+        return await self._send_request(lambda one: one.keep_latest(request, header, self._me), deadline)
 
     async def defragment(self, header: m.RequestHeader, *, deadline: timedelta) -> None:
         await self._send_request(lambda one: one.defragment(header, self._me), deadline)
@@ -644,8 +705,15 @@ class SimulatedPeerClient:
 class SimulatedEtcdClient:
     """The part of `EtcdClient` that a leader uses, connected to one simulated member."""
 
-    def __init__(self, world: SimulatedCluster, me: str, peer: str) -> None:
+    def __init__(self, world: SimulatedCluster, me: str, peer: str, *, quarantined: bool = False) -> None:
         self._world, self._me, self._peer = world, me, peer
+        self._quarantined = quarantined
+        self._guards: dict[bytes, bytes] = {}
+
+    def _with_guard(self, key: bytes, value: bytes) -> SimulatedEtcdClient:
+        guarded = copy.copy(self)
+        guarded._guards = {key: value}
+        return guarded
 
     async def _send_request(self, act: Callable[[SimulatedMachine, EtcdGeneration], _T], deadline: timedelta) -> _T:
         def ask(one: SimulatedMachine) -> _T:
@@ -764,11 +832,59 @@ class SimulatedEtcdClient:
 
         return await self._send_request(read, deadline)
 
-    async def read_page(self, *_: bytes, deadline: timedelta, **__: object) -> RangePage:
-        """Return no keys, because the simulation only counts them."""
-        return await self._send_request(
-            lambda one, _: RangePage(keys=(), revision=one.disk.revision, more=False, count=0), deadline
-        )
+    async def read_page(
+        self,
+        start: bytes = b"",
+        *,
+        range_end: bytes = b"",
+        revision: int = 0,
+        deadline: timedelta = timedelta(seconds=30),
+        **_: object,
+    ) -> RangePage:
+        """Return the objects of a restore. The simulation only counts all other keys."""
+
+        def read(one: SimulatedMachine, etcd: EtcdGeneration) -> RangePage:
+            found: dict[bytes, KeyValue] = {}
+            if etcd.objects is not None:
+                is_backup = revision == etcd.objects.restored_revision
+                found = etcd.objects.read_backup() if is_backup else etcd.objects.current
+            keys = tuple(found[key] for key in sorted(found) if start <= key < range_end)
+            return RangePage(keys=keys, revision=one.disk.revision, more=False, count=len(keys))
+
+        return await self._send_request(read, deadline)
+
+    async def read_revision(self, *, deadline: timedelta) -> int:
+        return await self._send_quorum_request(lambda etcd, _: etcd.revision, deadline)
+
+    async def put(self, key: bytes, value: bytes, *, deadline: timedelta) -> None:
+        await self._write([make_key_value(key, value, 0)], [], deadline)
+
+    async def delete(self, key: bytes, *, deadline: timedelta) -> None:
+        await self._write([], [key], deadline)
+
+    async def write_transaction(
+        self, puts: Sequence[KeyValue], deletes: Sequence[bytes], *, deadline: timedelta
+    ) -> None:
+        await asyncio.sleep(BATCH_TAKES)
+        await self._write(puts, deletes, deadline)
+
+    async def _write(self, puts: Sequence[KeyValue], deletes: Sequence[bytes], deadline: timedelta) -> None:
+        def write(etcd: EtcdGeneration, group: frozenset[str]) -> None:
+            objects = etcd.objects
+            if objects is None or self._world.machines[self._peer].disk.quarantined != self._quarantined:
+                raise TransientError(f"etcd of {self._peer} does not listen on this port", code="etcd-unreachable")
+            if any(objects.values.get(key) != value for key, value in self._guards.items()):
+                raise ConflictError("a later writer has taken over", code="etcd-writer-fenced")
+            if not puts and not objects.current.keys() & set(deletes):
+                return
+            if {*deletes, *(one.key for one in puts)} != {ATTEMPT_KEY}:
+                self._world.keeping.check_write(objects)
+            self._world.commit_write(etcd, group)
+            objects.current |= {one.key: make_key_value(one.key, one.value, etcd.revision) for one in puts}
+            for key in deletes:
+                objects.current.pop(key, None)
+
+        await self._send_quorum_request(write, deadline)
 
     async def count(self, *, revision: int = 0, deadline: timedelta = timedelta(seconds=30)) -> int:
         return await self._send_quorum_request(

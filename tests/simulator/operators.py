@@ -127,6 +127,7 @@ class _OperatorCommand:
             )
             control.reject_restore(failure, by="operator")
         if what == "unqueue" and first:
+            world.unqueued.add(first[0].command.name)
             control.delete_command(first[0].command.name)
         backups = self._backups.list()
         if what not in _RESTORE_COMMANDS or not backups:
@@ -149,6 +150,7 @@ class _OperatorCommand:
             not_after=now + timedelta(seconds=20) if what == "expire" else None,
             gone=tuple(sorted(world.gone)),
             supersedes=first[0].command.name if first and what == "supersede" else "",
+            keep_latest=world.keeps_latest,
         )
         control.queue_restore(
             backup=chosen, spec=world.wanted, queued_at=now, request=None if what == "kops" else request

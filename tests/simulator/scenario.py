@@ -51,11 +51,9 @@ class ScenarioEvent:
 
     def __str__(self) -> str:
         cut = f" (interrupted after {self.cut} requests)" if self.cut else ""
+        descriptions = EVENT_DESCRIPTIONS | PERMANENT_FAULTS | _OVERLOADS | _KEEPING_FAULTS
         soon = f"during leader action {self.begun}, or " if self.begun else ""
-        return (
-            f"{soon}{self.after:5.1f} s later  "
-            f"{(EVENT_DESCRIPTIONS | PERMANENT_FAULTS | _OVERLOADS)[self.what].format(self.whom)}{cut}"
-        )
+        return f"{soon}{self.after:5.1f} s later  {descriptions[self.what].format(self.whom)}{cut}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +76,8 @@ class FaultScenario:
     #: The kind of store (see `ElectionBucket`), and the machines that run a released manager.
     store: str = ""
     released: str = ""
+    #: True if restores keep the latest state of objects.
+    keeps_latest: bool = False
 
     def __str__(self) -> str:
         head = (
@@ -89,6 +89,7 @@ class FaultScenario:
         head += "; the store has days of backups" if self.is_old else ""
         head += f"; the store is {self.store}" if self.store else ""
         head += f"; released managers: {self.released}" if self.released else ""
+        head += "; restores keep objects" if self.keeps_latest else ""
         return "\n".join([f"seed {self.seed}: {head}", *(f"  {event}" for event in self.events)])
 
 
@@ -156,6 +157,12 @@ _OVERLOADS = {
     "store-overloaded": "each store request takes up to ten seconds",
     "store-far": "each store request of {} takes up to ten seconds",
 }
+#: Faults of the restores that keep objects. They are never repaired.
+_KEEPING_FAULTS = {
+    "keep-fails": "{}'s attempts to keep objects fail after two batches",
+    "keep-impossible": "all attempts to keep objects fail after two batches",
+    "downgrade": "{}'s manager is replaced by one of an earlier release",
+}
 _MACHINE_EVENTS = tuple(
     what for what, words in EVENT_DESCRIPTIONS.items() if "{}" in words and what not in {"members", "upgrade"}
 )
@@ -211,6 +218,11 @@ _DISTURBANCES = (
         "store-cut",
     ),
 )
+_BEFORE_KEEPING = ((), (), ("keep-fails",), ("keep-impossible",))
+_DURING_KEEPING = (
+    *("die", "die", "kill", "kill", "still", "deaf", "apart", "noisy", "crash", "wipe", "fire", "blackout"),
+    *("supersede", "supersede", "gone", "downgrade", "store-lossy", "store-stale", "store-away", "slow"),
+)
 #: Operator commands that tend to follow a machine failure, as a reaction or by coincidence.
 _REACTIONS = ("replace", "replace", "remove", "remove", "members", "upgrade", "gone", "restore", "move", "defragment")
 _FAILURES = frozenset({"die", "crash", "full", "tear", "lies", "twin", "apart", "wipe", "still"})
@@ -258,7 +270,7 @@ def generate_scenario(seed: int) -> FaultScenario:
         events.insert(len(events) if what == "returns" else lasting.randint(0, len(events)), event)
     events = [_vary_slow_store(event, Random(f"overload {seed} {n}")) for n, event in enumerate(events)]
     age, election = random.random(), lasting.random()
-    return FaultScenario(
+    story = FaultScenario(
         seed=seed,
         machines=machines,
         spare=spare,
@@ -270,6 +282,28 @@ def generate_scenario(seed: int) -> FaultScenario:
         store=lasting.choice(("unconditional", "immutable")) if election < 0.15 and not go else "",
         released=lasting.choice(machines) if election > 0.9 else "",
     )
+    return _vary_keeping(story, Random(f"keeping {seed}"))
+
+
+def _vary_keeping(story: FaultScenario, random: Random) -> FaultScenario:
+    """Make the restores of every second scenario keep objects, and start half of those with a disturbed restore."""
+    if random.random() < 0.5:
+        return story
+    if story.is_new or random.random() < 0.5:
+        return replace(story, keeps_latest=True)
+
+    def choose_machine() -> str:
+        return random.choice((LEADER, f"etcd-{random.choice(story.machines)}"))
+
+    events = [ScenarioEvent(0.0, what, choose_machine()) for what in random.choice(_BEFORE_KEEPING)]
+    events.append(ScenarioEvent(0.0, "discard"))
+    # The leader's fourth action passes the point of no return, and its sixth keeps the objects.
+    for begun in (random.randint(4, 8), random.randint(1, 4)):
+        what = random.choice(_DURING_KEEPING)
+        # A released manager cannot lead on the other stores.
+        if what != "downgrade" or not story.store:
+            events.append(ScenarioEvent(20.0, what, choose_machine(), begun))
+    return replace(story, keeps_latest=True, events=(*events, *story.events[:3]))
 
 
 def _vary_slow_store(event: ScenarioEvent, random: Random) -> ScenarioEvent:
@@ -296,6 +330,7 @@ def run_scenario(story: FaultScenario) -> ScenarioOutcome:
         add_old_backups(world)
     world.is_busy = story.is_busy
     world.has_controllers = story.seed % 3 == 2
+    world.keeps_latest = story.keeps_latest
     world.elections.bucket.kind = story.store
     for letter in story.released:
         world.elections.released.add(f"etcd-{letter}")
@@ -324,7 +359,9 @@ async def _run_scenario(world: SimulatedCluster, story: FaultScenario) -> Scenar
         notices = await _wait_for_healing(world)
     if notices is None:
         await _check_healed_cluster(world, story)
-    elif not world.broken and not any(isinstance(one, Wait) or one.hint for one in notices):
+    else:
+        world.keeping.check_not_blocked()
+    if notices is not None and not world.broken and not any(isinstance(one, Wait) or one.hint for one in notices):
         world.invariants.record_violation(
             f"the cluster did not heal and the leader gave no hint: {describe_problems(world)}"
         )
@@ -445,6 +482,7 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
         case "still" if machine is not None:
             machine.stands_still_until = world.loop.time() + 40
         case "ahead" | "behind" if machine is not None:
+            world.keeping.has_clock_steps = True
             machine.clock.ahead += timedelta(hours=3 if event.what == "ahead" else -3)
         case "full" if machine is not None:
             machine.is_full = True
@@ -456,6 +494,14 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
             machine.ends = True
         case "twin" if machine is not None:
             machine.twin = SimulatedMachine(world, machine.id, is_ours=machine.is_ours)
+        case "keep-fails" if machine is not None:
+            machine.fails_keeping = True
+        case "keep-impossible":
+            for one in world.machines.values():
+                one.fails_keeping = True
+        case "downgrade" if machine is not None:
+            world.elections.released.add(machine.id)
+            _apply_power_event(world, "kill", machine.id)
         case "keeps":
             world.bucket.keeps_all = True
         case "refuses" if machine is not None:
@@ -470,7 +516,7 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
             world.backup_takes = world.restore_takes = 120.0
         case "write":
             world.write()
-        case what if what in (*_MACHINE_EVENTS, "refuses") and machine is None:
+        case what if what in (*_MACHINE_EVENTS, *_KEEPING_FAULTS, "refuses") and machine is None:
             return  # The event targets the leader, but there is none.
         case _:
             if event.what == "gone" and machine is not None:

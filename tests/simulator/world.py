@@ -17,6 +17,7 @@ from agents.values.versions import Version
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.daemon.election.lock_record import TTL, LockRecord
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
 from etcdmanager.daemon.leader.state.backup_stats import BackupStats, LatestBackups
 from etcdmanager.daemon.leader.state.health import build_health_record
@@ -38,6 +39,7 @@ from etcdmanager.daemon.leader.state.view import (
 from etcdmanager.etcd.features import get_major_minor, satisfies_version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import Member
+from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.formats.restorable import try_parse_data_version
@@ -298,6 +300,7 @@ class ClusterModel:
                 storage_version=self._storage_version(disk),
                 downgrade_target=self._downgrade_target(disk),
             )
+        prepared = PreparedRestore(revision=1, hash=self.odd_preparations.get(disk.id, 7), can_keep_latest=True)
         return ObservedPeer(
             id=disk.id,
             node=EtcdNode(name=disk.id, peer_urls=(f"https://{disk.id}:{disk.configured_port}",)),
@@ -310,7 +313,7 @@ class ClusterModel:
             versions=tuple(sorted(Version.parse(text) for text in disk.binaries)),
             etcd=status,
             prepared_token=disk.prepared,
-            prepared=PreparedRestore(revision=1, hash=self.odd_preparations.get(disk.id, 7)) if disk.prepared else None,
+            prepared=prepared if disk.prepared else None,
             trash=tuple(disk.trash),
             problem=disk.damaged or ("etcd ended 3 times" if disk.crashes else ""),
             disk_free_bytes=disk.free_bytes,
@@ -503,13 +506,24 @@ class ClusterModel:
                 )
             case a.NoteReplaced(claim=claim, replaces=replaces):
                 yield lambda: self._update_claim(claim, replace(claim, replaces=replaces))
-            case a.PassPointOfNoReturn(claim=claim):
-                yield lambda: self._update_claim(claim, replace(claim, committing_at=self.now))
+            case a.PassPointOfNoReturn(claim=claim, keeps_latest=keeps):
+                yield lambda: self._update_claim(claim, replace(claim, committing_at=self.now, keeps_latest=keeps))
             case a.CommitRestore(claim=claim, peers=peers):
-                yield from for_each(peers, lambda peer: self._swap(self._reach_peer(peer, action), claim.token))
+                yield from for_each(
+                    peers,
+                    lambda peer: self._swap(
+                        self._reach_peer(peer, action), claim.token, quarantined=claim.keeps_latest
+                    ),
+                )
             case a.VerifyRestored(claim=claim, peers=peers):
                 yield lambda: self._verify_hashes(peers, action)
                 yield lambda: self._update_claim(claim, replace(claim, verified_at=self.now))
+            case KeepLatest() | RestoreExactly():
+                yield from self._keeping_effects(action)
+            case OpenRestored(peers=peers):
+                yield from for_each(
+                    peers, lambda peer: self._set_quarantine(self._reach_peer(peer, action), quarantined=False)
+                )
             case a.FinishRestore(claim=claim, command=command):
                 yield lambda: self._request_pre_restore_backup(claim)
                 yield lambda: self.replaced.update(claim.outdated)
@@ -532,6 +546,25 @@ class ClusterModel:
                 yield lambda: self._dequeue(command)
             case _:
                 raise AssertionError(f"the simulator does not support {action}")
+
+    def _keeping_effects(self, action: KeepLatest | RestoreExactly) -> Iterator[Effect]:
+        claim = action.claim
+
+        def write(content: str) -> None:
+            assert all(d.quarantined for d in self.disks.values() if d.token == claim.token), "a member is open"
+            self.contents[claim.token] = content
+
+        if isinstance(action, KeepLatest):
+            kept = KeptObjects(source="the trash")
+            yield lambda: write("partly kept")
+            self._reach_peer(action.peers[action.failures % len(action.peers)], action)
+            yield lambda: write("kept")
+        else:
+            kept = KeptObjects(failure=action.reason)
+            if action.reverts:
+                self._reach_peer(action.peer, action)
+                yield lambda: write(self.backup_contents[claim.backup])
+        yield lambda: self._update_claim(claim, replace(claim, kept=kept))
 
     def _membership_effects(
         self, action: a.AddLearner | a.JoinLearner | a.PromoteLearner | a.RemoveMember
@@ -752,12 +785,12 @@ class ClusterModel:
         assert any(q.claim == old for q in self.queue), "a claim update must be based on the current claim"
         self.queue = [replace(q, claim=new) if q.claim == old else q for q in self.queue]
 
-    def _swap(self, disk: PeerModel, token: str) -> None:
+    def _swap(self, disk: PeerModel, token: str, *, quarantined: bool = False) -> None:
         assert disk.prepared == token, f"{disk} was not prepared"
         if disk.token:
             disk.trash.append(disk.token)
         disk.prepared = ""
-        self._start(disk, token, self.clusters[token][disk.id][0], quarantined=False)
+        self._start(disk, token, self.clusters[token][disk.id][0], quarantined=quarantined)
 
     def _fail(self, command: RestoreCommand, code: str) -> None:
         self.failed[command.name] = code
@@ -799,7 +832,9 @@ def running_world(count: int = 3, *, content: str = "written") -> ClusterModel:
     return world
 
 
-def queue_restore(world: ClusterModel, backup: str | None = None, *, members: int | None = None) -> RestoreCommand:
+def queue_restore(
+    world: ClusterModel, backup: str | None = None, *, members: int | None = None, keep_latest: bool = False
+) -> RestoreCommand:
     """Queue a restore of `backup` for `members` members, by default the oldest backup and all peers."""
     command = RestoreCommand(
         name=f"{world.now:%Y-%m-%dT%H:%M:%SZ}-000000",
@@ -807,5 +842,5 @@ def queue_restore(world: ClusterModel, backup: str | None = None, *, members: in
         spec=ClusterSpec(member_count=members or len(world.disks), etcd_version="3.5.16"),
         queued_at=world.now,
     )
-    world.queue.append(QueuedRestore(command=command))
+    world.queue.append(QueuedRestore(command=command, keep_latest=keep_latest))
     return command

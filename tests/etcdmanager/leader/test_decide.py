@@ -5,6 +5,7 @@ from __future__ import annotations
 from hypothesis import HealthCheck, given, settings
 
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.decide import (
     MAX_RETRY_BACKOFF,
     NO_CLUSTER_RULES,
@@ -23,7 +24,7 @@ from etcdmanager.daemon.leader.state.view import (
     determine_phase,
 )
 from etcdmanager.etcd.quorum import quorum_size
-from tests.etcdmanager.leader.views import reverse_unordered_fields, troubles, views
+from tests.etcdmanager.leader.views import keeping_views, reverse_unordered_fields, troubles, views
 from tests.support.examples import examples
 
 many = settings(max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -197,6 +198,38 @@ def test_backup_deletion_requires_quorum_and_spares_newest_backup(view: ClusterV
         phase = determine_phase(view)
         assert isinstance(phase, Running)
         assert phase.has_quorum
+
+
+@many
+@given(keeping_views())
+def test_objects_are_kept_or_reverted_only_while_all_members_are_quarantined(view: ClusterView) -> None:
+    action = decide_next_action(view).action
+    if isinstance(action, KeepLatest) or (isinstance(action, RestoreExactly) and action.reverts):
+        assert all(p.quarantined for p in view.peers)
+
+
+@many
+@given(keeping_views())
+def test_first_restored_member_is_opened_only_after_the_outcome_and_the_hold(view: ClusterView) -> None:
+    action = decide_next_action(view).action
+    if isinstance(action, OpenRestored | a.FinishRestore):
+        assert action.claim.kept is not None
+        if all(p.quarantined for p in view.peers):
+            assert view.held_for.total_seconds() >= action.claim.hold.seconds
+            assert any(p.etcd.revision >= action.claim.kept.revision for p in view.peers)
+
+
+@many
+@given(keeping_views())
+def test_restore_that_keeps_objects_waits_only_for_a_quorum_and_limits_its_attempts(view: ClusterView) -> None:
+    action = decide_next_action(view).action
+    if sum(p.is_serving for p in view.peers) >= quorum_size(len(view.peers)):
+        assert not isinstance(action, a.Wait | a.Rest)
+    if isinstance(action, KeepLatest):
+        assert view.count_failures("keep_latest") < 5
+    if isinstance(action, RestoreExactly):
+        assert action.reason
+        assert not action.reverts or view.count_failures("restore_exactly") < 5
 
 
 @given(troubles)

@@ -25,10 +25,12 @@ from etcdmanager.daemon.leader.state.view import (
     RepeatedFailure,
 )
 from etcdmanager.etcd.responses import Member
+from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.peering.messages import LiveStatus
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.formation import ClusterFormation
+from etcdmanager.stored.control.hold import ClientHold
 from etcdmanager.stored.control.restore_command import RestoreCommand
 from tests.simulator.world import START
 
@@ -172,6 +174,55 @@ def views(draw: st.DrawFn) -> ClusterView:
             if draw(st.booleans())
         ),
         twins=draw(st.sampled_from(((), (), (DuplicatePeer(id=IDS[1], endpoints=("x:1", "y:1")),)))),
+    )
+
+
+@st.composite
+def keeping_views(draw: st.DrawFn) -> ClusterView:
+    """Return a view of a verified restore that keeps objects, which `views` would hardly ever reach."""
+    view = draw(views())
+    members = IDS[: draw(st.sampled_from((1, 3, 5)))]
+    often = st.sampled_from((True, True, True, False))
+    restored = tuple(
+        ObservedPeer(
+            id=name,
+            node=EtcdNode(name=name),
+            holds=DataDirState.CLUSTER,
+            cluster_token="new",
+            quarantined=draw(often),
+            etcd=LiveStatus(
+                member_id=index + 1,
+                cluster_id=7,
+                leader_id=int(draw(often)),
+                raft_index=1,
+                raft_applied_index=1,
+                raft_term=1,
+                revision=draw(st.integers(1, 2)),
+                db_size_bytes=1,
+            ),
+        )
+        for index, name in enumerate(members)
+    )
+    claim = replace(
+        draw(claims("command-1")),
+        epoch=view.epoch,
+        members=members,
+        committing_at=START,
+        verified_at=draw(times),
+        keeps_latest=True,
+        hold=ClientHold(seconds=18),
+        kept=draw(st.sampled_from((None, KeptObjects(source="x", revision=2), KeptObjects(failure="x")))),
+    )
+    command = RestoreCommand(name=claim.command, backup=claim.backup, spec=None, queued_at=START)
+    rules = draw(st.sets(st.sampled_from(("keep_latest", "restore_exactly", "open_restored"))))
+    long_ago = START - timedelta(minutes=1)
+    return replace(
+        view,
+        peers=restored,
+        absent=(),
+        queue=(QueuedRestore(command=command, claim=claim, keep_latest=True),),
+        troubles=tuple(replace(draw(troubles), rule=rule, last=long_ago) for rule in sorted(rules)),
+        held_for=timedelta(seconds=draw(st.sampled_from((0, 17, 18, 60)))),
     )
 
 

@@ -1,0 +1,236 @@
+"""Test restores that keep the latest objects, with a fault at each step. `kept_objects` has the invariants."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from etcdmanager.peering._kept import ATTEMPT_KEY
+from tests.simulator.cluster import make_running_cluster
+from tests.simulator.kept_objects import BACKUP, LATEST, PARTIAL, STORE, TRASH
+from tests.simulator.scenario import LEADER, ScenarioEvent, apply_event, describe_problems
+
+
+class Restore:
+    """A simulated cluster with Kubernetes' controllers, and its first restore."""
+
+    def __init__(self, machines="abc", *, seed=0):
+        self.world = make_running_cluster(machines, seed=seed)
+        self.world.has_controllers = True
+        self.world.keeps_latest = True
+
+    @property
+    def claim(self):
+        commands = self.world.control.observe().commands
+        return commands[0].claim.document if commands and commands[0].claim else None
+
+    @property
+    def objects(self):
+        """The objects of the newest restored cluster, or None before the first switch."""
+        return list(self.world.etcds.values())[-1].objects
+
+    def has_reached(self, step):
+        claim = self.claim
+        objects = self.objects
+        if claim is None or objects is None:
+            return claim is not None and claim.committing_at is not None and step == "committing"
+        has_failed = any(loop.news.view and loop.news.view.troubles for loop, _ in self.world.leaders.values())
+        return {
+            "committing": True,
+            "switched": True,
+            "verified": claim.verified_at is not None,
+            "keeping": objects.is_partial,
+            "reverting": has_failed and objects.is_partial and BACKUP.keys() <= objects.current.keys(),
+            "holding": claim.kept is not None,
+            "opened": objects.is_opened,
+        }[step]
+
+    def apply(self, what, whom=LEADER):
+        apply_event(self.world, ScenarioEvent(0, what, whom))
+
+    async def run_until(self, holds, *, step_seconds=0.1):
+        for _ in range(3000):
+            assert not self.world.broken
+            if holds():
+                return
+            await self.world.run_for(step_seconds)
+        pytest.fail(f"the restore did not advance: {describe_problems(self.world)}")
+
+    def start(self, *faults, until):
+        """Apply the faults, queue the restore, and run until it is at the step `until`."""
+
+        async def run():
+            await self.world.run_for(25)
+            for what in faults:
+                self.apply(what)
+            self.apply("discard")
+            await self.run_until(lambda: self.has_reached(until))
+
+        return run()
+
+    async def finish(self):
+        """Run until no restore is queued and a cluster serves, and return the last receipt."""
+        world = self.world
+        await self.run_until(
+            lambda: not world.control.observe().commands and world.list_serving_clusters(), step_seconds=1
+        )
+        return max(world.control.list_receipts(), key=lambda receipt: receipt.finished_at)
+
+    def play(self, *faults, at, then):
+        """Call `then` at the step `at`, and return the last receipt."""
+
+        async def run():
+            await self.start(*faults, until=at)
+            if asyncio.iscoroutine(waiting := then()):
+                await waiting
+            return await self.finish()
+
+        return self.world.loop.run(run())
+
+
+@pytest.mark.parametrize("step", ["committing", "switched", "verified", "keeping", "holding", "opened"])
+@pytest.mark.parametrize(("machines", "fault"), [("abc", "die"), ("a", "kill")])
+def test_objects_are_kept_if_the_leader_dies(step, machines, fault):
+    restore = Restore(machines)
+
+    receipt = restore.play(at=step, then=lambda: restore.apply(fault))
+
+    assert receipt.kept.source == TRASH
+    assert restore.objects.values == LATEST[TRASH]
+
+
+def test_objects_are_kept_by_another_member_if_one_fails():
+    restore = Restore()
+    restore.world.machines["etcd-a"].fails_keeping = True
+
+    assert restore.play(at="keeping", then=lambda: None).kept.source == TRASH
+
+
+@pytest.mark.parametrize("step", ["keeping", "reverting", "holding"])
+def test_restore_is_exact_if_no_member_can_keep_objects_and_the_leader_dies(step):
+    restore = Restore()
+
+    receipt = restore.play("keep-impossible", at=step, then=lambda: restore.apply("die"))
+
+    assert receipt.kept.failure == "the latest objects cannot be written"
+    assert restore.objects.values == BACKUP
+
+
+def test_revert_is_retried_if_etcd_restarts():
+    restore = Restore("a")
+
+    receipt = restore.play("keep-impossible", at="reverting", then=restore.world.machines["etcd-a"].restart_etcd)
+
+    assert not receipt.kept.failure.endswith(PARTIAL)
+    assert restore.objects.values == BACKUP
+
+
+@pytest.mark.parametrize("step", ["keeping", "holding", "opened"])
+def test_objects_are_kept_again_from_the_store_if_all_disks_are_lost(step):
+    restore = Restore()
+
+    receipt = restore.play(at=step, then=lambda: restore.apply("fire"))
+
+    assert receipt.kept.source == STORE
+    assert restore.objects.values == LATEST[STORE]
+
+
+def test_attempt_that_outlives_its_request_cannot_write():
+    # With this seed, the member does not notice that the request has timed out.
+    restore = Restore(seed=0)
+    world = restore.world
+
+    async def wait_for_the_attempt():
+        # The member starts to write after the timeout of two minutes.
+        world.restore_takes = 4 * 125.0
+        await restore.run_until(lambda: ATTEMPT_KEY in restore.objects.current)
+        await world.run_for(121)
+        assert any(machine.tasks for machine in world.machines.values())
+        # The members stay in quarantine meanwhile.
+        for machine in world.machines.values():
+            machine.refuses = "reconfigure"
+        await world.run_for(10)
+        for machine in world.machines.values():
+            machine.refuses = ""
+
+    receipt = restore.play(at="switched", then=wait_for_the_attempt)
+
+    assert "timed out" in receipt.kept.failure
+    assert restore.objects.values == BACKUP
+
+
+@pytest.mark.parametrize("step", ["verified", "keeping", "holding"])
+def test_superseded_restore_finishes_keeping_before_the_next_one_reads_its_data(step):
+    restore = Restore()
+
+    def supersede():
+        restore.apply("supersede")
+        restore.apply("kill")
+
+    receipt = restore.play(at=step, then=supersede)
+
+    _, superseded, _ = restore.world.etcds.values()
+    assert superseded.objects.values == LATEST[TRASH]
+    assert receipt.kept.source == TRASH
+
+
+def test_partly_kept_data_without_quorum_is_not_the_latest_state_of_the_next_restore():
+    restore = Restore()
+
+    async def lose_the_quorum_and_supersede():
+        world = restore.world
+        others = [name for name in world.machines if name != world.holder]
+        for name in others:
+            restore.apply("crash", name)
+        await world.run_for(5)
+        restore.apply("supersede")
+        await restore.run_until(lambda: len(world.etcds) == 3, step_seconds=1)
+        for name in others:
+            world.machines[name].ends = False
+        world.record_change()
+
+    assert restore.play(at="keeping", then=lose_the_quorum_and_supersede).kept.source == STORE
+
+
+def test_restore_is_exact_if_a_member_runs_an_earlier_release():
+    restore = Restore()
+    restore.apply("downgrade", "etcd-c")
+
+    assert restore.play(at="switched", then=lambda: None).kept is None
+    assert restore.objects.values == BACKUP
+
+
+def test_receipt_claims_no_objects_and_no_hold_if_a_downgraded_member_ignores_the_quarantine():
+    restore = Restore()
+    world = restore.world
+
+    def downgrade_a_follower():
+        restore.apply("downgrade", next(name for name in world.machines if name != world.holder))
+
+    receipt = restore.play(at="committing", then=downgrade_a_follower)
+
+    assert "quarantine" in receipt.kept.failure
+    assert receipt.hold is None
+    assert restore.objects.values == BACKUP
+
+
+@pytest.mark.parametrize("step", ["switched", "keeping", "holding"])
+def test_leader_of_an_earlier_release_ends_the_restore_and_reports_no_kept_objects(step):
+    restore = Restore("a")
+
+    assert restore.play(at=step, then=lambda: restore.apply("downgrade")).kept is None
+
+
+def test_receipt_admits_partial_data_if_an_earlier_release_led_in_between():
+    restore = Restore("a")
+
+    async def downgrade_and_upgrade():
+        restore.world.machines["etcd-a"].restart_etcd(takes=60)
+        restore.apply("downgrade")
+        await restore.run_until(lambda: not restore.claim.keeps_latest)
+        restore.world.elections.released.clear()
+        restore.apply("kill")
+
+    assert restore.play(at="keeping", then=downgrade_and_upgrade).kept.failure.endswith(PARTIAL)
+    assert ATTEMPT_KEY not in restore.objects.current
