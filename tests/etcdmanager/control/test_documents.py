@@ -27,6 +27,7 @@ from etcdmanager.daemon.election import lock
 from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.member.runtime.process import EtcdRunRecord
 from etcdmanager.daemon.member.storage import restore_journal
+from etcdmanager.peering._kept import KeptCount, KeptObjects
 from etcdmanager.peering.messages import EtcdCluster, PreparedRestore, RestorePhase
 from etcdmanager.stored.backups.formats.manifest import (
     BackupManifest,
@@ -189,6 +190,14 @@ REPORT = progress.RestoreProgressReport(
     },
     took={"queued": 1.235, "none": 0.0},
 )
+KEPT = KeptObjects(
+    source="the replaced data of etcd-a",
+    counts=(KeptCount(noun="Nodes", count=2),),
+    opaque=("Pods",),
+    edits=("Node a: taints",),
+    retained=("pv-1",),
+    revision=2**40,
+)
 RECEIPT = receipt.RestoreReceipt(
     command=COMMAND,
     backup=BACKUP,
@@ -255,6 +264,9 @@ DOCUMENTS: dict[str, DocumentCase] = {
         restore_command.render_request,
         READ_REQUEST,
     ),
+    "request.keep-latest": make_document_case(
+        replace(BARE_REQUEST, keep_latest=True), restore_command.render_request, READ_REQUEST
+    ),
     "request.bare": make_document_case(BARE_REQUEST, restore_command.render_request, READ_REQUEST),
     "request.keep-beyond-any-cluster": make_document_case(
         replace(BARE_REQUEST, keep_beyond=restore_command.BackupPosition(revision=9)),
@@ -275,6 +287,10 @@ DOCUMENTS: dict[str, DocumentCase] = {
         ),
         claim.render_claim,
         READ_CLAIM,
+    ),
+    "claim.kept": make_document_case(replace(BARE_CLAIM, keeps_latest=True, kept=KEPT), claim.render_claim, READ_CLAIM),
+    "claim.kept-nothing": make_document_case(
+        replace(BARE_CLAIM, keeps_latest=True, kept=KeptObjects()), claim.render_claim, READ_CLAIM
     ),
     "claim.bare": make_document_case(BARE_CLAIM, claim.render_claim, READ_CLAIM),
     "claim.refused": make_document_case(
@@ -299,6 +315,10 @@ DOCUMENTS: dict[str, DocumentCase] = {
         RECEIPT,
         receipt.render_receipt,
         READ_RECEIPT,
+    ),
+    "receipt.kept": make_document_case(replace(RECEIPT, kept=KEPT), receipt.render_receipt, READ_RECEIPT),
+    "receipt.keeping-failed": make_document_case(
+        replace(RECEIPT, kept=KeptObjects(failure="timed out")), receipt.render_receipt, READ_RECEIPT
     ),
     "receipt.bare": make_document_case(
         receipt.RestoreReceipt(command=COMMAND, backup=BACKUP, finished_at=NOW, members=(), revision=0, keys=0),
@@ -461,6 +481,16 @@ DOCUMENTS: dict[str, DocumentCase] = {
                 hash=4,
                 duration_ms=5,
             ),
+        ),
+        restore_journal.encode_intent,
+        READ_INTENT,
+    ),
+    "restore-intent.quarantined": make_document_case(
+        replace(
+            BARE_INTENT,
+            phase=RestorePhase.COMMITTING,
+            prepared=PreparedRestore(revision=1, can_keep_latest=True),
+            quarantined=True,
         ),
         restore_journal.encode_intent,
         READ_INTENT,

@@ -8,13 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from agents.errors import AgentError, BusyError, NotFoundError, RefusedError
+from agents.errors import AgentError, BusyError, ConflictError, NotFoundError, RefusedError, TransientError
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.state.observe import peer_from_description
 from etcdmanager.daemon.member.storage.restore_journal import RestoreJournal
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest
 from tests.support.etcd_binaries import VERSION
+from tests.support.karpenter_keys import make_node_claim, make_system_namespace
 from tests.support.members import (
     HEADER,
     MemberEnvironment,
@@ -106,6 +108,55 @@ def test_restore_swaps_in_backup_data_and_moves_old_data_to_trash(world: MemberE
             assert description.disk.trash == ("T1",)
             assert description.disk.data_tokens == ("T2",)
             assert not description.process.quarantined
+
+    asyncio.run(scenario())
+
+
+def test_objects_are_kept_only_in_quarantine_and_only_by_the_current_attempt(world: MemberEnvironment) -> None:
+    async def scenario() -> None:
+        async with (
+            running_member(world, "etcd-a", "127.0.0.1") as one,
+            one.client() as client,
+            one.client(quarantined=True) as quarantined,
+        ):
+            await form_cluster(one)
+            await wait_serving(client)
+            backup_revision = await client.put(*make_system_namespace())
+            prepare = make_prepare_request(await back_up(one), one)
+            key, value = make_node_claim(1)
+            await client.put(key, value)
+            assert (
+                await one.handlers.prepare_restore(prepare, HEADER, caller=None, report=ignore_progress)
+            ).can_keep_latest
+
+            assert await one.handlers._commit_restore_in_quarantine("T2", HEADER, caller=None) == "T1"
+            await wait_serving(quarantined)
+            with pytest.raises(AgentError):
+                await client.status(deadline=timedelta(seconds=1))
+
+            request = KeepLatestRequest(
+                cluster_token="T2",
+                storage=prepare.storage,
+                restored_revision=await quarantined.read_revision(),
+                backup_revision=backup_revision,
+                replaced_token="T1",
+                is_copy_complete=True,
+                attempt="first",
+            )
+            with pytest.raises(ConflictError):
+                await one.handlers._keep_latest(request, HEADER, caller=None)
+            await quarantined.put(ATTEMPT_KEY, b"second")
+            with pytest.raises(ConflictError):
+                await one.handlers._keep_latest(request, HEADER, caller=None)
+            assert await read_value(quarantined, key) is None
+            await quarantined.put(ATTEMPT_KEY, b"first")
+            await one.handlers._keep_latest(request, HEADER, caller=None)
+
+            await one.handlers.reconfigure(m.ReconfigureRequest(quarantined=False, restored=True), HEADER, caller=None)
+            await wait_serving(client)
+            assert await read_value(client, key) == value
+            with pytest.raises(TransientError, match="quarantine"):
+                await one.handlers._keep_latest(request, HEADER, caller=None)
 
     asyncio.run(scenario())
 

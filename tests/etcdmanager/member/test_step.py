@@ -382,3 +382,8 @@ def test_etcd_that_is_cut_off_gets_time_to_commit_only_if_its_database_is_large(
     grace: steps.StopGrace, database_bytes: int, expected: steps.StopGrace
 ) -> None:
     assert steps.extend_stop_grace(grace, database_bytes=database_bytes) is expected
+
+
+def test_etcd_that_is_cut_off_gets_time_to_commit_if_a_restore_reads_its_database_next() -> None:
+    grace = steps.extend_stop_grace(steps.StopGrace.CUT_OFF, database_bytes=1, is_read_next=True)
+    assert grace is steps.StopGrace.COMMIT

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
 from etcdmanager.peering.proto import cluster_pb2, manager_pb2, member_pb2
 from etcdmanager.peering.wire import (
     description_from_wire,
@@ -75,6 +76,8 @@ WIRE_TYPES: dict[type, type[Message]] = {
     m.TakeBackupRequest: member_pb2.TakeBackupRequest,
     m.TakenBackup: member_pb2.TakenBackup,
     m.PrepareRestoreRequest: member_pb2.PrepareRestoreRequest,
+    KeepLatestRequest: member_pb2.KeepLatestRequest,
+    KeptObjects: member_pb2.KeptObjects,
     m.RestoreReport: member_pb2.Restore,
     m.OperationProgress: member_pb2.RestoreProgress,
 }

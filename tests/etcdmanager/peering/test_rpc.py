@@ -28,6 +28,7 @@ from etcdmanager.daemon.member.tls.certificates import (
     load_ca,
 )
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KeepLatestRequest, KeptCount, KeptObjects
 from etcdmanager.peering.client import CompletedRpc, PeerClient
 from etcdmanager.peering.discovery import FileDiscovery, StaticDiscovery, parse_peer_file, render_peer_file
 from etcdmanager.peering.gossip import FAST_TIMERS, TRANSITION_TIMERS, UPSTREAM_TIMERS, Gossip
@@ -109,6 +110,17 @@ class FakeMember:
 
     async def commit_restore(self, cluster_token: str, header: m.RequestHeader, *, caller: str | None) -> str:
         return "old"
+
+    async def _commit_restore_in_quarantine(
+        self, cluster_token: str, header: m.RequestHeader, *, caller: str | None
+    ) -> str:
+        return "old, in quarantine"
+
+    async def _keep_latest(
+        self, request: KeepLatestRequest, header: m.RequestHeader, *, caller: str | None
+    ) -> KeptObjects:
+        self.calls.append((f"keep {request.attempt} in epoch {header.epoch}", caller))
+        return KeptObjects(counts=(KeptCount(noun="Nodes", count=2),), revision=request.restored_revision + 1)
 
     def look_now(self) -> None:
         self.calls.append(("look", None))
@@ -220,6 +232,23 @@ def test_rpcs_reach_handlers_with_caller_id(place: PeerNetwork) -> None:
             assert ("defragment", "a") in member.calls
             assert await peer.do_backup("s", m.BackupInfo(), HEADER, deadline=RPC_DEADLINE) == "s/name"
             assert await peer.commit_restore("T", HEADER, deadline=RPC_DEADLINE) == "old"
+
+    asyncio.run(scenario())
+
+
+def test_quarantined_commit_and_keeping_reach_their_handlers(place: PeerNetwork) -> None:
+    async def scenario() -> None:
+        member = FakeMember()
+        async with place.run_manager(place.make_gossip("b"), member), place.connect("a", "b") as peer:
+            archived = await peer.commit_restore("T", HEADER, deadline=RPC_DEADLINE, quarantined=True)
+            request = KeepLatestRequest(
+                cluster_token="T", storage="s", restored_revision=2**40, backup_revision=5, attempt="first"
+            )
+            kept = await peer._keep_latest(request, HEADER, deadline=RPC_DEADLINE)
+
+        assert archived == "old, in quarantine"
+        assert kept == KeptObjects(counts=(KeptCount(noun="Nodes", count=2),), revision=2**40 + 1)
+        assert ("keep first in epoch 1", "a") in member.calls
 
     asyncio.run(scenario())
 
