@@ -29,6 +29,10 @@ from agents.pki.reading import CertificateFacts
 from agents.stores.local import LocalStore
 from agents.values.backup_layout import META, SNAPSHOT
 from etcdmanager.object_history.timeline.timeline import Timeline
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.merge import apply_table
+from etcdmanager.stored.backups._facts.objects import KubeObject, parse_document
+from etcdmanager.stored.backups._facts.states import State
 from etcdmanager.stored.backups.formats.bolt import read_contents
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
 from etcdmanager.stored.backups.storage.store import BackupStore
@@ -184,6 +188,24 @@ def prepare_renewal_selection(size: int, room: Path) -> Callable[[], object]:
     return lambda: select_requests_to_sign(requests, certificates, NOW)
 
 
+def prepare_kept_objects(size: int, room: Path) -> Callable[[], object]:
+    """Return a workload that applies a restore's table to a cluster in which every machine and pod was replaced."""
+
+    def build_state(generation: str) -> State:
+        state: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+        for number in range(size):
+            name = f"{generation}-{number}"
+            owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name, "controller": True}
+            metadata = {"name": name, "uid": name, "ownerReferences": [owner]}
+            for kind in (Kind.NODE, Kind.NODE_CLAIM, Kind.POD, Kind.VOLUME, Kind.CLAIM, Kind.JOB, Kind.ENDPOINTS):
+                state[kind][name] = parse_document(kind, {"metadata": metadata})
+        return state
+
+    backup = build_state("old")
+    latest = build_state("new")
+    return lambda: apply_table(backup, latest, {kind: {} for kind in Kind}, now=NOW)
+
+
 WORKLOADS: dict[str, WorkloadFactory] = {
     "keys of a database, counted": prepare_key_count,
     "backups in the store, expired": prepare_backup_expiry,
@@ -193,6 +215,7 @@ WORKLOADS: dict[str, WorkloadFactory] = {
     "events of the history, read": prepare_history_read,
     "files and images of a machine, ordered": prepare_resource_graph,
     "nodes that ask for certificates, answered": prepare_renewal_selection,
+    "objects of a restore, kept": prepare_kept_objects,
 }
 
 

@@ -37,9 +37,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader.rules.quarantine import STRAGGLER_TIMEOUT
 from etcdmanager.daemon.leader.rules.restore_claim import format_restore_command
 from etcdmanager.daemon.leader.rules.restore_peers import (
+    _waits_for_stragglers,
     can_skip_stragglers,
     find_old_cluster_peers,
     find_peers_to_switch,
@@ -185,7 +185,7 @@ def verify_restored(view: Restoring) -> a.RuleResult:
     if claim is None or claim.committing_at is None:
         return None
     serving = find_serving_restored_peers(view, claim)
-    waits_for_all = claim.verified_at is None and view.seen.now - claim.committing_at <= STRAGGLER_TIMEOUT
+    waits_for_all = claim.verified_at is None and _waits_for_stragglers(view, claim)
     required = len(claim.members) if waits_for_all else quorum_size(len(claim.members))
     if len(serving) < required:
         not_serving = sorted(set(claim.members) - {p.id for p in serving})
