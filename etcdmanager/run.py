@@ -37,12 +37,12 @@ from agents.host.protocol import Host
 from agents.service.daemon import Daemon, run_daemon
 from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
-from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT, Store
+from agents.stores.protocol import Store
 from agents.values.backup_layout import CONTROL
 from etcdmanager.config.identity import DataDirectoryLock, ManagerIdentity, read_or_create_identity
 from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
-from etcdmanager.daemon.election._pace import send_hedged
+from etcdmanager.daemon.election._pace import choose_lock_client
 from etcdmanager.daemon.election.elector import ElectionSetup, PeerGroup
 from etcdmanager.daemon.election.lease_exchange import LeaseExchange
 from etcdmanager.daemon.election.lock_record import MINORITY_DELAY, LockCandidate
@@ -422,9 +422,10 @@ class Manager:
             setup.require_ground()
             return leadership.accept_epoch(leader_id, epoch)
 
+        timeout, send = choose_lock_client(store.url)
         return Election(
             ElectionSetup(
-                control=self._open_lock_store(),
+                control=self._open_lock_store(timeout),
                 me=me,
                 supports_lock=store_check.supports_lock,
                 group=lambda: PeerGroup(
@@ -438,16 +439,16 @@ class Manager:
                 recheck_store=store_check.recheck,
                 is_known=lambda peer_id: peer_id == me.id or gossip.is_known(peer_id),
             ),
-            _send=send_hedged,
+            _send=send,
         )
 
-    def _open_lock_store(self) -> Store:
+    def _open_lock_store(self, timeout: timedelta) -> Store:
         """Open a dedicated client for the store that holds the leader lock.
 
         The client carries no large transfers and uses a short request timeout.
         """
         control = open_backup_store(
-            self._config.backup_store, environment=self._config.environment, patience=_SHORT_REQUEST_TIMEOUT
+            self._config.backup_store, environment=self._config.environment, patience=timeout
         ).child(CONTROL)
         prune_on_overwrite(control, is_superseded_by_overwrite)
         return control

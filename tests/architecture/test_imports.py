@@ -137,7 +137,10 @@ ALLOWED_IMPORTERS = {
 
 #: For stores and clouds, the modules that other code may import. All other modules of these packages are adapters.
 ADAPTER_ENTRY_POINTS = {
-    "agents.stores": ("bucket_features", "generations", "history", "kops_state", "old_versions", "protocol", "url"),
+    "agents.stores": (
+        *("bucket_features", "generations", "history", "kops_state", "old_versions", "protocol", "url"),
+        "_concurrent",
+    ),
     "agents.clouds": (
         *("protocol", "select", "volume", "keystone", "login"),
         *("aws_config", "aws_credentials", "aws_identity", "aws_partitions"),

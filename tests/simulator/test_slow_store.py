@@ -6,6 +6,9 @@ import logging
 
 import pytest
 
+from agents.values.backup_layout import LOCK_KEY
+from etcdmanager.daemon.election._pace import is_for_slow_store
+from etcdmanager.daemon.election.lock import decode_lock_record
 from tests.simulator.cluster import SimulatedCluster, make_empty_cluster, make_running_cluster
 from tests.simulator.election_scenarios import continue_script, list_leaders, run_script
 from tests.simulator.operators import run_operator_command
@@ -38,6 +41,9 @@ def test_leader_is_elected_if_store_is_slow_from_the_start(delay: float, machine
     world.overload_store(delay, world.names)
     continue_script(world, f"{5 * delay + 2}")
     require_stable_leader(world)
+    record = world.elections.bucket.get(LOCK_KEY)
+    assert record is not None
+    assert is_for_slow_store(decode_lock_record(record.content))
 
 
 @pytest.mark.parametrize("store", STORES)
@@ -88,6 +94,7 @@ def test_new_manager_takes_over_from_released_leader_if_store_becomes_slow(delay
     assert require_stable_leader(world) == "etcd-c"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("machines", ["a", "abc"])
 def test_restore_completes_on_a_slow_store(delay: float, machines: str) -> None:
     world = make_running_cluster(machines)

@@ -255,7 +255,9 @@ class MajorityElection(Elector):
     def _publish(self, term: _Term) -> None:
         """Renew the record. If that keeps failing, step down with a backoff, because all managers may be affected."""
         self._unwritable_since = min(self._unwritable_since, self._elapsed())
-        if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=LONG_TTL)):
+        # A slow store may deliver the next renewal late. The longer lifetime also shows commands that it is slow.
+        lifetime = LONG_TTL + self._pace.lifetime if self._pace.is_slow else LONG_TTL
+        if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=lifetime)):
             if not term.is_published:
                 self.verify_store_soon()  # Another group may have elected its leader at the same moment.
             term.is_published, self._unwritable_since, self._yielded_at = True, float("inf"), float("-inf")

@@ -13,7 +13,8 @@ from typing import Protocol, TypeVar
 
 from agents.errors import ConflictError, NotFoundError
 from agents.stores._concurrent import start_in_thread
-from etcdmanager.daemon.election.lock_record import LOCK_REQUEST_TIMEOUT, TTL
+from agents.stores.protocol import _SHORT_REQUEST_TIMEOUT
+from etcdmanager.daemon.election.lock_record import LOCK_REQUEST_TIMEOUT, LONG_TTL, TTL, LockRecord
 
 _T = TypeVar("_T")
 
@@ -53,6 +54,22 @@ def send_hedged(request: Callable[[], _T], /, *, resend_after: timedelta) -> _T:
         for attempt in attempts:
             if attempt.done():
                 return attempt.result()
+
+
+def choose_lock_client(store_url: str) -> tuple[timedelta, Sender]:
+    """Return the request timeout of the lock's client, and the way to send its requests.
+
+    Swift's conditional writes are emulated, and exclude each other only if requests are fast (`agents.stores.swift`).
+    A repeated write would also conflict with its own first attempt.
+    """
+    if store_url.startswith("swift://"):
+        return LOCK_REQUEST_TIMEOUT, send_once
+    return _SHORT_REQUEST_TIMEOUT, send_hedged
+
+
+def is_for_slow_store(record: LockRecord) -> bool:
+    """Return True if the record's lifetime shows that its holder found the store slow."""
+    return record.lifetime.total_seconds() > _BASE_LIFETIME_SECONDS and record.lifetime != LONG_TTL
 
 
 class StorePace:

@@ -14,6 +14,7 @@ from agents.clock import Clock
 from agents.errors import ConflictError, NotFoundError, SpecError, none_on_error
 from agents.stores.protocol import Store
 from agents.values.backup_layout import LOCK_KEY
+from etcdmanager.daemon.election._pace import StorePace
 from etcdmanager.daemon.election.lock import decode_lock_record, encode_lock_record
 from etcdmanager.daemon.election.lock_record import (
     LockCandidate,
@@ -43,6 +44,7 @@ class RecorderLock:
         self._me = LockCandidate(id=name, instance=instance, disk=instance)
         self._control = control
         self._clock = clock
+        self._pace = StorePace(clock.monotonic)
         self._observed: ObservedLock | None = None
 
     @property
@@ -57,10 +59,8 @@ class RecorderLock:
 
     def is_available(self) -> bool:
         """Read the lock, and return whether it is free, has expired or is held by this process."""
-        blob, now = (
-            none_on_error(NotFoundError, lambda: self._control.read_versioned(LOCK_KEY)),
-            self._clock.monotonic(),
-        )
+        blob = none_on_error(NotFoundError, lambda: self._pace.run(lambda: self._control.read_versioned(LOCK_KEY)))
+        now = self._clock.monotonic()
         if blob is None:
             self._observed = None
         elif self._observed is None or self._observed.version != blob.version:
@@ -80,9 +80,10 @@ class RecorderLock:
             self._write(build_released_record(self.record, now=self._clock.now()))
 
     def _build_record(self, previous: LockRecord | None) -> LockRecord:
+        lifetime = max(LIFETIME, self._pace.lifetime)
         if previous is not None and is_held_by(previous, self._me):
-            return build_renewed_record(previous, now=self._clock.now(), ttl=LIFETIME)
-        return build_acquired_record(previous, self._me, now=self._clock.now(), ttl=LIFETIME)
+            return build_renewed_record(previous, now=self._clock.now(), ttl=lifetime)
+        return build_acquired_record(previous, self._me, now=self._clock.now(), ttl=lifetime)
 
     def _write(self, record: LockRecord) -> bool:
         content, seen = encode_lock_record(record), self._observed

@@ -27,6 +27,7 @@ from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import REQUEST_TIMEOUT, Store
 from agents.values.backup_layout import CONTROL
+from etcdmanager.daemon.election._pace import choose_lock_client
 from etcdmanager.daemon.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
 from etcdmanager.daemon.recording import _ownership, _upkeep
 from etcdmanager.daemon.recording._endpoints import ConnectedMember, EndpointSelector
@@ -52,7 +53,7 @@ _STANDBY_CHECK_INTERVAL = timedelta(minutes=1)
 #: Maximum interval between writes of the status, which readers consider stale after 150 seconds.
 _PUBLISH_INTERVAL = timedelta(seconds=30)
 _CLEANUP_INTERVAL = timedelta(hours=1)
-#: Timeout for requests on the lock and the status. A request that hangs must leave time for another renewal.
+#: Timeout for the first requests, which delay the readiness notification, and the least for the lock and the status.
 _CONTROL_TIMEOUT = timedelta(seconds=5)
 #: The collector holds back each change for a second, so a shutdown waits until the last changes can be written.
 _DRAIN_TIME = timedelta(seconds=1.5)
@@ -70,6 +71,11 @@ def run_recorder(settings: RecorderSettings) -> ExitCode:
     return run_daemon(lambda daemon: _Recorder(settings).run(daemon), name=RECORDER_AGENT)
 
 
+def _choose_control_timeout(store_url: str) -> timedelta:
+    lock_timeout, _ = choose_lock_client(store_url)
+    return max(_CONTROL_TIMEOUT, lock_timeout)
+
+
 class _Recorder:
     """A recorder process."""
 
@@ -77,7 +83,7 @@ class _Recorder:
         self._settings = settings
         self._clock = SystemClock()
         self._backups = BackupStore(_open_store(settings, REQUEST_TIMEOUT), keys=settings.keys)
-        self._control = _open_store(settings, _CONTROL_TIMEOUT).child(CONTROL)
+        self._control = _open_store(settings, _choose_control_timeout(settings.store_url)).child(CONTROL)
         self._lock = RecorderLock(self._control, settings.name, self._clock)
         self._endpoints = EndpointSelector(settings.connection)
         self._state = RecorderState(name=settings.name, backup_interval=settings.backup_interval)

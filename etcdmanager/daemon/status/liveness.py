@@ -1,9 +1,9 @@
 """Check that the manager that wrote a status report is still the leader.
 
 The leader lock shows sooner than the report's age that the managers are gone. The lock's times come from the leader's
-clock, and either that clock or this computer's may be wrong. A long-lived lock that appears invalid is therefore
-checked against the store's modification time. Any other such lock is watched for one short renewal. If it changes, a
-leader is alive, and the change also shows the offset between the two clocks.
+clock, and either that clock or this computer's may be wrong. A lock that appears invalid is therefore checked against
+the store's modification time if it is long-lived or was written for a slow store. Any other such lock is watched for
+one short renewal. If it changes, a leader is alive, and the change also shows the offset between the two clocks.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 
 from agents.stores.protocol import Store
 from agents.values.backup_layout import CONTROL, LOCK_KEY
-from etcdmanager.daemon.election.lock_record import RENEW_INTERVAL, LockRecord
+from etcdmanager.daemon.election.lock_record import RENEW_INTERVAL, TTL, LockRecord
 from etcdmanager.daemon.status._lost_majority import has_lost_majority
 from etcdmanager.daemon.status.read import ClusterReport, read_lock, read_report
 from etcdmanager.daemon.status.upstream import build_upstream_report, recognize_upstream
@@ -60,7 +60,7 @@ def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterRep
 def _check_apparently_invalid_lock(
     store: Store, report: ClusterReport, lock: LockRecord, now: datetime
 ) -> ClusterReport:
-    is_renewed_rarely = lock.is_long or (report.is_recorded and bool(lock.holder))
+    is_renewed_rarely = bool(lock.holder) and (lock.lifetime > TTL or report.is_recorded)
     if is_renewed_rarely and (offset := _measure_offset_if_fresh(store, lock, now)) is not None:
         return _mark_if_from_previous_leader(replace(report, clock_offset=offset))
     if lock.by_majority and report.told_at is not None and report.told_at > lock.expires_at:

@@ -24,6 +24,8 @@ from agents.service.status import AgentStatus, write_status
 from agents.service.ticks import sleep_until_tick
 from agents.values.backup_layout import CONTROL, STATUS_KEY
 from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.daemon.election._pace import is_for_slow_store
+from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.leader.decide import is_cluster_idle
 from etcdmanager.daemon.status._lost_majority import mark_stored_report
 from etcdmanager.daemon.status.counters import ManagerCounters
@@ -50,6 +52,9 @@ MIN_PUBLISH_INTERVAL = timedelta(seconds=3)
 #: The maximum interval for a healthy, idle cluster, because each write is billed. It is just below the 75 s after which
 #: the member commands of every release refuse a status. The leader report is then written only every second time.
 _IDLE_PUBLISH_INTERVAL = timedelta(seconds=70)
+#: The maximum interval while the store is slow. One publication takes four requests, so a report is up to 40 s old when
+#: it arrives, and must still be replaced within those 75 s.
+_SLOW_PUBLISH_INTERVAL = timedelta(seconds=30)
 #: Polling interval of a follower that reports no problem. Its own member is refreshed only every few seconds anyway.
 _FOLLOWER_POLL_INTERVAL = timedelta(seconds=2)
 #: Time without a majority before a manager marks the stored report. It lets a restarted manager find its peers.
@@ -100,6 +105,7 @@ class StatusPublisher:
             fingerprint = summary + _summarize_members(picture) + _summarize_data(picture)
             fingerprint += str(picture.cluster.running_backup if picture.cluster is not None else None)
             interval = _choose_publish_interval(picture, headline, has_changed=fingerprint != published_fingerprint)
+            interval = _shorten_if_store_is_slow(interval, self._sources.lock.last_seen_record)
             if publishing is not None and publishing.done():
                 publishing.result()
                 publishing = None
@@ -212,6 +218,10 @@ def _choose_publish_interval(picture: ObservedState, headline: AgentStatus, *, h
     view, decision = picture.news.view, picture.news.decision
     is_idle = view is not None and decision is not None and is_cluster_idle(view, decision)
     return _IDLE_PUBLISH_INTERVAL if is_idle and not headline.waiting else MAX_PUBLISH_INTERVAL
+
+
+def _shorten_if_store_is_slow(interval: timedelta, lock: LockRecord | None) -> timedelta:
+    return min(interval, _SLOW_PUBLISH_INTERVAL) if lock is not None and is_for_slow_store(lock) else interval
 
 
 def _summarize_members(picture: ObservedState) -> str:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.errors import AccessError, NotFoundError, SpecError, none_on_error
+from agents.stores._concurrent import RequestBatch
 from agents.stores.protocol import Store
 from agents.values.backup_layout import CONTROL, CREATED_KEY, LOCK_KEY, STATUS_KEY
 from agents.values.durations import format_age
@@ -188,17 +189,20 @@ def read_report(store: Store, etcd: str) -> ClusterReport:
         NotFoundError: If the store has never held a cluster.
     """
     control = store.child(CONTROL)
-    created = control.exists(CREATED_KEY)
+    with RequestBatch(control.url) as batch:
+        is_created = batch.start(lambda: control.exists(CREATED_KEY))
+        get_lock = batch.start(lambda: read_lock(control))
+        get_pause = batch.start(PauseFile(control).read)
+        get_status = batch.start(lambda: control.read(STATUS_KEY))
+    created = is_created()
+    lock = get_lock()
     # Ignore errors from reading the pause file. If the file is invalid, the leader ignores it too. If this client is
     # not allowed to read it, the pause still appears in the leader's report.
-    lock, pause = (
-        read_lock(control),
-        none_on_error(AccessError, lambda: none_on_error(SpecError, PauseFile(control).read)),
-    )
+    pause = none_on_error(AccessError, lambda: none_on_error(SpecError, get_pause))
     leader, led_until = (lock.holder, lock.expires_at) if lock is not None else ("", None)
     where = f"{control.url}/{STATUS_KEY}"
     try:
-        content = control.read(STATUS_KEY)
+        content = get_status()
     except NotFoundError:
         require_cluster(store)
         message = "no manager has reported a status yet"

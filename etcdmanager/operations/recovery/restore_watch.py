@@ -24,7 +24,9 @@ from agents.errors import (
     VerificationError,
     none_on_error,
 )
-from etcdmanager.daemon.status.read import read_report
+from agents.stores._concurrent import RequestBatch
+from etcdmanager.daemon.election._pace import is_for_slow_store
+from etcdmanager.daemon.status.read import ClusterReport, read_report
 from etcdmanager.operations.recovery.cancel import cancel_queued_restore
 from etcdmanager.operations.target.leader_requests import BackupWaitCallback, poll_for_backup, poll_for_response
 from etcdmanager.operations.target.target import Target
@@ -45,6 +47,9 @@ _STORE_OUTAGE_LIMIT_SECONDS = 60.0
 _NO_LEADER_SECONDS = 20.0
 #: Interval between checks of the reason why the restore is not advancing.
 _STALL_CHECK_SECONDS = 4.0
+#: On a slow store, the timeout is extended by this many lifetimes of the leader lock. A lifetime covers five requests
+#: of 10 s, and the leader sends up to fifteen in a row between two progress reports.
+_SLOW_STORE_LIFETIMES = 3
 
 
 class RestoreListener(Protocol):
@@ -90,6 +95,8 @@ class RestoreWatcher:
         self._stall_checked_at = time.monotonic()
         #: Monotonic time at which the restore last entered a phase or a member last reported progress.
         self._advanced_at = time.monotonic()
+        #: The time that is added to every timeout because the leader has found the store slow.
+        self._extension = timedelta()
 
     def wait_until_finished(self, timeout: timedelta) -> RestoreReceipt:
         """Wait for the restore to finish and return the record of its success (the receipt).
@@ -124,6 +131,7 @@ class RestoreWatcher:
         if not receipt.undo_request:
             return None
         started, is_slow = time.monotonic(), False
+        timeout += self._extension
 
         def read_response() -> BackupResponse | None:
             nonlocal is_slow
@@ -154,7 +162,7 @@ class RestoreWatcher:
 
     def _poll_until_result(self, poll: Callable[[], _Result | RestoreFailure | None], timeout: timedelta) -> _Result:
         unreachable_since: float | None = None
-        while time.monotonic() - self._advanced_at < timeout.total_seconds():
+        while time.monotonic() - self._advanced_at < (timeout + self._extension).total_seconds():
             outcome: _Result | RestoreFailure | None = None
             try:
                 outcome = poll()
@@ -209,9 +217,12 @@ class RestoreWatcher:
         # A store that contains only copied backups has no leader report.
         report = none_on_error(NotFoundError, lambda: read_report(self._target.store, self._target.etcd))
         is_current = report is not None and not report.is_stale(datetime.now(UTC))
+        self._extension = max(self._extension, _compute_slow_store_extension(report, datetime.now(UTC)))
         first = next(iter(report.problems), None) if report is not None and is_current else None
         if first is not None:
             stall_reason = f"{first.reason}; {first.hint}" if first.hint else first.reason
+        elif self._extension and report is not None and not report.is_leaderless(datetime.now(UTC)):
+            stall_reason = f"the store is slow, so each step takes longer; {report.leader} is the leader"
         elif self._last_progress is not None:
             stall_reason = "" if is_current else "no manager is reporting progress; check that there is a leader"
         else:
@@ -230,7 +241,12 @@ class RestoreWatcher:
         Return the record of the restore's success or failure, or None if the restore has not finished.
         """
         name = self._command.name
-        progress = self._control.read_progress(name)
+        with RequestBatch(self._control.url) as batch:
+            read_progress = batch.start(lambda: self._control.read_progress(name))
+            read_receipt = batch.start(lambda: self._control.read_receipt(name))
+            read_failure = batch.start(lambda: self._control.read_failure(name))
+            read_command = batch.start(lambda: self._control.read_command(name))
+        progress = read_progress()
         if progress is not None and progress != self._last_progress:
             if self._last_progress is None or (progress.phase, progress.members) != (
                 self._last_progress.phase,
@@ -239,15 +255,15 @@ class RestoreWatcher:
                 self._advanced_at, self._stall_reason = time.monotonic(), ""
             self._last_progress = progress
             self._listener.on_progress(progress)
-        receipt = self._control.read_receipt(name)
+        receipt = read_receipt()
         if receipt is not None:
             self._listener.on_finished(receipt)
             return receipt
-        failure = self._control.read_failure(name)
+        failure = read_failure()
         if failure is not None:
             return failure
         if (
-            self._control.read_command(name) is None
+            read_command() is None
             and self._control.read_receipt(name) is None
             and self._control.read_failure(name) is None
         ):
@@ -284,6 +300,13 @@ class RestoreWatcher:
         self._listener.on_message(
             "a manager is already running the restore; it continues in the background (see etcd-manager status)"
         )
+
+
+def _compute_slow_store_extension(report: ClusterReport | None, now: datetime) -> timedelta:
+    """Return the time that the leader's own store requests may add to one step, or zero if its store is not slow."""
+    if report is None or report.lock is None or report.is_leaderless(now) or not is_for_slow_store(report.lock):
+        return timedelta()
+    return _SLOW_STORE_LIFETIMES * report.lock.lifetime
 
 
 #: Maps the prefix of a failure code to an error class, which in turn determines the exit code.

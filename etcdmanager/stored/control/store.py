@@ -8,12 +8,14 @@ asyncio.to_thread from an event loop. Every method that changes what the leader 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from typing import Generic, TypeVar
 
 from agents.errors import AccessError, ConflictError, NotFoundError, SpecError, VerificationError, none_on_error
+from agents.stores._concurrent import RequestBatch
 from agents.stores.old_versions import delete_with_versions
 from agents.stores.protocol import PROBE_PREFIX, STORE_ARCHIVED, Store, StoreEntry
 from agents.values.backup_layout import (
@@ -222,9 +224,7 @@ class ControlStore:
             # A restore's status files (`_claim.json`, `_receipt.json`, `_failed.json`) are stored under the command's
             # name. Skip a name that is already in use, so that the new command does not inherit these files from an
             # earlier command queued in the same second.
-            if any(
-                self._store.exists(f"{name}/{file}") for file in (COMMAND_FILE, RECEIPT_FILE, FAILED_FILE, CLAIM_FILE)
-            ):
+            if self._is_name_in_use(name):
                 continue
             if request is not None:
                 self._store.write(f"{name}/{REQUEST_FILE}", render_protojson(request))
@@ -238,6 +238,12 @@ class ControlStore:
             f"cannot queue the restore: {_MAX_COMMANDS_PER_SECOND} commands were already queued in this second at "
             f"{self._store.url}; retry"
         )
+
+    def _is_name_in_use(self, name: str) -> bool:
+        with RequestBatch(self.url) as batch:
+            files = (COMMAND_FILE, RECEIPT_FILE, FAILED_FILE, CLAIM_FILE)
+            checks = [batch.start(partial(self._store.exists, f"{name}/{file}")) for file in files]
+            return any(exists() for exists in checks)
 
     def delete_command(self, name: str) -> None:
         """Remove a command with its versions, so that it cannot be undeleted. Its related documents are kept."""
@@ -300,19 +306,25 @@ class ControlStore:
         self, entry: StoreEntry, keys: set[str], bad: list[InvalidControlObject]
     ) -> QueuedCommand | None:
         name = entry.key.removesuffix(f"/{COMMAND_FILE}")
-        stored = self._read_or_skip(
-            entry.key, lambda content, *, where: parse_restore_command(content, name=name, where=where), bad
-        )
+        claim_key = f"{name}/{CLAIM_FILE}"
+        request_key = f"{name}/{REQUEST_FILE}"
+        parse_command: DocumentParser[RestoreCommand] = partial(parse_restore_command, name=name)
+        with RequestBatch(self.url) as batch:
+            read_command = batch.start(lambda: self._read_versioned(entry.key, parse_command))
+            read_claim = batch.start(
+                lambda: self._read_versioned(claim_key, RestoreClaim) if claim_key in keys else None
+            )
+            read_request = batch.start(lambda: self._read_versioned(request_key, RestoreRequest))
+        stored = self._skip_if_invalid(entry.key, read_command, bad)
         if stored is None:
             return None
-        claim_key = f"{name}/{CLAIM_FILE}"
-        claim = self._read_or_skip(claim_key, RestoreClaim, bad) if claim_key in keys else None
+        claim = self._skip_if_invalid(claim_key, read_claim, bad)
         if claim is None and claim_key in keys and self._store.exists(claim_key):
             return None  # Skip the command. With an unreadable claim file, the restore may already have started.
         # Read `_request.json` even if the listing, which may be slightly stale, does not show it. A command without
         # that file is treated as coming from an upstream tool, and such a restore discards newer data without asking.
-        request = self._read_or_skip(f"{name}/{REQUEST_FILE}", RestoreRequest, bad)
-        if request is None and claim is None and self._store.exists(f"{name}/{REQUEST_FILE}"):
+        request = self._skip_if_invalid(request_key, read_request, bad)
+        if request is None and claim is None and self._store.exists(request_key):
             return None  # Skip the command. An unreadable request file must not be treated as a missing one.
         return QueuedCommand(
             command=stored.document,
@@ -423,12 +435,10 @@ class ControlStore:
 
     def list_receipts(self) -> tuple[RestoreReceipt, ...]:
         """Return the records of all completed restores, oldest first. Invalid records are skipped."""
-        bad: list[InvalidControlObject] = []
-        stored = (
-            self._read_or_skip(entry.key, RestoreReceipt, bad)
-            for entry in self._store.list()
-            if entry.key.endswith(f"/{RECEIPT_FILE}")
-        )
+        keys = [entry.key for entry in self._store.list() if entry.key.endswith(f"/{RECEIPT_FILE}")]
+        with RequestBatch(self.url) as batch:
+            reads = [batch.start(partial(self._read_or_skip, key, RestoreReceipt, [])) for key in keys]
+        stored = [read() for read in reads]
         return tuple(
             sorted((item.document for item in stored if item is not None), key=lambda receipt: receipt.finished_at)
         )
@@ -571,8 +581,13 @@ class ControlStore:
 
         If the document is invalid or unreadable, add it to `bad` and return None.
         """
+        return self._skip_if_invalid(key, lambda: self._read_versioned(key, kind), bad)
+
+    def _skip_if_invalid(
+        self, key: str, read: Callable[[], VersionedDocument[_D] | None], bad: list[InvalidControlObject]
+    ) -> VersionedDocument[_D] | None:
         try:
-            return self._read_versioned(key, kind)
+            return read()
         except (AccessError, SpecError) as error:
             if isinstance(error, AccessError):
                 raise_if_reads_are_denied(self._backup_store, error)

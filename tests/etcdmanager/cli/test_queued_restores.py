@@ -13,13 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from agents.errors import AccessError, BusyError, TransientError
+from agents.errors import AccessError, BusyError, DeadlineError, TransientError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
 from etcdmanager.commands.recovery._restore_progress import RestoreProgressPrinter, RestoreProgressStyle
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.daemon.election.lock import encode_lock_record
+from etcdmanager.daemon.election.lock_record import LockCandidate, build_acquired_record
 from etcdmanager.operations.recovery import restore_watch
 from etcdmanager.operations.recovery.restore_checks import cancel_if_another_restore_is_ahead
 from etcdmanager.operations.target import leader_requests
@@ -168,6 +170,35 @@ def test_watcher_outlasts_timeout_and_shows_time_left_while_restore_advances(
 
     assert watcher.wait_until_finished(timedelta(seconds=10)) == receipt
     assert " left" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("hurried", "sample")
+@pytest.mark.parametrize(("lifetime", "outlasts"), [(50, True), (80, False)], ids=["slow store", "healthy store"])
+def test_watcher_outlasts_timeout_without_progress_only_if_leader_found_the_store_slow(
+    store: LocalStore, control: ControlStore, run: Run, lifetime: int, *, outlasts: bool
+) -> None:
+    run("restore-backup", "latest", *YES, "--no-wait")
+    command = control.observe().open_commands[0].command
+    leader = LockCandidate(id="etcd-a", instance="1")
+    lock = build_acquired_record(None, leader, now=datetime.now(UTC), ttl=timedelta(seconds=lifetime))
+    store.write("control/_lock.json", encode_lock_record(lock))
+    store.write("control/_status.json", json.dumps({"updated": datetime.now(UTC).isoformat()}).encode())
+    receipt = RestoreReceipt(
+        command=command.name, backup=command.backup, finished_at=EARLIER, members=(), revision=1, keys=1
+    )
+    started = restore_watch.time.monotonic()
+
+    class SlowRestore(ControlStore):
+        def read_receipt(self, _: str) -> RestoreReceipt | None:
+            return receipt if restore_watch.time.monotonic() - started > 40 else None
+
+    target = Target(cluster=CLUSTER, etcd="main", store=store)
+    printer = RestoreProgressPrinter(RestoreProgressStyle.LINES)
+    watcher = restore_watch.RestoreWatcher(target, SlowRestore(store), command, listener=printer)
+
+    assert none_on_error(DeadlineError, lambda: watcher.wait_until_finished(timedelta(seconds=10))) == (
+        receipt if outlasts else None
+    )
 
 
 def test_restore_deadline_uses_store_clock_if_local_clock_is_behind(

@@ -9,7 +9,8 @@ from datetime import timedelta
 import pytest
 
 from agents.errors import ConflictError, TransientError
-from etcdmanager.daemon.election._pace import StorePace, send_hedged
+from agents.stores.swift import compute_marker_ttl_seconds
+from etcdmanager.daemon.election._pace import StorePace, choose_lock_client, send_hedged, send_once
 from etcdmanager.daemon.election.lock_record import LONG_TTL, TTL
 
 SOON = timedelta(milliseconds=10)
@@ -69,6 +70,12 @@ def test_overdue_request_is_sent_again_and_either_attempt_may_respond(winner: in
 
     assert send_hedged(request, resend_after=SOON) == winner
     has_ended.set()
+
+
+def test_leader_that_dies_during_a_write_on_swift_delays_failover_by_13_seconds() -> None:
+    timeout, send = choose_lock_client("swift://container/main")
+    assert compute_marker_ttl_seconds(timeout) == 13
+    assert send is send_once
 
 
 def test_error_of_hedged_request_reaches_the_caller() -> None:

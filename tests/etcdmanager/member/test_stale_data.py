@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -85,3 +86,30 @@ def test_member_starts_open_to_clients_if_store_is_unavailable(tmp_path: Path) -
     faulty_store = FaultyStore(store, Fault(method="list"))
     assert not starts_quarantined(tmp_path, ControlStore(faulty_store), "first")
     assert starts_quarantined(tmp_path / "again", ControlStore(faulty_store), "first"), "the store failed only once"
+
+
+@pytest.mark.extended
+def test_member_is_quarantined_after_startup_if_store_responds_late(tmp_path: Path) -> None:
+    has_started = threading.Event()
+
+    class SlowControlStore(ControlStore):
+        def read_outdated_tokens(self) -> frozenset[str]:
+            has_started.wait(60)
+            return frozenset({"first"})
+
+    (tmp_path / "etcd-a").mkdir()
+    world = make_member_environment(tmp_path)
+
+    async def scenario() -> None:
+        member = MemberController(world.setup("etcd-a", "127.0.0.1"))
+        cluster = EtcdCluster(token="first", nodes=(member.setup.node,))
+        async with member.desire:
+            await member.write_state(EtcdState(cluster=cluster, etcd_version=VERSION))
+        await quarantine_if_replaced(member, SlowControlStore(MemoryStore()))
+        has_started.set()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+        stored = await member.read_state()
+        assert isinstance(stored, ParsedMemberState)
+        assert stored.state.quarantined
+
+    asyncio.run(scenario())

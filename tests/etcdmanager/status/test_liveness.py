@@ -19,10 +19,13 @@ from etcdmanager.daemon.status.liveness import check_report_against_lock
 from etcdmanager.daemon.status.read import build_empty_report
 
 
+@pytest.mark.parametrize("ttl", [LONG_TTL, timedelta(seconds=50)], ids=["long-lived", "slow store"])
 @pytest.mark.parametrize("offset", [timedelta(hours=1), timedelta(hours=-1)])
-def test_leader_with_wrong_clock_is_alive_if_store_dates_its_lock_as_recent(tmp_path: Path, offset: timedelta) -> None:
+def test_leader_with_wrong_clock_is_alive_if_store_dates_its_lock_as_recent(
+    tmp_path: Path, offset: timedelta, ttl: timedelta
+) -> None:
     store, now = LocalStore(tmp_path), datetime.now(UTC)
-    lock = build_acquired_record(None, LockCandidate(id="etcd-a", instance="1"), now=now + offset, ttl=LONG_TTL)
+    lock = build_acquired_record(None, LockCandidate(id="etcd-a", instance="1"), now=now + offset, ttl=ttl)
     store.write("control/_lock.json", encode_lock_record(lock))
     empty = build_empty_report("main", "", created=True, leader="etcd-a", pause=None)
     report = check_report_against_lock(store, replace(empty, lock=lock, told_at=now + offset))

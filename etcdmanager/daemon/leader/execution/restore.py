@@ -26,6 +26,7 @@ from agents.errors import (
     TransientError,
     VerificationError,
 )
+from agents.stores._concurrent import RequestBatch
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
@@ -193,9 +194,14 @@ class RestoreExecutor:
         earlier restores and backups.
         """
         live = [peer.etcd.revision for peer in order.view.peers if peer.etcd is not None]
-        restored = [receipt.revision for receipt in self._dependencies.control.list_receipts()]
-        newest = self._dependencies.backups.read_manifest(order.view.backups[-1].name) if order.view.backups else None
-        chosen = self._dependencies.backups.read_manifest(backup)
+        backups = self._dependencies.backups
+        listed = order.view.backups
+        with RequestBatch(backups.url) as batch:
+            list_receipts = batch.start(self._dependencies.control.list_receipts)
+            read_newest = batch.start(lambda: backups.read_manifest(listed[-1].name) if listed else None)
+            chosen = backups.read_manifest(backup)
+        restored = [receipt.revision for receipt in list_receipts()]
+        newest = read_newest()
         highest_revision = max([*live, *restored, newest.revision if newest is not None else 0])
         return compute_revision_bump(chosen.revision if chosen is not None else 0, above=highest_revision)
 

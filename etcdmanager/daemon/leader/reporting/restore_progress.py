@@ -1,6 +1,6 @@
 """Publish the progress of a restore in `_progress.json`, at a rate that suits an object store.
 
-The file is informational. No decision depends on it, and a failed write does not fail the restore.
+The file is informational. No decision depends on it, and a failed or slow write does not hold up the restore.
 """
 
 from __future__ import annotations
@@ -49,6 +49,9 @@ class RestoreProgressReporter:
         self._members: dict[str, MemberProgress] = {}
         self._fraction = 0.0
         self._changed = asyncio.Event()
+        #: The newest report if its write has not started yet, and the task that writes one report after another.
+        self._unwritten: RestoreProgressReport | None = None
+        self._writer: asyncio.Task[None] | None = None
 
     @property
     def command(self) -> str:
@@ -109,7 +112,8 @@ class RestoreProgressReporter:
             self._fraction = max(self._fraction, begin + (end - begin) * min(shares))
 
     async def _write_progress(self, now: datetime, message: str) -> None:
-        progress = RestoreProgressReport(
+        """Write the current progress. A slow write continues in the background, and the newest report follows it."""
+        self._unwritten = RestoreProgressReport(
             phase=self._phase,
             updated_at=now,
             fraction=min(1.0, self._fraction),
@@ -117,7 +121,17 @@ class RestoreProgressReporter:
             members=MappingProxyType(dict(self._members)),
             took=MappingProxyType(dict(self._phase_seconds)),
         )
-        try:
-            await asyncio.to_thread(self._control.write_progress, self._command, progress)
-        except AgentError as error:
-            log.warning("failed to write the progress of restore %s: %s", self._command, error)
+        if self._writer is not None and not self._writer.done():
+            return
+        self._writer = writer = asyncio.create_task(self._write_unwritten())
+        await asyncio.wait({writer}, timeout=WRITE_INTERVAL_SECONDS)
+        if writer.done():
+            writer.result()
+
+    async def _write_unwritten(self) -> None:
+        while (progress := self._unwritten) is not None:
+            self._unwritten = None
+            try:
+                await asyncio.to_thread(self._control.write_progress, self._command, progress)
+            except AgentError as error:
+                log.warning("failed to write the progress of restore %s: %s", self._command, error)

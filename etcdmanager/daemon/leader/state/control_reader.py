@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from agents.errors import AccessError, SpecError, TransientError, VerificationError
+from agents.stores._concurrent import RequestBatch
 from agents.stores.protocol import StoreEntry
 from agents.values.backup_layout import CREATED_KEY
 from etcdmanager.config.spec import ClusterSpec
@@ -36,7 +37,7 @@ _LISTING_PERIOD_AFTER_RING = timedelta(seconds=5)
 #: Some stores have timestamps with one-second resolution, so a second change within the same second is detected only
 #: when the cache expires. Doubling this value doubles that delay.
 DOCUMENT_CACHE_TTL = timedelta(seconds=30)
-#: The same lifetime for an idle leader, once a later read has ruled out such a second change.
+#: The same lifetime for an idle or restoring leader, once a later read has ruled out such a second change.
 _CONFIRMED_DOCUMENT_CACHE_TTL = timedelta(minutes=15)
 
 
@@ -106,7 +107,9 @@ class ControlReader:
             return replace(last, is_cached=True)
         control = self._list_control_store()
         documents = last.documents if last is not None else None
-        if documents is None or not documents.is_fresh(control.single, now, is_idle=is_quiet):
+        # Clients may be waiting for a running restore, so only a change in the listing is worth more requests.
+        is_restoring = any(queued.claim is not None for queued in control.open_commands)
+        if documents is None or not documents.is_fresh(control.single, now, is_idle=is_quiet or is_restoring):
             documents = self._read_documents(control.single, now, before=documents)
         self._last = ControlState(control=control, documents=documents, epoch=epoch, listed_at=now, is_cached=is_quiet)
         return self._last
@@ -133,18 +136,21 @@ class ControlReader:
         An invalid or unreadable document blocks only the operations that depend on it.
         """
         control = self._dependencies.control
-        spec, problem, is_unreadable = self._static_spec, "", False
-        if spec is None:
-            try:
-                spec = control.read_spec()
-            except SpecError as error:
-                problem = str(error)
-            except AccessError as error:
-                raise_if_reads_are_denied(self._dependencies.backups.store, error)
-                problem, is_unreadable = str(error), True
-        marker = self._has_created_marker(listed)
+        with RequestBatch(control.url) as batch:
+            read_spec = batch.start(lambda: self._static_spec or control.read_spec())
+            has_marker = batch.start(lambda: self._has_created_marker(listed))
+            read_formation = batch.start(control.read_formation)
+        spec, problem, is_unreadable = None, "", False
         try:
-            stored = control.read_formation()
+            spec = read_spec()
+        except SpecError as error:
+            problem = str(error)
+        except AccessError as error:
+            raise_if_reads_are_denied(self._dependencies.backups.store, error)
+            problem, is_unreadable = str(error), True
+        marker = has_marker()
+        try:
+            stored = read_formation()
         except SpecError:
             # If the `etcd-cluster-created` marker exists, the cluster is already formed and an invalid
             # `_formation.json` can be ignored. Without the marker, that file may describe a cluster that is being

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
@@ -20,7 +20,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
 from etcdmanager.daemon.leader.state._executed_commands import was_executed
 from etcdmanager.daemon.leader.state.backup_stats import find_latest_backups
-from etcdmanager.daemon.leader.state.control_reader import ControlReader
+from etcdmanager.daemon.leader.state.control_reader import ControlReader, ControlState
 from etcdmanager.daemon.leader.state.maintenance import DEFAULT_MAINTENANCE, MaintenancePolicy
 from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.view import (
@@ -66,6 +66,8 @@ PROBE_TIMEOUT = timedelta(seconds=2)
 #: `etcdmanager.daemon.member.step`).
 _UNEXPLAINED_DATA_CODES = ("EM-M0", "EM-M1", "EM-M2", "EM-M6")
 
+_Peers = tuple[tuple[ObservedPeer, ...], tuple[AbsentPeer, ...]]
+
 
 class ClusterObserver:
     """Builder of the `ClusterView`. Each manager has one and uses it only while it is the leader."""
@@ -110,7 +112,7 @@ class ClusterObserver:
             if store_away
             else lambda: self._control.read_state(now, epoch=epoch, is_idle=was_idle)
         )
-        described, stored = await asyncio.gather(self._describe_all_peers(memory, now), asyncio.to_thread(read_store))
+        described, stored, now = await self._read_peers_and_store(read_store, memory, now)
         if memory.watched is None and not store_away:
             memory.inherit_health_record(await asyncio.to_thread(self._control.read_health_record))
         memory.is_view_cached = stored.is_cached and not store_away
@@ -194,6 +196,25 @@ class ClusterObserver:
         )
         return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view, self._dependencies.me))
 
+    async def _read_peers_and_store(
+        self, read_store: Callable[[], ControlState], memory: LeaderMemory, now: datetime
+    ) -> tuple[_Peers, ControlState, datetime]:
+        """Return the peers, the control store's contents, and the time at which the peers were queried.
+
+        The peers are queried again after a slow read of the store, because their first responses are outdated by then.
+        """
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+
+        async def describe() -> tuple[_Peers, float]:
+            return await self._describe_all_peers(memory, now), loop.time()
+
+        (described, described_at), stored = await asyncio.gather(describe(), asyncio.to_thread(read_store))
+        if loop.time() - described_at <= DESCRIBE_TIMEOUT.total_seconds():
+            return described, stored, now
+        later = now + timedelta(seconds=loop.time() - started)
+        return await self._describe_all_peers(memory, later), stored, later
+
     def _add_backup_versions(
         self, queue: Sequence[QueuedRestore], listed: Collection[str]
     ) -> tuple[QueuedRestore, ...]:
@@ -267,9 +288,7 @@ class ClusterObserver:
         responding_url = await self._dependencies.etcds.probe_member(member, node, addresses, deadline=PROBE_TIMEOUT)
         return MemberProbe(member_id=member.id, name=member.name, answers_at=responding_url)
 
-    async def _describe_all_peers(
-        self, memory: LeaderMemory, now: datetime
-    ) -> tuple[tuple[ObservedPeer, ...], tuple[AbsentPeer, ...]]:
+    async def _describe_all_peers(self, memory: LeaderMemory, now: datetime) -> _Peers:
         ids = self._dependencies.group.list_peer_ids()
         results = await asyncio.gather(*(self._describe_peer(peer_id) for peer_id in ids))
         peers, absent = [], []

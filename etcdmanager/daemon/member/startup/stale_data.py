@@ -19,27 +19,43 @@ from etcdmanager.stored.control.store import ControlStore
 log = logging.getLogger(__name__)
 
 #: Timeout for checking the control store at startup. An unavailable store must not prevent etcd from starting, and
-#: delays it only once, by this long.
+#: delays it only once, by this long. The check then continues in the background.
 _CHECK_TIMEOUT = timedelta(seconds=3)
+#: The running checks. The event loop keeps only weak references to tasks.
+_checks: set[asyncio.Task[None]] = set()
 
 
 async def quarantine_if_replaced(member: MemberController, control: ControlStore) -> None:
-    """Quarantine the local etcd before it starts, if the control store shows that a restore replaced its cluster."""
+    """Quarantine the local etcd if the control store shows that a restore replaced its cluster.
+
+    This happens before etcd starts, unless the store is slow.
+    """
+    state = (await member.read_state()).state
+    if state is None or state.cluster is None or state.quarantined:
+        return
+    check = asyncio.create_task(_check_token(member, control, state.cluster.token))
+    _checks.add(check)
+    check.add_done_callback(_checks.discard)
+    await asyncio.wait({check}, timeout=_CHECK_TIMEOUT.total_seconds())
+    if check.done():
+        check.result()
+    else:
+        log.warning("starting etcd while still checking whether a restore has replaced cluster %s", state.cluster.token)
+
+
+async def _check_token(member: MemberController, control: ControlStore, token: str) -> None:
+    try:
+        replaced = await asyncio.to_thread(control.read_outdated_tokens)
+    except AgentError as error:
+        log.warning("cannot check whether a restore has replaced cluster %s: %s", token, error)
+        return
+    if token not in replaced:
+        return
     async with member.desire:
+        # The leader may have switched this member to the restored data in the meantime.
         state = (await member.read_state()).state
-        if state is None or state.cluster is None or state.quarantined:
+        if state is None or state.cluster is None or state.cluster.token != token:
             return
-        try:
-            async with asyncio.timeout(_CHECK_TIMEOUT.total_seconds()):
-                replaced = await asyncio.to_thread(control.read_outdated_tokens)
-        except (AgentError, TimeoutError) as error:
-            log.warning(
-                "cannot check whether a restore has replaced cluster %s: %s", state.cluster.token, error or "timed out"
-            )
-            return
-        if state.cluster.token in replaced:
-            log.warning(
-                "cluster %s is being replaced or was replaced by a restore: quarantining the local etcd",
-                state.cluster.token,
-            )
-            await member.write_state(replace(state, quarantined=True))
+        log.warning("cluster %s is being replaced or was replaced by a restore: quarantining the local etcd", token)
+        await member.write_state(replace(state, quarantined=True))
+    member.wake()
