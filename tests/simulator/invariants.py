@@ -224,6 +224,9 @@ class InvariantChecker:
 
     def _check_recent_backup(self, me: str, what: str) -> None:
         """Check rule S5, except during a store outage or just after one, when no backup can be expected."""
+        view = self._world.leaders[me][0].news.view if me in self._world.leaders else None
+        if me in self._world.store_delays and view is not None and view.store_away:
+            return  # Until its first slow response arrives, the leader cannot tell a slow store from an outage.
         is_well = self._has_store(me) and self._now - self._without_store.get(me, 0.0) > _DETECTION_DELAY
         if is_well and self._now - max(self._known_backups().values(), default=0.0) > _MAX_BACKUP_AGE + _SLACK:
             self.record_violation(f"{what} without a recent backup")
