@@ -188,7 +188,7 @@ def prepare_renewal_selection(size: int, room: Path) -> Callable[[], object]:
     return lambda: select_requests_to_sign(requests, certificates, NOW)
 
 
-def prepare_kept_objects(size: int, room: Path) -> Callable[[], object]:
+def prepare_kept_objects(size: int, _room: Path) -> Callable[[], object]:
     """Return a workload that applies a restore's table to a cluster in which every machine and pod was replaced."""
 
     def build_state(generation: str) -> State:

@@ -9,6 +9,9 @@ from dataclasses import dataclass
 
 from agents.codec.fields import Int64
 
+#: The capability of managers that can keep objects in a restore.
+KEEPS_LATEST = "keep/1"
+
 #: The etcd key that names the only attempt that may write. The leader deletes it before it records the outcome.
 ATTEMPT_KEY = b"/etcd-manager/restore-attempt"
 

@@ -85,13 +85,10 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
             f"download, verify, unpack and compare on {situation.spec.member_count} members ({size} each){serves}",
         ),
         ("fence", "cut off clients from the old etcd"),
-        ("restore", f"swap in the new data on every member, {etcd}; clients are served again"),
+        ("restore", f"swap in the new data on every member, {etcd}"),
         (
             "check",
-            (
-                "compare HashKV, key count and revision on all members and test one write; on failure, "
-                "clients are cut off again"
-            ),
+            "compare HashKV, key count and revision on all members and test one write; on failure, clients are cut off",
         ),
         ("save", "back up the replaced data up to its last write, so that the restore can be undone"),
     ]

@@ -21,6 +21,7 @@ from etcdmanager.daemon.member.step import check_unexplained_data
 from etcdmanager.daemon.member.storage.disk import DiskContents
 from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._kept import KEEPS_LATEST
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.restoring.restore_tool import build_binaries_report
 
@@ -89,7 +90,7 @@ class MemberDescriber:
             peer_id=member.setup.peer_id,
             info=self._build_info(observation.view.stored.state, disk_empty=empty),
             manager_version=get_project_version(),
-            capabilities=(m.CAPABILITY, m.WORK),
+            capabilities=(m.CAPABILITY, m.WORK, KEEPS_LATEST),
             disk=disk,
             process=self._build_process_report(),
             etcd=await self.read_live_status(),

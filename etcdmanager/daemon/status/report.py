@@ -93,6 +93,7 @@ def build_leader_report(picture: ObservedState) -> LeaderReport | None:
         etcd_version=min((p.etcd.version for p in serving if p.etcd is not None), default=""),
         healthy=tuple(p.node.name for p in serving),
         members=tuple(sorted(member.name for member in view.members or ())),
+        can_keep_latest=all(p.can_keep_latest for p in view.peers if p.is_ours),
     )
 
 

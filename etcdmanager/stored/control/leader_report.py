@@ -27,6 +27,8 @@ class LeaderReport:
     members: tuple[str, ...]
     #: etcd's cluster ID for the data at `revision`, or 0 if no member responds.
     cluster_id: Int64 = 0
+    #: True if the leader and all of this project's managers that respond can keep objects in a restore.
+    can_keep_latest: bool = False
 
 
 parse_leader_report, render_leader_report = make_parse_and_render(LeaderReport)

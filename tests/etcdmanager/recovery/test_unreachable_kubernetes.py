@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -118,10 +119,14 @@ def test_result_names_the_repairs_if_the_leader_keeps_nothing_against_the_plan(
         members=("a",),
     )
     ControlStore(etcd.backups.store).write_leader_report(report)
+    plan_for_earlier_release = restore(backup, "--discard-newer")
+    ControlStore(etcd.backups.store).write_leader_report(replace(report, can_keep_latest=True))
     plan = restore(backup, "--discard-newer")
 
     output = restore(backup, "--yes", "--cluster", CLUSTER_NAME, "--discard-newer", "--json")
 
+    assert "The restore is exact, because a manager runs 0.5.0 or earlier" in plan_for_earlier_release
+    assert "i-1" in plan_for_earlier_release
     assert "Kept in their latest state" in plan
     assert "i-1" not in plan
     assert "NOTHING WAS KEPT, unlike planned: the restore was exact, because a manager runs release 0.5.0" in output

@@ -39,6 +39,7 @@ from etcdmanager.daemon.leader.state.view import (
 )
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
+from etcdmanager.peering._kept import KEEPS_LATEST
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.messages import WORK, EtcdCluster, EtcdState, MemberDescription, MemberInfo, RestorePhase
 from etcdmanager.stored.backups.formats.restorable import DataVersion
@@ -432,6 +433,7 @@ def peer_from_description(described: MemberDescription) -> ObservedPeer:
         state_peer_urls=own.peer_urls if own is not None else (),
         disk_free_bytes=described.disk.free_bytes if described.disk.total_bytes else None,
         work=described.work if WORK in described.capabilities else None,
+        can_keep_latest=KEEPS_LATEST in described.capabilities,
     )
 
 

@@ -97,6 +97,8 @@ class ObservedPeer:
     disk_free_bytes: int | None = None
     #: The long-running operations on the peer, such as a backup, or None if its manager does not report them.
     work: tuple[RunningWork, ...] | None = None
+    #: False for a manager that cannot keep objects in a restore: upstream's, or one of 0.5.0 or earlier.
+    can_keep_latest: bool = False
 
     def can_run(self, version: Version) -> bool:
         """Return True if the peer has binaries for this etcd version."""

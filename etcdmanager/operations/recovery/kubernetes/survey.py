@@ -141,7 +141,10 @@ def _explain_exact(
         may_run_upstream = plan.may_run_upstream
     else:
         may_run_upstream = Attempt(lambda: find_upstream_cluster(target.store, target.etcd)).wait(deadline) is not None
-    return "upstream etcd-manager is or may be the leader" if may_run_upstream else ""
+    if may_run_upstream:
+        return "upstream etcd-manager is or may be the leader"
+    report = plan.judgement.found.live
+    return "a manager runs 0.5.0 or earlier" if report is not None and not report.can_keep_latest else ""
 
 
 def _add_backup(

@@ -18,7 +18,7 @@ _AUTOMATIC = re.compile(
     | (node-agents\.kops\.k8s\.io|(.*\.)?(cilium\.io|projectcalico\.org|csi\.aws\.com|karpenter\.k8s\.aws))/.*
     | karpenter\.sh/(?!do-not-disrupt).* | kubernetes\.io/config\..*
     | kubectl\.kubernetes\.io/last-applied-configuration
-    | (ToBeDeletedBy|DeletionCandidateOf)ClusterAutoscaler""",
+    | (batch\.kubernetes\.io/)?(controller-uid|job-name) | (ToBeDeletedBy|DeletionCandidateOf)ClusterAutoscaler""",
     re.VERBOSE,
 )
 
