@@ -23,6 +23,7 @@ from etcdmanager.stored.backups.formats.bolt import read_metadata
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
 from etcdmanager.stored.backups.formats.keyspace import StoredValue, open_keyspace
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
+from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 log = logging.getLogger(__name__)
@@ -58,11 +59,16 @@ def read_replaced_data(data_dir: Path, *, member: str) -> LatestState:
 
 
 def read_recorded_state(backups: BackupStore, *, scratch: Path, now: datetime) -> LatestState:
-    """Read the newest full backup with its deltas."""
+    """Read the newest intact full backup with its deltas."""
     timeline = Timeline(backups)
-    point = timeline.resolve("latest", now=now)
-    with timeline.open_state(point, scratch=scratch) as state:
-        return _copy_state(state, f"the state recorded at {format_second(point.time)}")
+
+    def read() -> LatestState:
+        point = timeline.resolve("latest", now=now)
+        gap = f" ({point.gap})" if point.gap else ""
+        with timeline.open_state(point, scratch=scratch) as state:
+            return _copy_state(state, f"the state recorded at {format_second(point.time)}{gap}")
+
+    return retry_without_corrupt_backups(read)
 
 
 def read_replaced_history(data_dir: Path, keys: Collection[bytes]) -> History:
