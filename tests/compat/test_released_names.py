@@ -44,8 +44,9 @@ def definitions(request):
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         for member in files:
             path = Path(member.name)
-            if path.suffix == ".py" and "_pb2" not in path.name and path.name != "__main__.py":
-                module = ".".join(path.with_suffix("").parts).removesuffix(".__init__")
+            module = ".".join(path.with_suffix("").parts).removesuffix(".__init__")
+            # Private modules were never promised.
+            if path.suffix == ".py" and "_pb2" not in path.name and "._" not in module:
                 tree = ast.parse(files.extractfile(member).read())
                 result += [(module, name, node) for name, node in iter_definitions(tree.body)]
     return result
