@@ -16,11 +16,14 @@ _OWNER_KINDS = {
 
 
 def follow_pods(states: States, kind: Kind) -> Objects:
-    """Rewind a kind, except that an object which a Pod owns exists exactly if that Pod does."""
-    rewound = {name: old for name, old in states.backup[kind].items() if not is_owned_by_pod(old)}
-    for version in (states.backup[kind], states.select_latest(kind)):
-        rewound |= {name: one for name, one in version.items() if _has_pod(states, one)}
-    return rewound
+    """Rewind a kind, except that an object which a Pod owns exists exactly if that Pod does.
+
+    If the backup has the object without such an owner, its version wins. A StatefulSet that is scaled down hands its
+    claim to the pod, so that both are deleted.
+    """
+    versions = (states.backup[kind], states.select_latest(kind))
+    owned = {name: one for version in versions for name, one in version.items() if _has_pod(states, one)}
+    return {**owned, **{name: old for name, old in states.backup[kind].items() if not is_owned_by_pod(old)}}
 
 
 def will_keep_running(states: States, pod: KubeObject) -> bool:

@@ -47,7 +47,8 @@ _MESSAGES = {
     "Service": "metadata:1:Metadata spec:2:ServiceSpec",
     "ServiceSpec": "selector:2:Map",
     "StatefulSet": "metadata:1:Metadata spec:2:StatefulSetSpec status:3:StatefulSetStatus",
-    "StatefulSetSpec": "updateStrategy:7:Strategy",
+    "StatefulSetSpec": "updateStrategy:7:Strategy persistentVolumeClaimRetentionPolicy:10:RetentionPolicy",
+    "RetentionPolicy": "whenScaled:2:string",
     "Strategy": "type:1:string",
     "StatefulSetStatus": "currentRevision:6:string updateRevision:7:string",
     # A custom resource is stored as JSON, so its numbers are arbitrary.

@@ -41,7 +41,8 @@ def keep_volumes(states: States, kind: Kind) -> Objects:
             volumes[name] = _retain(old)
         elif _has_claim(states, old) or not (old.is_terminating or _would_be_erased(states, old)):
             volumes[name] = old
-    return volumes
+    at_risk = _list_claims_of_surplus_pods(states)
+    return {name: _retain(one) if _get_claim_name(one) in at_risk else one for name, one in volumes.items()}
 
 
 def list_switched_claims(states: States) -> set[str]:
@@ -67,6 +68,18 @@ def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:
     if new.is_terminating or not new.body.spec.volumeName:
         return False
     return not old.body.spec.volumeName or _is_disk_erased(states, old)
+
+
+def _list_claims_of_surplus_pods(states: States) -> set[str]:
+    """Return the claims that a rewound StatefulSet may delete, because it scales down pods that the backup lacks."""
+    claims: set[str] = set()
+    for name, pod in states.result[Kind.POD].items():
+        owner = pod.controller
+        if owner is not None and owner.kind == "StatefulSet" and name not in states.backup[Kind.POD]:
+            stateful_set = states.backup[Kind.STATEFUL_SET].get(f"{pod.namespace}/{owner.name}")
+            if stateful_set and stateful_set.body.spec.persistentVolumeClaimRetentionPolicy.whenScaled == "Delete":
+                claims.update(list_claim_names(pod))
+    return claims
 
 
 def _keep_created(states: States, new: KubeObject) -> KubeObject:

@@ -266,6 +266,20 @@ def test_volume_created_since_is_retained_and_the_undo_brings_back_its_policy(cl
     assert cluster.get("pv", "unused")["status"]["phase"] == "Bound"
 
 
+def test_scaling_a_stateful_set_that_deletes_its_claims_erases_no_disk(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.patch("statefulset", "db", spec={"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}})
+    for name in ("scaled-down", "scaled-up"):
+        cluster.add_volume(name, name)
+    pod = cluster.add_pod("db-0", owner=owner, claim="scaled-down")
+    cluster.back_up()
+    reference = {"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": pod["metadata"]["uid"], "controller": True}
+    cluster.patch("pvc", "scaled-down", metadata={"ownerReferences": [reference]})
+    cluster.add_pod("db-1", owner=owner, claim="scaled-up")
+    assert cluster.restore().retained == ("scaled-up",)
+    assert "ownerReferences" not in cluster.get("pvc", "scaled-down")["metadata"]
+
+
 def test_released_volume_is_bound_again_before_the_provisioner_can_see_it(cluster):
     cluster.add_volume("disk", "data")
     cluster.back_up()
