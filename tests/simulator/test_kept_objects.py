@@ -117,6 +117,17 @@ def test_restore_is_exact_if_no_member_can_keep_objects_and_the_leader_dies(step
     assert restore.objects.values == BACKUP
 
 
+def test_objects_are_kept_although_the_store_rejects_the_outcome_for_a_while():
+    restore = Restore()
+
+    async def fill_the_store():
+        restore.world.store_trouble = "full"
+        await restore.world.run_for(40)
+        restore.apply("store-well")
+
+    assert restore.play(at="keeping", then=fill_the_store).kept.source == TRASH
+
+
 def test_revert_is_retried_if_etcd_restarts():
     restore = Restore("a")
 

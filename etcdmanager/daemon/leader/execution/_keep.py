@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 
-from agents.errors import AgentError, DeadlineError
+from agents.errors import AgentError, DeadlineError, TransientError
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, RestoreExactly
 from etcdmanager.daemon.leader.execution.member_calls import SHORT_TIMEOUT, ActionContext, MemberCalls
-from etcdmanager.daemon.leader.rules._restore_keep import TIMEOUT_CODE
+from etcdmanager.daemon.leader.rules._restore_keep import TIMEOUT_CODE, UNRECORDED_CODE
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
 from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
@@ -84,6 +86,16 @@ async def revert_keeping(calls: MemberCalls, order: ActionContext, action: Resto
             raise DeadlineError(f"timed out reverting the kept objects on {action.peer}", code=TIMEOUT_CODE) from error
         await _end_attempts(client, order)
     return KeptObjects(failure=action.reason)
+
+
+@contextmanager
+def mark_store_errors() -> Iterator[None]:
+    """Distinguish the leader's own trouble with the store from a failed attempt."""
+    try:
+        yield
+    except AgentError as error:
+        message = f"cannot record the progress of keeping objects: {error}"
+        raise TransientError(message, code=UNRECORDED_CODE, hint=error.hint) from error
 
 
 async def _start_attempt(client: EtcdClient, order: ActionContext) -> str:

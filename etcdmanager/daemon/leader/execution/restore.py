@@ -30,7 +30,7 @@ from agents.stores._concurrent import RequestBatch
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
-from etcdmanager.daemon.leader.execution._keep import request_keeping, revert_keeping
+from etcdmanager.daemon.leader.execution._keep import mark_store_errors, request_keeping, revert_keeping
 from etcdmanager.daemon.leader.execution._leases import read_leases
 from etcdmanager.daemon.leader.execution.member_calls import (
     SHORT_TIMEOUT,
@@ -293,16 +293,18 @@ class RestoreExecutor:
         """
         claim = replace(action.claim, kept=None)
         async with self._report_phase_concurrently("keep", claim):
-            version = await self._update_claim(order, action.claim, claim)
-            if isinstance(action, KeepLatest):
+            with mark_store_errors():
+                version = await self._update_claim(order, action.claim, claim)
                 replaced = await asyncio.to_thread(self._find_data_with_latest_state, order, claim)
+            if isinstance(action, KeepLatest):
                 storage = self._dependencies.backups.url
                 kept = await request_keeping(self._calls, order, action, storage=storage, replaced=replaced)
             else:
                 kept = await revert_keeping(self._calls, order, action)
                 claim = replace(claim, hold=None) if action.is_open else claim
             order.authority.require_valid()
-            await asyncio.to_thread(self._dependencies.control.update_claim, replace(claim, kept=kept), version)
+            with mark_store_errors():
+                await asyncio.to_thread(self._dependencies.control.update_claim, replace(claim, kept=kept), version)
 
     def _find_data_with_latest_state(self, order: ActionContext, claim: RestoreClaim) -> ReplacedData | None:
         """Return the replaced data, or None if it is that of a restore that was abandoned while it kept objects."""

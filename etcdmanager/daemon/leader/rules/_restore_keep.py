@@ -21,6 +21,8 @@ from etcdmanager.stored.control.claim import RestoreClaim
 _KEEP_DEADLINE = timedelta(minutes=10)
 #: An attempt that has timed out has kept clients waiting for long enough.
 TIMEOUT_CODE = "keep-timeout"
+#: A failure to write the claim is no reason to give up, because giving up needs the same write.
+UNRECORDED_CODE = "keep-not-recorded"
 
 
 def keep_latest(view: Restoring) -> a.RuleResult:
@@ -39,7 +41,8 @@ def restore_exactly(view: Restoring) -> a.RuleResult:
         return None
     peers = tuple(p.id for p in find_serving_restored_peers(view, claim))
     is_open = _is_open(view, claim)
-    can_retry = view.seen.count_failures("restore_exactly") < max(MAX_ATTEMPTS, len(peers))
+    failure = view.seen.get_failure("restore_exactly")
+    can_retry = failure is None or failure.code == UNRECORDED_CODE or failure.count < max(MAX_ATTEMPTS, len(peers))
     return RestoreExactly(
         claim=claim,
         reason=_find_reason_to_give_up(view, claim),
@@ -101,7 +104,7 @@ def _find_reason_to_give_up(view: Restoring, claim: RestoreClaim) -> str:
     if _is_open(view, claim):
         return "a member did not start the restored data in quarantine"
     failure = view.seen.get_failure("keep_latest")
-    if failure is not None:
+    if failure is not None and failure.code != UNRECORDED_CODE:
         # A permanent error can be that of one member's disk or files, so each member gets an attempt.
         attempts = len(find_serving_restored_peers(view, claim)) if failure.permanent else MAX_ATTEMPTS
         if failure.count >= attempts or failure.code == TIMEOUT_CODE:
