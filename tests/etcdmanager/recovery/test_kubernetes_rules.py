@@ -156,12 +156,13 @@ def with_endpoints(inventory: Inventory, *pods: str) -> Inventory:
 
 
 @pytest.mark.parametrize(("pod", "is_rolled_back"), [("web-5d8f-b", False), ("web-77c9-b", True)])
-def test_kept_pods_interrupt_a_service_only_if_they_are_from_a_later_rollout(pod: str, is_rolled_back: bool) -> None:
+def test_cluster_is_not_ready_while_a_service_has_only_pods_of_a_later_rollout(pod: str, is_rolled_back: bool) -> None:
     backup = with_endpoints(BACKUP, "web-5d8f-a")
     now = with_endpoints(cluster(*RENEWED), pod)
 
-    assert bool(find_changes(backup, now, keeps_latest=True)) == is_rolled_back
-    assert assess(now, replace(BASELINE, backup=backup, keeps_latest=True)).has_outdated_endpoints == is_rolled_back
+    found = assess(now, replace(BASELINE, backup=backup, keeps_latest=True))
+    assert not find_changes(backup, now, keeps_latest=True)
+    assert ("services-outdated" in [problem.id for problem in found.problems]) == is_rolled_back
 
 
 @pytest.mark.parametrize(

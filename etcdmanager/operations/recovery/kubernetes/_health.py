@@ -16,7 +16,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
-from etcdmanager.operations.recovery.kubernetes._impact import find_rolled_back_services
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
 from etcdmanager.operations.recovery.kubernetes.model import Concern
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
@@ -101,6 +100,10 @@ _MESSAGES = {
         "Services that had ready endpoints in the backup and have none yet",
         "find out why their pods are not ready: kubectl get pods -n NAMESPACE",
     ),
+    "services-outdated": (
+        "Services that have only pods of a version from after the backup",
+        "wait for the rollback, and find out what blocks it if it does not end: kubectl rollout status -n NAMESPACE",
+    ),
     "webhooks-down": (
         "Admission webhooks that reject the requests they match, because their Service has no ready endpoints",
         "repair the Service's pods, or delete the webhook configuration if it blocks them or is obsolete",
@@ -147,8 +150,6 @@ class Assessment:
     notes: tuple[Concern, ...]
     #: True if a controller with a long Lease has not renewed it, so that it may still turn out to be running.
     has_unrenewed_leases: bool
-    #: True if a Service has only kept pods of a later rollout, which the controllers are about to delete.
-    has_outdated_endpoints: bool
     #: True if any Lease has been renewed, which shows that an API server works.
     has_writes: bool
     #: True if a part that is expected to come back has not yet done so.
@@ -180,6 +181,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
     missing = set() if baseline.keeps_latest else baseline.replaced[Kind.NODE].keys() - were_silent - nodes
     serving = _list_serving(now, now[Kind.NODE].keys() - reporting)
     served = _list_serving(baseline.backup)
+    outdated = _find_outdated_services(now, baseline.backup) if baseline.keeps_latest else set()
     rewound_nodes = () if baseline.keeps_latest else baseline.backup[Kind.NODE]
     found: dict[str, Iterable[str]] = {
         "api-servers-silent": servers - renewed,
@@ -189,6 +191,7 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         "nodes-missing": missing,
         "nodes-not-ready": reporting - ready,
         "services-down": served - serving,
+        "services-outdated": outdated,
         "webhooks-down": _find_blocking_webhooks(now, baseline.backup),
         # The pods of a node that has not registered again still use its old range.
         "pod-range-shared": _find_shared_ranges(
@@ -214,10 +217,9 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         problems=problems,
         notes=describe_problems(notes),
         has_unrenewed_leases=bool(waiting),
-        has_outdated_endpoints=baseline.keeps_latest and bool(find_rolled_back_services(baseline.backup, now)),
         has_writes=bool(renewed),
         is_recovering=not renewed
-        or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving),
+        or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving or outdated),
         absent_nodes=frozenset({*nodes, *rewound_nodes} - reporting),
     )
 
@@ -297,6 +299,14 @@ def _has_earlier_holder(name: str, now: Inventory, baseline: Baseline) -> bool:
 
 def _list_serving(inventory: Inventory, silent_nodes: Collection[str] = ()) -> set[str]:
     return {one.service for one in inventory.endpoints if one.is_ready and one.node not in silent_nodes}
+
+
+def _find_outdated_services(now: Inventory, backup: Inventory) -> set[str]:
+    """Return the Services whose ready pods all belong to ReplicaSets that served nothing in the backup."""
+    groups = {one.pod_group for one in backup.endpoints}
+    ready = [one for one in now.endpoints if one.is_ready and one.pod_uid]
+    restored = {one.service for one in ready if one.pod_group in groups}
+    return ({one.service for one in ready} - restored) & {one.service for one in backup.endpoints if one.pod_uid}
 
 
 def _find_blocking_webhooks(now: Inventory, backup: Inventory) -> Iterator[str]:

@@ -94,10 +94,6 @@ _MESSAGES = {
 }
 #: The messages that differ if the restore keeps the objects that record the outside world.
 _MESSAGES_IF_KEPT = {
-    "services-interrupted": (
-        "Services whose ready pods are all from later rollouts are interrupted until the backup's version is ready",
-        "none is needed",
-    ),
     "volumes-created": (
         "PersistentVolumes created since stay, with the policy Retain, but may lose their claims",
         "afterwards, bind each Released volume to a new claim, or delete it and its disk",
@@ -117,8 +113,7 @@ _LATE_FIXES = {
 def find_changes(backup: Inventory, current: Inventory, *, keeps_latest: bool = False) -> tuple[Concern, ...]:
     """Return what the operator loses or has to repair if `backup` replaces `current`."""
     if keeps_latest:
-        own = [("services-interrupted", find_rolled_back_services(backup, current))]
-        return _describe([*own, *_compare_declared(backup, current)], _MESSAGES | _MESSAGES_IF_KEPT)
+        return _describe(_compare_declared(backup, current), _MESSAGES | _MESSAGES_IF_KEPT)
     return _describe([*_compare_records(backup, current), *_compare_declared(backup, current)], _MESSAGES)
 
 
@@ -206,14 +201,6 @@ def _compare_pods(backup: Inventory, current: Inventory) -> Iterator[tuple[str, 
     kept = {one.service for one in backup.endpoints} & {one.service for one in current.endpoints}
     changed = {service for service, _ in then ^ now} - {service for service, _ in then & now}
     yield "services-interrupted", kept & changed
-
-
-def find_rolled_back_services(backup: Inventory, current: Inventory) -> set[str]:
-    """Return the Services whose ready pods all belong to ReplicaSets that the restore removes or scales to 0."""
-    groups = {one.pod_group for one in backup.endpoints}
-    ready = [one for one in current.endpoints if one.is_ready and one.pod_uid]
-    lasting = {one.service for one in ready if one.pod_group in groups}
-    return ({one.service for one in ready} - lasting) & {one.service for one in backup.endpoints}
 
 
 def _find_unclaimed_machines(backup: Inventory, current: Inventory) -> Iterator[str]:

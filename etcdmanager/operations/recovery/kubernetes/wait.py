@@ -31,8 +31,6 @@ _POLL_SECONDS = 1.0
 _GRACE_SECONDS = 20.0
 #: The number of consecutive readings without a problem. Endpoints are stale until the new leaders have started work.
 _CLEAN_READINGS = 6
-#: The same, while Services have only pods that the garbage collector or a ReplicaSet has yet to delete.
-_CLEAN_READINGS_IF_OUTDATED = 20
 #: The time by which a reading may exceed the deadline.
 _OVERTIME_SECONDS = 5.0
 _UNKNOWN = Inventory(cluster_uid="", objects={})
@@ -76,8 +74,7 @@ def _poll(
                 grace_ends = time.monotonic() + _GRACE_SECONDS
             clean_readings = 0 if found.problems else clean_readings + 1
             is_late = time.monotonic() >= grace_ends
-            needed = _CLEAN_READINGS_IF_OUTDATED if found.has_outdated_endpoints else _CLEAN_READINGS
-            is_clean = clean_readings >= needed and (is_late or not found.has_unrenewed_leases)
+            is_clean = clean_readings >= _CLEAN_READINGS and (is_late or not found.has_unrenewed_leases)
             is_stuck = found.problems and not found.is_recovering and is_late
             if is_clean or is_stuck or time.monotonic() >= deadline:
                 return _conclude(survey, identity, found)

@@ -51,6 +51,11 @@ _MESSAGES = {
     "RetentionPolicy": "whenScaled:2:string",
     "Strategy": "type:1:string",
     "StatefulSetStatus": "currentRevision:6:string updateRevision:7:string",
+    "Deployment": "metadata:1:Metadata spec:2:DeploymentSpec",
+    "DeploymentSpec": "paused:7:bool",
+    "ReplicaSet": "metadata:1:Metadata spec:2:ReplicaSetSpec status:3:ReplicaSetStatus",
+    "ReplicaSetSpec": "replicas:1:int64",
+    "ReplicaSetStatus": "readyReplicas:4:int64",
     # A custom resource is stored as JSON, so its numbers are arbitrary.
     "NodeClaim": "metadata:1:Metadata spec:2:NodeClaimSpec status:3:NodeClaimStatus",
     "NodeClaimSpec": "nodeClassRef:1:Named",

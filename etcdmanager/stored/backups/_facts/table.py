@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from etcdmanager.stored.backups._facts import jobs, machines, pods, volumes
+from etcdmanager.stored.backups._facts import deployments, jobs, machines, pods, volumes
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import Objects
 from etcdmanager.stored.backups._facts.states import (
@@ -99,6 +99,14 @@ TABLE = (
         rule=jobs.keep_jobs,
         rule_by_name=keep_and_undelete,
         source="Only the Job's status counts the pods that have finished. pkg/controller/job/job_controller.go",
+    ),
+    Row(
+        kinds=(Kind.REPLICA_SET,),
+        noun="ReplicaSets",
+        rule=deployments.keep_serving_replica_sets,
+        rule_by_name=rewind,
+        reads=(Kind.DEPLOYMENT,),
+        source="Only their counts hold a rollout to maxUnavailable. pkg/controller/deployment/rolling.go",
     ),
     Row(
         kinds=(Kind.POD,),

@@ -27,6 +27,8 @@ PATHS = {
     "configmap": "/api/v1/namespaces/{}/configmaps",
     "slice": "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
+    "deployment": "/apis/apps/v1/namespaces/{}/deployments",
+    "replicaset": "/apis/apps/v1/namespaces/{}/replicasets",
     "job": "/apis/batch/v1/namespaces/{}/jobs",
     "cronjob": "/apis/batch/v1/namespaces/{}/cronjobs",
 }

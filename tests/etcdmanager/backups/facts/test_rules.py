@@ -21,7 +21,14 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.backups._facts import merge
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
-from tests.etcdmanager.backups.facts.cluster import API_SERVER_FLAGS, JOB, TIME, Objects, write_encryption_config
+from tests.etcdmanager.backups.facts.cluster import (
+    API_SERVER_FLAGS,
+    CONTAINERS,
+    JOB,
+    TIME,
+    Objects,
+    write_encryption_config,
+)
 from tests.support.etcd_server import running_etcd
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
 
@@ -217,6 +224,25 @@ def test_broken_pod_is_deleted_gracefully_only_if_it_would_block_the_rollback(cl
     cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": revision}, status=NOT_READY)
     cluster.restore()
     assert cluster.get("pod", "db-0")["metadata"].get("deletionGracePeriodSeconds") == (30 if is_deleted else None)
+
+
+@pytest.mark.parametrize(
+    ("is_paused", "ready", "expected"),
+    [(False, 2, {"web-old": 0, "web-new": 2}), (False, 0, {"web-old": 2}), (True, 2, {"web-old": 2})],
+)
+def test_replica_sets_are_kept_only_if_a_later_version_serves_and_can_be_rolled_back(
+    cluster, is_paused, ready, expected
+):
+    template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": CONTAINERS}}
+    spec = {"selector": {"matchLabels": {"app": "web"}}, "template": template, "replicas": 2}
+    owner = cluster.create("deployment", "web", spec={**spec, "paused": is_paused})
+    cluster.create("replicaset", "web-old", owner=owner, spec=spec)
+    cluster.back_up()
+    cluster.patch("replicaset", "web-old", spec={"replicas": 0})
+    cluster.create("replicaset", "web-new", owner=owner, spec=spec, status={"replicas": 2, "readyReplicas": ready})
+    cluster.restore()
+    found = cluster.api.get(cluster.path("replicaset"))["items"]
+    assert {one["metadata"]["name"]: one["spec"]["replicas"] for one in found} == expected
 
 
 def test_bare_pods_are_rewound_but_do_not_run_twice_or_get_traffic_before_they_run(cluster):
