@@ -14,6 +14,7 @@ import pytest
 from botocore.auth import S3SigV4Auth, SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as BotoCredentials
+from moto.ec2.exceptions import EC2ClientError
 
 from tests.aws.infrastructure import CONTROL_PLANE_ROLE, POLICIES, WORKER_ROLE
 from tests.aws.installation import BUCKET, CLUSTER
@@ -154,3 +155,20 @@ def test_root_volume_has_the_tags_of_the_launch_template():
         )
 
         assert [get_tags(volume) for volume in account.ec2.volumes.values()] == [{"KubernetesCluster": CLUSTER}]
+
+
+def test_volume_of_a_running_instance_is_in_use_until_its_disk_is_unplugged():
+    account = Account()
+    with account.patch_moto():
+        first, second = account.ec2.run_instances("ami-1", 2, None, [], is_instance_type_default=True).instances
+        volume = account.ec2.create_volume(1, first.availability_zone)
+        account.ec2.attach_volume(volume.id, first.id, "/dev/xvdaa")
+        with pytest.raises(EC2ClientError, match=r"InvalidAttachment\.NotFound"):
+            account.ec2.detach_volume(volume.id, second.id, "")
+
+        attachment = account.ec2.detach_volume(volume.id, first.id, "")
+
+        with pytest.raises(EC2ClientError, match="VolumeInUse"):
+            account.ec2.attach_volume(volume.id, second.id, "/dev/xvdaa")
+        account.finish_detaching(attachment)
+        account.ec2.attach_volume(volume.id, second.id, "/dev/xvdaa")

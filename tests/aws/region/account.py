@@ -44,6 +44,7 @@ SESSION_SECONDS = 6 * 3600
 _attach_volume = EBSBackend.attach_volume
 _delete_subnet = SubnetBackend.delete_subnet
 _delete_vpc = VPCBackend.delete_vpc
+_detach_volume = EBSBackend.detach_volume
 _list_object_versions = S3Backend.list_object_versions
 _release_volumes = Instance.teardown_defaults
 _run_instances = InstanceBackend.run_instances
@@ -73,6 +74,7 @@ class Account:
         """Patch moto to behave like EC2 for the duration of the block, and discard its state afterwards."""
         replacements = (
             (EBSBackend, "attach_volume", _strict_attach_volume),
+            (EBSBackend, "detach_volume", _strict_detach_volume),
             (InstanceBackend, "run_instances", _run_instances_and_tag_volumes),
             (S3Backend, "list_object_versions", _list_versions_without_copies),
             (SubnetBackend, "delete_subnet", _delete_subnet_and_association),
@@ -112,6 +114,12 @@ class Account:
         """Detach the volumes of a terminated instance, and delete those that are deleted on termination."""
         with self.lock:
             _release_volumes(instance)
+
+    def finish_detaching(self, attachment: Any) -> None:
+        """Make a volume available after the hypervisor has unplugged its disk."""
+        with self.lock:
+            if attachment.volume.attachment is attachment:
+                _detach_volume(self.ec2, attachment.volume.id, attachment.instance.id, attachment.device)
 
     def has_bucket(self, name: str) -> bool:
         with self.lock:
@@ -239,4 +247,16 @@ def _strict_attach_volume(
     attachment: Any = _attach_volume(backend, volume_id, instance_id, device_path, delete_on_termination)
     if device_path != ROOT_DEVICE:
         attachment.status = "attaching"  # until the hypervisor has plugged in the disk
+    return attachment
+
+
+def _strict_detach_volume(backend: Any, volume_id: str, instance_id: str, device_path: str) -> Any:
+    attachment = backend.get_volume(volume_id).attachment
+    if attachment is None:
+        raise EC2ClientError("IncorrectState", f"Volume '{volume_id}' is in the 'available' state.")
+    if attachment.instance.id != instance_id:
+        raise EC2ClientError("InvalidAttachment.NotFound", f"Volume '{volume_id}' is not attached to '{instance_id}'")
+    if attachment.instance.state != "running":
+        return _detach_volume(backend, volume_id, instance_id, device_path)
+    attachment.status = "detaching"  # until the hypervisor has unplugged the disk
     return attachment

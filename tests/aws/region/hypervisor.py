@@ -45,6 +45,10 @@ echo {serial} > $sysfs/device/serial
 mknod -m 660 /dev/{name} b {major} {minor}
 mount --bind $sysfs /sys/dev/block/{major}:{minor}/
 """
+_UNPLUG = """\
+umount /sys/dev/block/$(stat -c %Hr:%Lr /dev/{name})/
+rm -r /dev/{name} /run/hardware/{name}
+"""
 
 
 class Hypervisor:
@@ -57,6 +61,8 @@ class Hypervisor:
         self._account, self._bed, self._ca_pem = account, bed, ca_pem
         self._threads: dict[str, threading.Thread] = {}
         self._disks: dict[str, Volume] = {}
+        #: The name under /dev that each volume had on its last machine.
+        self._device_names: dict[str, str] = {}
         self._closing = threading.Event()
         self._powerless: set[str] = set()
         #: The machines that are on, by instance ID.
@@ -96,7 +102,7 @@ class Hypervisor:
 
     def _run(self, instance: Any) -> None:
         machine = self._bed.machine(instance.id, int(instance.private_ip.rpartition(".")[2]))
-        launched_with = self._pending_attachments(instance)
+        launched_with = self._list_attachments(instance, "attaching")
         scripts = [
             self._disk_script(attachment.volume, number) for number, attachment in enumerate(launched_with, start=1)
         ]
@@ -107,9 +113,11 @@ class Hypervisor:
         self.machines[instance.id] = machine
         disks = len(launched_with)
         while instance.state == "running" and not self._closing.wait(0.2):
-            for attachment in self._pending_attachments(instance):
+            for attachment in self._list_attachments(instance, "attaching"):
                 disks += 1
                 self._hot_plug(machine, attachment, disks)
+            for attachment in self._list_attachments(instance, "detaching"):
+                self._unplug(machine, attachment)
             if instance.id in self._account.reboots:
                 machine.reboot(within=2 * SHUTDOWN_SECONDS)
                 self._account.reboots.discard(instance.id)
@@ -143,13 +151,11 @@ class Hypervisor:
         for path, content in self.image_files.items():
             machine.put(path, content, mode=0o755)
 
-    def _pending_attachments(self, instance: Any) -> list[Any]:
+    def _list_attachments(self, instance: Any, status: str) -> list[Any]:
         with self._account.lock:
             attachments = [volume.attachment for volume in self._account.ec2.volumes.values() if volume.attachment]
         return [
-            attachment
-            for attachment in attachments
-            if attachment.instance is instance and attachment.status == "attaching"
+            attachment for attachment in attachments if attachment.instance is instance and attachment.status == status
         ]
 
     def _hot_plug(self, machine: Machine, attachment: Any, number: int) -> None:
@@ -158,7 +164,14 @@ class Hypervisor:
         attachment.status = "attached"
         time.sleep(ATTACH_SECONDS)
         if machine.name not in self._powerless:
-            machine.run(f"set -e\ncat >> {HARDWARE_SCRIPT} <<'EOF'\n{script}EOF\n{script}")
+            _change_hardware(machine, script)
+
+    def _unplug(self, machine: Machine, attachment: Any) -> None:
+        """Remove a disk, unless it is mounted. The volume remains in the state "detaching" until then."""
+        name = self._device_names[attachment.volume.id]
+        if machine.name not in self._powerless and not machine.run(f"findmnt /dev/{name}", check=False).stdout:
+            _change_hardware(machine, _UNPLUG.format(name=name))
+            self._account.finish_detaching(attachment)
 
     def _disk_script(self, volume: Any, number: int) -> str:
         """Return the shell commands that make a volume appear as /dev/nvme<number>n1.
@@ -171,9 +184,15 @@ class Hypervisor:
                 _fill_with_random_bytes(disk.image)
             self._disks[volume.id] = disk
         device = os.stat(self._disks[volume.id].loop).st_rdev
+        name = self._device_names[volume.id] = f"nvme{number}n1"
         return _NVME_DISK.format(
-            name=f"nvme{number}n1", major=os.major(device), minor=os.minor(device), serial=volume.id.replace("-", "")
+            name=name, major=os.major(device), minor=os.minor(device), serial=volume.id.replace("-", "")
         )
+
+
+def _change_hardware(machine: Machine, script: str) -> None:
+    """Run a script now and at every later boot."""
+    machine.run(f"set -e\ncat >> {HARDWARE_SCRIPT} <<'EOF'\n{script}EOF\n{script}")
 
 
 def _fill_with_random_bytes(image: Path) -> None:

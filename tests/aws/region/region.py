@@ -1,8 +1,7 @@
 """A mock AWS region on a test bed's network, whose EC2 instances are booted machines.
 
 No machine or tool gets an endpoint override. Instead, the region's DNS server resolves the real AWS names to the mock.
-Not simulated: security groups, route tables, API rate limits, the IMDS hop limit, and DetachVolume on a running
-instance.
+Not simulated: security groups, route tables, API rate limits, the IMDS hop limit, and a forced DetachVolume.
 """
 
 from __future__ import annotations
