@@ -1,11 +1,15 @@
 """A stand-in for the AWS cloud controller manager, whose image is not available to tests.
 
 It initializes nodes, routes their pod ranges, and deletes the nodes of terminated instances once they are not Ready.
-Source: "Cloud Controller Manager" in the Kubernetes documentation.
+It has no leader election.
+
+Sources: "Cloud Controller Manager" in the Kubernetes documentation, and controllers/nodelifecycle of
+kubernetes/cloud-provider.
 """
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from typing import Any
 
@@ -14,6 +18,8 @@ from tests.aws.region.account import REGION, Account
 from tests.machines.harness.network import Network
 
 _UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
+#: The default of --node-monitor-period.
+_MONITOR_SECONDS = 5
 
 
 class CloudController:
@@ -22,22 +28,31 @@ class CloudController:
     def __init__(self, api: KubernetesApi, account: Account, network: Network) -> None:
         self._api, self._account, self._network = api, account, network
         self._routes: dict[str, str] = {}
+        self._next_monitoring = 0.0
 
     def reconcile(self) -> None:
         with suppress(ApiError):  # The next reconcile pass retries.
             nodes = self._api.items("/api/v1/nodes")
             instances = {instance.id: instance for instance in self._account.instances()}
+            self._delete_gone_nodes([node for node in nodes if node["metadata"]["name"] not in instances])
             for node in nodes:
                 path, instance = f"/api/v1/nodes/{node['metadata']['name']}", instances.get(node["metadata"]["name"])
                 if instance is None:
-                    if not is_ready(node):
-                        self._api.request("DELETE", path)
                     continue
                 if any(taint["key"] == _UNINITIALIZED for taint in node["spec"].get("taints", ())):
                     self._initialize(path, node, instance)
                 if (cidr := node["spec"].get("podCIDR")) and self._routes.get(cidr) != instance.private_ip:
                     self._network.route(cidr, instance.private_ip)
                     self._routes[cidr] = instance.private_ip
+
+    def _delete_gone_nodes(self, nodes: list[dict[str, Any]]) -> None:
+        """Delete the Nodes of terminated instances. Only the condition Ready protects a Node, and no taint matters."""
+        if time.monotonic() < self._next_monitoring:
+            return
+        self._next_monitoring = time.monotonic() + _MONITOR_SECONDS
+        for node in nodes:
+            if not is_ready(node):
+                self._api.request("DELETE", f"/api/v1/nodes/{node['metadata']['name']}")
 
     def _initialize(self, path: str, node: dict[str, Any], instance: Any) -> None:
         addresses = [

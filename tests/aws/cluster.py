@@ -59,7 +59,7 @@ def running_cluster(executable: Path, kops: type[KopsInstallation] | None = Kops
         write_administrator(bed.directory / "administrator", ca_keyset, datetime.now(UTC))
         address, kubeconfig = region.load_balancer_address(), bed.directory / "administrator/kubeconfig"
         write_kubeconfig(kubeconfig, address, kubeconfig.parent)
-        cluster = Cluster(bed, region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig)
+        cluster = Cluster(bed, region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig, stack)
         stack.enter_context(
             run_periodically(CloudController(cluster.api, region.account, bed.network).reconcile, seconds=2)
         )
@@ -69,9 +69,18 @@ def running_cluster(executable: Path, kops: type[KopsInstallation] | None = Kops
 
 class Cluster:
     def __init__(
-        self, bed: Bed, region: Region, installation: Installation, api: KubernetesApi, kubeconfig: Path
+        self,
+        bed: Bed,
+        region: Region,
+        installation: Installation,
+        api: KubernetesApi,
+        kubeconfig: Path,
+        stack: ExitStack,
     ) -> None:
         self.region, self.installation, self.api, self.kubeconfig = region, installation, api, kubeconfig
+        self.bed = bed
+        #: Holds the mocks that a test adds for the rest of the cluster's life.
+        self.stack = stack
         self.writer = Writer(api)
         self.check = ClusterCheck(bed, kubeconfig, self.machines)
 
@@ -107,12 +116,8 @@ class Cluster:
         )
         return name
 
-    def remove_worker(self, name: str) -> None:
-        """Terminate a worker without a replacement, and wait until its machine shuts down."""
-        self.region.client("autoscaling").terminate_instance_in_auto_scaling_group(
-            InstanceId=name, ShouldDecrementDesiredCapacity=True
-        )
-        eventually(lambda: name not in self.region.hypervisor.machines, within=60, what="the worker to stop")
+    def cordon(self, node: str, *, unschedulable: bool = True) -> None:
+        self.api.request("PATCH", f"/api/v1/nodes/{node}", {"spec": {"unschedulable": unschedulable}})
 
     def volumes(self, tag: str) -> list[dict[str, Any]]:
         """Return the volumes that have a tag with this key."""

@@ -7,53 +7,96 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.aws.cluster import Cluster
-from tests.aws.installation import CLUSTER
+from tests.aws.database import Database
+from tests.aws.installation import CLUSTER, WORKER_GROUP
+from tests.aws.karpenter import Karpenter
 from tests.aws.region.region import run_periodically
+from tests.aws.restore_invariants import enforce_invariants
 from tests.aws.workstation import Workstation
 from tests.kubernetes.cluster_check import APPS, CORE, request_service
 from tests.machines.harness.shell import eventually
 
 #: The time from the start of the command until the cluster must work.
-LIMIT_SECONDS = 90
+LIMIT_SECONDS = 60
 _BACKUP_NAME = r"\d{4}-\d\d-\d\dT[\d:]+Z-\d+"
 _NODES = "/api/v1/nodes"
 
 
-def restore_and_undo(workstation: Workstation, *, limit_seconds: float = LIMIT_SECONDS) -> str:
-    """Back up, roll a Deployment, delete the owner of a claim, add a worker, restore, and undo the restore.
+class RestoreScenario:
+    """An application with a Deployment, an owned claim, a database on an EBS volume, and Karpenter's machines."""
 
-    Return the name of the added worker.
-    """
-    cluster = workstation.cluster
-    check, request = cluster.check, cluster.api.request
-    check.add_server("deployments", "web", replicas=2)
-    owner = request("POST", f"{CORE}/configmaps", {"metadata": {"name": "owner"}})["metadata"]["uid"]
-    check.add_claim("owned", ownerReferences=[{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner}])
-    check.assert_works()
-    backup = take_backup(cluster)
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._worker = cluster.instances(WORKER_GROUP)[0].id
+        self._karpenter = Karpenter(cluster)
+        #: The NodeClaim of Karpenter's only machine.
+        self._node_claim = ""
+        self.database = Database(cluster)
 
-    request("PATCH", f"{APPS}/deployments/web", {"spec": {"template": {"metadata": {"labels": {"version": "2"}}}}})
-    request("DELETE", f"{CORE}/configmaps/owner")
-    claim = check.claims.pop("owned")
-    _skip_pod_range(cluster)
-    worker = cluster.add_worker()
-    original = request("PATCH", f"{_NODES}/{worker}", {"metadata": {"labels": {"team": "a"}}})
-    check.assert_works()
-    assert _list_claims(cluster) == set(check.claims)
+    def install(self) -> None:
+        """Start the application, with the database on the first worker."""
+        cluster = self._cluster
+        self._karpenter.install()
+        cluster.stack.enter_context(run_periodically(self._karpenter.reconcile, seconds=1))
+        self._node_claim = self._karpenter.create_claim()
+        self.database.install(self._worker)
+        cluster.check.add_server("deployments", "web", replicas=2)
+        uid = cluster.api.request("POST", f"{CORE}/configmaps", {"metadata": {"name": "owner"}})["metadata"]["uid"]
+        owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid}
+        cluster.check.add_claim("owned", ownerReferences=[owner])
+        self._karpenter.wait_for_node(self._node_claim)
+        cluster.check.assert_works()
 
-    check.claims["owned"] = claim
-    undo = restore(workstation, backup, limit_seconds=limit_seconds)
+    def restore_and_undo(self, workstation: Workstation, *, limit_seconds: float = LIMIT_SECONDS) -> None:
+        """Back up, change the application and the machines, restore, and undo the restore."""
+        cluster = self._cluster
+        claims = cluster.check.claims
+        backup = take_backup(cluster)
+        roll_deployment(cluster, "2")
+        cluster.api.request("DELETE", f"{CORE}/configmaps/owner")
+        owned = claims.pop("owned")
+        self._change_machines()
+        cluster.check.assert_works()
+        assert _list_claims(cluster) == set(claims)
 
-    registered = cluster.nodes()[worker]
-    assert registered["spec"]["podCIDR"] != original["spec"]["podCIDR"], "the scenario must change the pod range"
-    assert registered["metadata"]["labels"].items() >= original["metadata"]["labels"].items()
+        with enforce_invariants(cluster, self.database):
+            claims["owned"] = owned
+            undo = restore(workstation, backup, limit_seconds=limit_seconds)
+            assert _list_web_versions(cluster) == {None}
 
-    del check.claims["owned"]
-    restore(workstation, undo, "--again", limit_seconds=limit_seconds)
+            del claims["owned"]
+            restore(workstation, undo, "--again", limit_seconds=limit_seconds)
+            assert _list_web_versions(cluster) == {"2"}
+            assert _list_claims(cluster) == set(claims)
 
-    assert cluster.nodes()[worker]["metadata"]["uid"] == original["metadata"]["uid"]
-    assert _list_claims(cluster) == set(check.claims)
-    return worker
+    def scale_down(self, workstation: Workstation) -> None:
+        """Let Karpenter remove its machine. The drain moves the database and its disk once more."""
+        node = self._karpenter.wait_for_node(self._node_claim)
+        self._cluster.cordon(self._worker, unschedulable=False)
+        self._karpenter.delete_claim(self._node_claim)
+        self._karpenter.wait_until_deleted(self._node_claim)
+        # The pod garbage collector would take up to a minute.
+        selector = f"--field-selector=spec.nodeName={node}"
+        workstation.run("kubectl", "delete", "pods", "--all-namespaces", selector, "--force", "--ignore-not-found")
+
+    def _change_machines(self) -> None:
+        """Replace Karpenter's machine, move the database to the new one, and edit the Nodes of both workers."""
+        old = self._node_claim
+        self._node_claim = self._karpenter.create_claim()
+        self._karpenter.delete_claim(old)
+        node = self._karpenter.wait_for_node(self._node_claim)
+        self._karpenter.wait_until_deleted(old)
+        self.database.move(node)
+        for name in (self._worker, node):
+            self._cluster.api.request("PATCH", f"{_NODES}/{name}", {"metadata": {"labels": {"team": "a"}}})
+        taint = {"key": "example.com/database", "effect": "PreferNoSchedule"}
+        self._cluster.api.request("PATCH", f"{_NODES}/{node}", {"spec": {"taints": [taint]}})
+        self._cluster.cordon(self._worker)
+
+
+def roll_deployment(cluster: Cluster, version: str) -> None:
+    template = {"metadata": {"labels": {"version": version}}}
+    cluster.api.request("PATCH", f"{APPS}/deployments/web", {"spec": {"template": template}})
 
 
 def take_backup(cluster: Cluster) -> str:
@@ -103,12 +146,9 @@ def restore(workstation: Workstation, backup: str, *options: str, limit_seconds:
     return re.findall(rf"restore-backup .*?({_BACKUP_NAME})", command.result())[-1]
 
 
-def _skip_pod_range(cluster: Cluster) -> None:
-    """Use up a pod range, as a short-lived worker does. After a restore, that range is the first to be assigned."""
-    path, status = f"{_NODES}/short-lived", {"conditions": [{"type": "Ready", "status": "True"}]}
-    cluster.api.request("POST", _NODES, {"metadata": {"name": "short-lived"}, "status": status})
-    eventually(lambda: cluster.api.request("GET", path)["spec"].get("podCIDR"), within=60, what="a pod range")
-    cluster.api.request("DELETE", path)
+def _list_web_versions(cluster: Cluster) -> set[str | None]:
+    pods = cluster.api.items(f"{CORE}/pods?labelSelector=app%3Dweb")
+    return {pod["metadata"]["labels"].get("version") for pod in pods if "deletionTimestamp" not in pod["metadata"]}
 
 
 def _list_claims(cluster: Cluster) -> set[str]:

@@ -6,6 +6,8 @@ operator's commands run on a workstation, and only assertions log in to a machin
 After each change, the cluster must pass tests/kubernetes/cluster_check.py, both etcd clusters must be healthy, and IAM
 must not have denied any request. No acknowledged write may be lost, except by a restore.
 
+To run only the boot, the restore and its undo, add `-k 'come_up or restore'`.
+
 There is no rotation here, because `nodeup rotate` changes every key through kops, even with `--manual-update`. See
 test_rotation.py for that, and test_replacements.py for lost machines and volumes.
 """
@@ -24,7 +26,7 @@ from agents.exit_codes import ExitCode
 from tests.aws.checks import assert_first_attempt_succeeded, assert_first_boot_succeeded, assert_healthy
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER
-from tests.aws.restore_scenario import restore_and_undo
+from tests.aws.restore_scenario import RestoreScenario
 from tests.aws.transcripts import check_restore_transcript, check_rollout_transcript
 from tests.aws.workstation import Workstation
 from tests.kubernetes import shop
@@ -162,15 +164,14 @@ def test_undelete_brings_back_serving_application_and_keeps_later_writes(
 
 
 def test_cluster_works_after_restore_and_undo(cluster: Cluster, workstation: Workstation) -> None:
+    scenario = RestoreScenario(cluster)
+    scenario.install()
+
     # Other suites share the machine in CI, so only test_restores.py enforces the time target.
-    late_worker = restore_and_undo(workstation, limit_seconds=240)
+    scenario.restore_and_undo(workstation, limit_seconds=240)
 
     assert len(set(list_node_info(cluster, "kubeletVersion"))) == 1, "a new machine must boot with the upgrade"
-    cluster.remove_worker(late_worker)
-    cluster.api.request("DELETE", f"/api/v1/nodes/{late_worker}")
-    # The pod garbage collector would take up to a minute.
-    selector = f"--field-selector=spec.nodeName={late_worker}"
-    workstation.run("kubectl", "delete", "pods", "--all-namespaces", selector, "--force", "--ignore-not-found")
+    scenario.scale_down(workstation)
     assert_healthy(cluster)
     check_restore_transcript(workstation.history[0])
 

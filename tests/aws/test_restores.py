@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.aws.attacher import ATTACHMENTS
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CONTROL_PLANE_GROUP, WORKER_GROUP
 from tests.aws.kops_installation import KopsInstallation
-from tests.aws.restore_scenario import restore, restore_and_undo, take_backup
+from tests.aws.restore_invariants import enforce_invariants
+from tests.aws.restore_scenario import RestoreScenario, restore, roll_deployment, take_backup
 from tests.aws.workstation import Workstation
 from tests.kubernetes.addons import CONTAINER
 from tests.machines.harness.shell import eventually
@@ -22,7 +24,7 @@ from tests.machines.harness.shell import eventually
 pytestmark = [pytest.mark.machine, pytest.mark.restores, pytest.mark.timeout(3000)]
 
 DEFAULT = "/api/v1/namespaces/default"
-ATTACHMENTS = "/apis/storage.k8s.io/v1/volumeattachments"
+NODES = "/api/v1/nodes"
 
 
 class ThreeControlPlanes(KopsInstallation):
@@ -39,13 +41,56 @@ def cluster(executable: Path) -> Iterator[Cluster]:
         yield running
 
 
-def test_cluster_works_after_restore_and_undo(cluster: Cluster) -> None:
-    restore_and_undo(Workstation(cluster))
+@pytest.fixture(scope="module")
+def scenario(cluster: Cluster) -> RestoreScenario:
+    scenario = RestoreScenario(cluster)
+    scenario.install()
+    return scenario
 
+
+def test_cluster_works_after_restore_and_undo(cluster: Cluster, scenario: RestoreScenario) -> None:
+    scenario.restore_and_undo(Workstation(cluster))
+
+    scenario.scale_down(Workstation(cluster))
     cluster.wait_until_healthy()
 
 
-def test_replacements_register_and_objects_of_terminated_machines_disappear(cluster: Cluster) -> None:
+def test_newer_worker_registers_again_after_exact_restore(cluster: Cluster) -> None:
+    backup = take_backup(cluster)
+    roll_deployment(cluster, "3")
+    skip_pod_range(cluster)
+    worker = cluster.add_worker()
+    original = cluster.api.request("PATCH", f"{NODES}/{worker}", {"metadata": {"labels": {"team": "a"}}})
+    cluster.check.assert_works()
+
+    undo = restore(Workstation(cluster), backup, "--again", "--exact", limit_seconds=90)
+
+    registered = cluster.nodes()[worker]
+    assert registered["spec"]["podCIDR"] != original["spec"]["podCIDR"], "the scenario must change the pod range"
+    assert registered["metadata"]["labels"].items() >= original["metadata"]["labels"].items()
+
+    restore(Workstation(cluster), undo, "--again", "--exact", limit_seconds=90)
+
+    assert cluster.nodes()[worker]["metadata"]["uid"] == original["metadata"]["uid"]
+    cluster.wait_until_healthy()
+
+
+def test_replaced_machines_and_pods_stay_replaced(cluster: Cluster, scenario: RestoreScenario) -> None:
+    first = cluster.instances(WORKER_GROUP)[0].id
+    scenario.database.move(first)
+    cluster.check.assert_works()
+    backup = take_backup(cluster)
+    # On one machine, the disk does not keep the old pod and its replacement apart.
+    scenario.database.move(first)
+    gone = [cluster.instances(group)[-1].id for group in (WORKER_GROUP, CONTROL_PLANE_GROUP)]
+    cluster.region.client("ec2").terminate_instances(InstanceIds=gone)
+    cluster.wait_until_healthy()
+
+    with enforce_invariants(cluster, scenario.database):
+        restore(Workstation(cluster), backup, "--again")
+
+
+def test_replacements_register_and_old_objects_disappear_after_exact_restore(cluster: Cluster) -> None:
     gone = [cluster.instances(group)[-1].id for group in (WORKER_GROUP, CONTROL_PLANE_GROUP)]
     attach_volume(cluster, gone[0])
     backup = take_backup(cluster)
@@ -57,7 +102,7 @@ def test_replacements_register_and_objects_of_terminated_machines_disappear(clus
     renew_certificate(cluster, worker)
 
     # Kubernetes takes 50 s to find that a Node is dead, and up to 60 s more to delete its pods.
-    restore(Workstation(cluster), backup, "--again", limit_seconds=240)
+    restore(Workstation(cluster), backup, "--again", "--exact", limit_seconds=240)
 
     def is_cleaned_up() -> bool:
         objects = (*cluster.api.items("/api/v1/pods"), *cluster.api.items(ATTACHMENTS))
@@ -73,6 +118,14 @@ def test_replacements_register_and_objects_of_terminated_machines_disappear(clus
         lambda: cluster.nodes()[worker]["status"]["nodeInfo"]["bootID"] != boot, within=300, what="the reboot", every=2
     )
     cluster.wait_until_healthy()
+
+
+def skip_pod_range(cluster: Cluster) -> None:
+    """Use up a pod range, as a short-lived worker does. After a restore, that range is the first to be assigned."""
+    path, status = f"{NODES}/short-lived", {"conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.api.request("POST", NODES, {"metadata": {"name": "short-lived"}, "status": status})
+    eventually(lambda: cluster.api.request("GET", path)["spec"].get("podCIDR"), within=60, what="a pod range")
+    cluster.api.request("DELETE", path)
 
 
 def attach_volume(cluster: Cluster, node: str) -> None:

@@ -4,12 +4,14 @@
 - From every machine, requests through a Service reach a pod on every machine, and no request fails.
 - A new Deployment becomes ready, gets endpoints and responds.
 - The PersistentVolumeClaims are still the same objects, and are bound.
+- The conditions that the test has added hold.
 
 The check uses the API and the machines' networks. It runs nothing on a machine.
 """
 
 from __future__ import annotations
 
+import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -46,6 +48,8 @@ class ClusterCheck:
         self._is_kubenet = is_kubenet
         #: The UIDs of the claims that must exist, by name.
         self.claims: dict[str, str] = {}
+        #: Further conditions. Each function returns its problems.
+        self.conditions: list[Callable[[], Iterable[str]]] = []
 
     @classmethod
     def for_administrator(cls, bed: Bed, credentials: Path, machines: Callable[[], Sequence[Machine]]) -> ClusterCheck:
@@ -66,7 +70,7 @@ class ClusterCheck:
             self.add_server("daemonsets", _DAEMON_SET)
             self.add_claim("data")
 
-    def add_server(self, resource: str, name: str, **spec: object) -> None:
+    def add_server(self, resource: str, name: str, pod_fields: Document | None = None, **spec: object) -> None:
         """Create a workload of web servers, and its Service."""
         labels, metadata = {"app": name}, {"name": name}
         pod = {
@@ -74,16 +78,18 @@ class ClusterCheck:
             "automountServiceAccountToken": False,
             "terminationGracePeriodSeconds": 1,
             "tolerations": [{"operator": "Exists"}] if resource == "daemonsets" else [],
+            **(pod_fields or {}),
         }
         spec |= {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
         self._create(f"{APPS}/{resource}", {"metadata": metadata, "spec": spec})
         service = {"selector": labels, "ports": [{"port": 80, "targetPort": 8080}]}
         self._create(f"{CORE}/services", {"metadata": metadata, "spec": service})
 
-    def add_claim(self, name: str, **metadata: object) -> None:
-        """Create a claim and its volume, and expect the claim from now on."""
+    def add_claim(self, name: str, source: Document | None = None, **metadata: object) -> None:
+        """Create a claim and its volume, and expect the claim from now on. The default source is a host path."""
         size, common = {"storage": "1Gi"}, {"accessModes": ["ReadWriteOnce"], "storageClassName": f"{NAMESPACE}-{name}"}
-        volume = {**common, "capacity": size, "hostPath": {"path": f"/var/lib/{NAMESPACE}/{name}"}}
+        source = source or {"hostPath": {"path": f"/var/lib/{NAMESPACE}/{name}"}}
+        volume = {**common, "capacity": size, **source}
         self._create("/api/v1/persistentvolumes", {"metadata": {"name": f"{NAMESPACE}-{name}"}, "spec": volume})
         claim = {"metadata": {"name": name, **metadata}, "spec": {**common, "resources": {"requests": size}}}
         self.claims[name] = self._create(f"{CORE}/persistentvolumeclaims", claim)["metadata"]["uid"]
@@ -96,9 +102,12 @@ class ClusterCheck:
         def works() -> bool:
             try:
                 self.add_server("deployments", name)
-                problems[:] = self._find_problems()
+                found = self._find_problems()
             except AgentError as error:
-                problems[:] = [str(error)]
+                found = [str(error)]
+            if problems and not found:
+                print(f"the check last waited for: {'; '.join(problems)}", flush=True)
+            problems[:] = found
             return not problems
 
         try:
@@ -140,6 +149,7 @@ class ClusterCheck:
             *(f"claim {name} is missing or not bound" for name, uid in self.claims.items() if uid not in bound),
             *(problem for deployment in deployments for problem in _check_deployment(deployment, pods)),
             *(problem for service in services for problem in _check_endpoints(service, slices, pods)),
+            *(problem for condition in self.conditions for problem in condition()),
         ] or [problem for service in services for problem in _check_responses(service, machines, pods)]
 
     def _check_node(self, name: str, nodes: dict[str, Document], pods: Sequence[Document]) -> Iterator[str]:
@@ -160,11 +170,16 @@ class ClusterCheck:
 
 def request_service(machine: Machine, address: str, count: int) -> set[str]:
     """Send requests from a machine's network. Return the pods that responded, or an empty set if any request fails."""
-    result = host(
-        "nsenter", f"--net=/run/netns/{machine.namespace}", "curl", "--silent", "--fail", "--fail-early", "--noproxy",
-        "*", "--max-time", 1, "--header", "Connection: close", f"http://{address}/[1-{count}]", check=False,
-    )  # fmt: skip
+    result = run_curl(machine, f"http://{address}/[1-{count}]")
     return set() if result.returncode else {line.removeprefix("hello from ") for line in result.stdout.splitlines()}
+
+
+def run_curl(machine: Machine, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run curl in a machine's network, with a new connection and a timeout of one second for each request."""
+    return host(
+        "nsenter", f"--net=/run/netns/{machine.namespace}", "curl", "--silent", "--fail", "--fail-early", "--noproxy",
+        "*", "--max-time", 1, "--header", "Connection: close", *arguments, check=False,
+    )  # fmt: skip
 
 
 def _select_pods(pods: Iterable[Document], app: str) -> list[Document]:

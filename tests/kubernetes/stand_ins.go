@@ -2,7 +2,7 @@
 //
 //	pause                       holds a pod's namespaces
 //	kube-apiserver-healthcheck  proxies the kubelet's HTTP probes to an API server that requires client certificates
-//	hello                       a web server that responds with its host name
+//	hello                       a web server that responds with its host name, and stores records if given a file
 //	api-client                  is ready while it can call the API with its service account
 //	idle                        only passes the health checks of kops' addons, and also runs under their names
 package main
@@ -99,8 +99,41 @@ func hello() error {
 		return err
 	}
 	http.HandleFunc("/", func(response http.ResponseWriter, _ *http.Request) { fmt.Fprintln(response, "hello from", name) })
+	if len(os.Args) > 1 {
+		if err := serveRecords(os.Args[1]); err != nil {
+			return err
+		}
+	}
 	fmt.Println(name, "listens")
 	return http.ListenAndServe(":8080", nil)
+}
+
+// serveRecords appends the body of each POST to a file, and responds to a GET with that file.
+// Like a database, the process needs some time to shut down. A second copy that starts too early then overlaps with it.
+func serveRecords(path string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|os.O_SYNC, 0o644)
+	if err != nil {
+		return err
+	}
+	http.HandleFunc("/records", func(response http.ResponseWriter, request *http.Request) {
+		if request.Method != http.MethodPost {
+			http.ServeFile(response, request, path)
+			return
+		}
+		record, err := io.ReadAll(request.Body)
+		if err == nil {
+			_, err = file.Write(append(record, '\n'))
+		}
+		if err != nil {
+			http.Error(response, err.Error(), http.StatusInternalServerError)
+		}
+	})
+	go func() {
+		_ = pause()
+		time.Sleep(8 * time.Second)
+		os.Exit(0)
+	}()
+	return nil
 }
 
 // apiClient reads the CA once and the token for every request, as client-go does. It never reuses a connection.

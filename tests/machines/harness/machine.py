@@ -129,7 +129,7 @@ class Machine:
         self._cgroup.mkdir(parents=True)
         binds = []
         for path in PLAIN_DIRECTORIES:
-            plain = self._directory / "plain" / path.strip("/").replace("/", "-")
+            plain = self.plain_directory(path)
             plain.mkdir(parents=True, exist_ok=True)
             binds.append(f"--bind={plain}:{path}")
         environment = {
@@ -194,6 +194,10 @@ class Machine:
         """
         target = self._on_disk(path)
         return target.read_text(errors="replace") if target.is_file() else ""
+
+    def plain_directory(self, path: str) -> Path:
+        """Return the host's directory that the machine sees at one of `PLAIN_DIRECTORIES`."""
+        return self._directory / "plain" / path.strip("/").replace("/", "-")
 
     def run(self, command: str, *, check: bool = True, timeout: float = 60) -> subprocess.CompletedProcess[str]:
         """Run a shell command as root inside the running machine."""
