@@ -10,10 +10,11 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import timedelta
 
 from agents.clock import Clock
-from agents.errors import AgentError, TransientError
+from agents.errors import AgentError, NotFoundError, TransientError
 from agents.host.protocol import Host
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import ApiServerUnreachableError, KubeApi
@@ -85,6 +86,7 @@ class FastRecoveryController:
             with KubeApi(read_kubeconfig_access(self._host, KUBECONFIG), timeout=_REQUEST_TIMEOUT) as api:
                 is_watching = self._release_stale_leases(api)
                 _require_components_authorized(api)
+                _require_etcd(api)
         except AgentError:
             now = self._clock.monotonic()
             self._down_since = now if self._down_since is None else self._down_since
@@ -149,3 +151,9 @@ def _require_components_authorized(api: KubeApi) -> None:
     review = api.create("/apis/authorization.k8s.io/v1/subjectaccessreviews", _ACCESS_REVIEW)
     if not (review.get("status") or {}).get("allowed"):
         raise TransientError("the API server has not loaded its RBAC roles yet")
+
+
+def _require_etcd(api: KubeApi) -> None:
+    """Raise an error unless the API server reads Leases from etcd. It reviews access without etcd, as in a restore."""
+    with suppress(NotFoundError):
+        api.get(f"{LEASES_PATH}/kube-scheduler")

@@ -82,6 +82,17 @@ def test_exited_components_are_restarted_as_soon_as_api_server_authorizes_reques
     assert scene.revive_count == len(REVIVE_DELAYS)
 
 
+def test_exited_components_are_restarted_when_etcd_returns_after_a_restore(scene: RecoveryTestbed) -> None:
+    scene.run(20 * SECOND)
+    scene.cluster.refusals[SCHEDULER] = (504, "Timeout: request did not complete within the allotted timeout")
+    scene.run(18 * SECOND)
+    assert scene.revive_count == 0
+
+    scene.cluster.refusals.clear()
+    scene.run(FAST_POLL_INTERVAL)
+    assert scene.revive_count == 1
+
+
 def test_no_component_is_restarted_if_api_server_was_always_available(scene: RecoveryTestbed) -> None:
     scene.run(timedelta(minutes=5))
 
