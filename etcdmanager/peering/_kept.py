@@ -58,5 +58,7 @@ class KeptObjects:
     edits: tuple[str, ...] = ()
     #: The PersistentVolumes whose policy the restore changed to Retain, because their disks were at risk.
     retained: tuple[str, ...] = ()
+    #: The deleted Jobs that came back suspended, because it is unknown whether they have done their work.
+    suspended: tuple[str, ...] = ()
     #: etcd's revision after the last kept object was written, or 0 if none was written.
     revision: Int64 = 0

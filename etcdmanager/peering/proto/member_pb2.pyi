@@ -264,7 +264,7 @@ class KeepLatestRequest(_message.Message):
     def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ..., attempt: _Optional[str] = ...) -> None: ...
 
 class KeptObjects(_message.Message):
-    __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision")
+    __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision", "suspended")
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -272,6 +272,7 @@ class KeptObjects(_message.Message):
     EDITS_FIELD_NUMBER: _ClassVar[int]
     RETAINED_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     source: str
     failure: str
     counts: _containers.RepeatedCompositeFieldContainer[KeptCount]
@@ -279,7 +280,8 @@ class KeptObjects(_message.Message):
     edits: _containers.RepeatedScalarFieldContainer[str]
     retained: _containers.RepeatedScalarFieldContainer[str]
     revision: int
-    def __init__(self, source: _Optional[str] = ..., failure: _Optional[str] = ..., counts: _Optional[_Iterable[_Union[KeptCount, _Mapping]]] = ..., opaque: _Optional[_Iterable[str]] = ..., edits: _Optional[_Iterable[str]] = ..., retained: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ...) -> None: ...
+    suspended: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, source: _Optional[str] = ..., failure: _Optional[str] = ..., counts: _Optional[_Iterable[_Union[KeptCount, _Mapping]]] = ..., opaque: _Optional[_Iterable[str]] = ..., edits: _Optional[_Iterable[str]] = ..., retained: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., suspended: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class KeptCount(_message.Message):
     __slots__ = ("noun", "count")

@@ -109,12 +109,12 @@ class KeepLatestJob:
             return merge.keep_nothing(values)
         backup = await asyncio.to_thread(merge.decode_backup, values, self.cipher)
         latest = await asyncio.to_thread(merge.decode_later, state.values, backup, self.cipher)
-        history = await self._read_history(merge.list_history_keys(backup, latest))
+        history = await self._read_history(merge.list_history_keys(backup, latest), state.revision)
         final = await asyncio.to_thread(merge.decode_final, history, backup, self.cipher)
         merged = await asyncio.to_thread(merge.merge, backup, latest, final, self.cipher, now=self.now)
         return replace(merged, summary=replace(merged.summary, source=state.source))
 
-    async def _read_history(self, keys: set[bytes]) -> History:
+    async def _read_history(self, keys: set[bytes], revision: int) -> History:
         """Return as much of the history of deleted objects as is quick to read. The rules also work without it."""
         history: History = {}
         if keys and self.replaced_data is not None:
@@ -126,7 +126,7 @@ class KeepLatestJob:
                 # A store that hangs must not keep the clients waiting.
                 async with asyncio.timeout(sources.HISTORY_SECONDS + 1):
                     recorded = await asyncio.to_thread(
-                        sources.read_recorded_history, self.backups, missing, after=after
+                        sources.read_recorded_history, self.backups, missing, after=after, until=revision
                     )
                     history = {**history, **recorded}
         return history

@@ -15,7 +15,7 @@ from typing import IO
 from agents.errors import AgentError, DeadlineError
 from agents.host.os_errors import translate_os_errors
 from agents.values.timestamps import format_second
-from etcdmanager.object_history.timeline.timeline import HistoryGap, KeyState, Timeline
+from etcdmanager.object_history.timeline.timeline import GapKind, HistoryGap, KeyState, TimedChange, Timeline
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.merge import Values
 from etcdmanager.stored.backups.formats._key_versions import iter_key_versions
@@ -79,8 +79,12 @@ def read_replaced_history(data_dir: Path, keys: Collection[bytes]) -> History:
     return {key: values for key, values in history.items() if values}
 
 
-def read_recorded_history(backups: BackupStore, keys: Collection[bytes], *, after: int) -> History:
-    """Return the history of the keys whose deletion is in the deltas after a revision, within `HISTORY_SECONDS`."""
+def read_recorded_history(backups: BackupStore, keys: Collection[bytes], *, after: int, until: int) -> History:
+    """Return the history of the keys that the deltas show to be deleted, within `HISTORY_SECONDS`.
+
+    The keys existed at revision `after`, and do not at revision `until`. If a restore lies between the two, as it does
+    for an undo, that restore has removed the keys whose deletion is not recorded.
+    """
     deadline = time.monotonic() + HISTORY_SECONDS
 
     def select(key: bytes) -> bool:
@@ -88,17 +92,26 @@ def read_recorded_history(backups: BackupStore, keys: Collection[bytes], *, afte
             raise DeadlineError(f"timed out after {HISTORY_SECONDS:.0f} s")
         return key in keys
 
-    def iter_versions() -> Iterator[tuple[bytes, bytes | None]]:
-        try:
-            for change in Timeline(backups).changes(since=after + 1, until=None, select=select):
-                if not isinstance(change, HistoryGap):
-                    yield change.key, change.value
-                elif change.loses_changes:
-                    return
-        except AgentError as error:
-            log.warning("cannot read all deltas since the backup: %s", error)
+    changes = Timeline(backups).changes(since=after, until=None, select=select)
+    removed = keys if until - after >= BUMP // 2 else ()
+    return _collect_until_deleted(_iter_versions(changes, after=after, removed_by_restore=removed), keys)
 
-    return _collect_until_deleted(iter_versions(), keys)
+
+def _iter_versions(
+    changes: Iterable[TimedChange | HistoryGap], *, after: int, removed_by_restore: Collection[bytes]
+) -> Iterator[tuple[bytes, bytes | None]]:
+    """Yield each value, and None for each deletion, up to the first gap or error. A restore starts a new chain."""
+    try:
+        for change in changes:
+            if isinstance(change, TimedChange):
+                if change.revision > after:
+                    yield change.key, change.value
+            elif change.loses_changes and not (removed_by_restore and change.kind is GapKind.NEW_CHAIN):
+                return
+    except AgentError as error:
+        log.warning("cannot read all deltas since the backup: %s", error)
+    else:
+        yield from ((key, None) for key in removed_by_restore)
 
 
 def _collect_until_deleted(versions: Iterable[tuple[bytes, bytes | None]], keys: Collection[bytes]) -> History:

@@ -91,6 +91,10 @@ _MESSAGES = {
         "Volumes that the restore set to Retain, so that their disks are not erased",
         "bind each Released volume to a new claim, or delete it and its disk: kubectl get pv",
     ),
+    "jobs-suspended": (
+        "Deleted Jobs that came back suspended, because it is unknown whether they have done their work",
+        """delete each, or run it: kubectl patch job -n NAMESPACE NAME -p '{"spec":{"suspend":false}}'""",
+    ),
     "nodes-missing": (
         "Nodes from before the restore that have not registered again",
         "on each machine, run `systemctl restart kubelet`, or replace the machine",

@@ -28,9 +28,10 @@ def add_kept_objects(outcome: ClusterOutcome, kept: KeptObjects | None) -> Clust
     """Add the volumes that the leader protected, and the kinds to which it could not apply their rules."""
     if kept is None:
         return outcome
-    doubt = f"{', '.join(kept.opaque)}; the leader could not decrypt them, so it kept them by name or rewound them"
+    doubt = f"{', '.join(kept.opaque)}; the leader could not decrypt them, so deleted ones may need undelete or --exact"
     return replace(
         outcome,
+        problems=outcome.problems + describe_problems({"jobs-suspended": kept.suspended}),
         notes=outcome.notes + describe_problems({"volumes-retained": kept.retained}),
         not_checked=(*outcome.not_checked, doubt) if kept.opaque else outcome.not_checked,
     )

@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.owners import find_controller
+from etcdmanager.stored.backups._facts.states import State
 from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
 
 #: The kinds that users edit, with their names for kubectl.
@@ -35,6 +38,20 @@ def find_edits(kind: Kind, backup: Objects, kept: Objects) -> Iterator[str]:
             yield f"{EDITED_KINDS[kind]}/{name}: {', '.join(changes)}"
 
 
+def find_pods_awaiting_deletion(backup: State, result: State) -> Iterator[str]:
+    """Yield a line for each pod of a later revision that stays, because its controller has the strategy OnDelete."""
+    known = {_get_revision(pod) for pod in backup[Kind.POD].values()}
+    for name, pod in sorted(result[Kind.POD].items()):
+        if pod.controller and pod.controller.kind in {"StatefulSet", "DaemonSet"} and not pod.is_terminating:
+            owner = find_controller(backup, pod)
+            if owner and owner.body.spec.updateStrategy.type == "OnDelete" and _get_revision(pod) not in known:
+                yield f"pod/{name}: revision changed, until you delete the pod"
+
+
+def _get_revision(pod: KubeObject) -> str:
+    return str(pod.body.metadata.labels.get("controller-revision-hash", ""))
+
+
 def _compare(old: dict[str, object], new: dict[str, object]) -> list[str]:
     """Describe the changes without their values, because an annotation can hold a secret."""
     return [
@@ -59,7 +76,11 @@ def _list_settings(kind: Kind, one: KubeObject) -> dict[str, object]:
     }
     if kind is Kind.NODE and spec.unschedulable:
         settings["cordon"] = True
+    if kind is Kind.POD:
+        settings |= {f"image of {container.name}": container.image for container in spec.containers}
     if kind is Kind.JOB:
-        fields = ("suspend", "parallelism", "activeDeadlineSeconds", "ttlSecondsAfterFinished")
+        fields = ("parallelism", "activeDeadlineSeconds", "ttlSecondsAfterFinished")
         settings |= {field: getattr(spec, field) for field in fields}
+        settings["suspend"] = spec.suspend and SUSPENDED_ANNOTATION not in metadata.annotations
+        settings["uid"] = one.uid
     return settings

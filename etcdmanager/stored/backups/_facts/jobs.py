@@ -6,6 +6,9 @@ from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.states import States
 
+#: Marks a Job that a restore brought back suspended, because it may have done its work before it was deleted.
+SUSPENDED_ANNOTATION = "node-agents.kops.k8s.io/suspended-by-restore"
+
 
 def keep_jobs(states: States, kind: Kind) -> Objects:
     """Use the latest version of every Job of the backup, and keep newer Jobs that have finished or were scheduled.
@@ -15,7 +18,10 @@ def keep_jobs(states: States, kind: Kind) -> Objects:
     latest = states.select_latest(kind)
     jobs = {name: job for name, job in latest.items() if is_finished(job) or _has_cron_job(states, job)}
     for name, old in states.backup[kind].items():
-        if name not in jobs and (job := _choose_version(states, old, latest.get(name))):
+        new = latest.get(name)
+        if new is not None and not new.is_terminating and not _has_failed_with_its_namespace(states, new):
+            jobs[name] = new
+        elif job := _undelete(states, old):
             jobs[name] = job
     return jobs
 
@@ -40,16 +46,32 @@ def is_finished(job: KubeObject) -> bool:
     return job.has_condition("Complete", "Failed", "SuccessCriteriaMet", "FailureTarget")
 
 
-def _choose_version(states: States, old: KubeObject, new: KubeObject | None) -> KubeObject | None:
-    """Return the version of a Job of the backup that exists afterwards, or None."""
-    if new is not None and not new.is_terminating:
-        return old if new.uid != old.uid and is_finished(old) else new
+def _undelete(states: States, old: KubeObject) -> KubeObject | None:
+    """Return a Job of the backup that was deleted since or is being deleted, or None if it stays away."""
     last = states.find_last_version(Kind.JOB, old)
-    if last is not None:
-        return _cancel_deletion(last) if last.is_terminating and not old.is_terminating else last
-    # Without a history, a Job that Kubernetes removes by itself when it has finished is taken to have finished.
-    cleans_up = old.body.spec.HasField("ttlSecondsAfterFinished") or _has_cron_job(states, old)
-    return None if cleans_up and not is_finished(old) else old
+    if old.is_terminating or is_finished(old):
+        return old
+    if last is not None and not _has_failed_with_its_namespace(states, last):
+        return _cancel_deletion(last) if last.is_terminating else last
+    # It is unknown whether the work has been done. A CronJob starts another Job, and otherwise the user must decide.
+    return None if _has_cron_job(states, old) else _suspend(old)
+
+
+def _has_failed_with_its_namespace(states: States, job: KubeObject) -> bool:
+    """Return True if the failure may be the result of deleting the namespace, which stops the pods before the Job."""
+    old = states.backup[Kind.NAMESPACE].get(job.namespace)
+    new = states.latest[Kind.NAMESPACE].get(job.namespace)
+    is_deleted = new is None or new.is_terminating or (old is not None and old.uid != new.uid)
+    return is_deleted and job.has_condition("Failed", "FailureTarget")
+
+
+def _suspend(old: KubeObject) -> KubeObject:
+    if old.body.spec.suspend:
+        return old
+    job = old.edit()
+    job.body.spec.suspend = True
+    job.body.metadata.annotations[SUSPENDED_ANNOTATION] = "true"
+    return job
 
 
 def _cancel_deletion(terminating: KubeObject) -> KubeObject:

@@ -7,10 +7,17 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from etcdmanager.peering._kept import KeptCount, KeptObjects
-from etcdmanager.stored.backups._facts.edits import EDITED_KINDS, find_edits
-from etcdmanager.stored.backups._facts.jobs import is_finished
+from etcdmanager.stored.backups._facts.edits import EDITED_KINDS, find_edits, find_pods_awaiting_deletion
+from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION, is_finished
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.objects import Cipher, KubeObject, decode_object, encode_object, make_opaque
+from etcdmanager.stored.backups._facts.objects import (
+    Cipher,
+    KubeObject,
+    Objects,
+    decode_object,
+    encode_object,
+    make_opaque,
+)
 from etcdmanager.stored.backups._facts.states import State, States
 from etcdmanager.stored.backups._facts.table import KEPT_KINDS, TABLE, Row
 from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
@@ -97,16 +104,13 @@ def merge(backup: State, latest: State, final: State, cipher: Cipher, *, now: da
         for name, one in result[kind].items()
     }
     counts = (KeptCount(noun=row.noun, count=_count_changes(row, backup, result)) for row in TABLE)
-    retained = (
-        name
-        for name, volume in result[Kind.VOLUME].items()
-        if volume.is_edited and RETAINED_ANNOTATION in volume.body.metadata.annotations
-    )
+    edits = [line for kind in EDITED_KINDS for line in find_edits(kind, backup[kind], result[kind])]
     summary = KeptObjects(
         counts=tuple(one for one in counts if one.count),
         opaque=tuple(row.noun for row in TABLE if row.rule_by_name and _is_opaque(row, backup, latest)),
-        edits=_limit(line for kind in EDITED_KINDS for line in find_edits(kind, backup[kind], result[kind])),
-        retained=_limit(sorted(retained)),
+        edits=_limit([*edits, *find_pods_awaiting_deletion(backup, result)]),
+        retained=_list_marked(result[Kind.VOLUME], RETAINED_ANNOTATION),
+        suspended=_list_marked(result[Kind.JOB], SUSPENDED_ANNOTATION),
     )
     return Merged(values=values, summary=summary)
 
@@ -135,6 +139,11 @@ def _count_changes(row: Row, backup: State, result: State) -> int:
         for kind in row.kinds
         for name in backup[kind].keys() | result[kind].keys()
     )
+
+
+def _list_marked(objects: Objects, annotation: str) -> tuple[str, ...]:
+    edited = (one for one in objects.values() if one.is_edited)
+    return _limit(sorted(one.name for one in edited if annotation in one.body.metadata.annotations))
 
 
 def _limit(lines: Iterable[str]) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.states import States
+from etcdmanager.stored.backups._facts.states import State, States
 
 _OWNER_KINDS = {
     ("v1", "Node"): Kind.NODE,
@@ -28,11 +28,24 @@ def follow_pods(states: States, kind: Kind) -> Objects:
 
 def will_keep_running(states: States, pod: KubeObject) -> bool:
     """Return True unless a pod is terminating, or its controller is known to be missing after the restore."""
+    is_checked = pod.controller is not None and (pod.controller.apiVersion, pod.controller.kind) in _OWNER_KINDS
+    return not pod.is_terminating and (not is_checked or find_controller(states.result, pod) is not None)
+
+
+def find_controller(state: State, pod: KubeObject) -> KubeObject | None:
+    """Return the built-in controller of a pod, or None if `state` lacks it. The name is enough for an opaque one."""
     owner = pod.controller
     kind = _OWNER_KINDS.get((owner.apiVersion, owner.kind)) if owner else None
-    if kind is None or pod.is_terminating:
-        return not pod.is_terminating
-    return states.has_result(kind, owner.name if kind is Kind.NODE else f"{pod.namespace}/{owner.name}", owner.uid)
+    if kind is None:
+        return None
+    one = state[kind].get(owner.name if kind is Kind.NODE else f"{pod.namespace}/{owner.name}")
+    return one if one is not None and (one.is_opaque or one.uid == owner.uid) else None
+
+
+def find_stateful_set(states: States, pod: KubeObject) -> KubeObject | None:
+    """Return the backup's StatefulSet that controls a pod, or None."""
+    is_member = pod.controller is not None and pod.controller.kind == "StatefulSet"
+    return find_controller(states.backup, pod) if is_member else None
 
 
 def is_owned_by_pod(one: KubeObject) -> bool:

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import follow_pods
-from etcdmanager.stored.backups._facts.states import State, States
+from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods
+from etcdmanager.stored.backups._facts.states import State, States, keep_and_undelete
 from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_switched_claims
 
 _SLICE_CONTROLLER = "endpointslice-controller.k8s.io"
@@ -19,7 +19,8 @@ def keep_pods(states: States, kind: Kind) -> Objects:
     """Use the latest Pods of controllers, and rewind the others.
 
     A controller replaces its pods as after any deploy, and a StatefulSet waits until the old copy has stopped. If a
-    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period.
+    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period. A pod
+    that cannot work with the rewound objects is deleted in the same way, because its controller would not notice.
     """
     backup = states.backup[kind]
     latest = states.select_latest(kind)
@@ -30,7 +31,8 @@ def keep_pods(states: States, kind: Kind) -> Objects:
         owner = pod.controller or (name in backup and backup[name].controller)
         # The garbage collector never deletes an object whose owner has an unknown type.
         if owner and owner.apiVersion.rpartition("/")[0] not in lost_groups:
-            must_stop = _blocks_rollback(states, pod) or not switched_claims.isdisjoint(list_claim_names(pod))
+            has_other_disk = not switched_claims.isdisjoint(list_claim_names(pod))
+            must_stop = has_other_disk or _blocks_rollback(states, pod) or _has_other_account(states, pod)
             pods[name] = _start_deletion(pod, states.now) if must_stop and not pod.is_terminating else pod
     return pods
 
@@ -47,6 +49,11 @@ def keep_endpoints(states: States, kind: Kind) -> Objects:
     rewound = {name: old for name, old in states.backup[kind].items() if _find_service(kind, old) not in services}
     kept = {name: one for name, one in states.latest[kind].items() if _find_service(kind, one) in services}
     return {**rewound, **kept}
+
+
+def keep_endpoints_by_name(states: States, kind: Kind) -> Objects:
+    """Use the latest endpoints, and bring back deleted Endpoints objects, which a user may have written."""
+    return keep_and_undelete(states, kind) if kind is Kind.ENDPOINTS else states.select_latest(kind)
 
 
 def mark_not_ready(old: KubeObject, status: str, now: datetime) -> KubeObject:
@@ -83,21 +90,26 @@ def _copy_status(old: KubeObject, new: KubeObject) -> KubeObject:
 
 def _blocks_rollback(states: States, pod: KubeObject) -> bool:
     """Return True for a broken pod of a later revision. Its StatefulSet would wait for it for ever."""
-    owner = pod.controller
-    if owner is None or owner.kind != "StatefulSet" or pod.has_condition("Ready"):
-        return False
-    stateful_set = states.backup[Kind.STATEFUL_SET].get(f"{pod.namespace}/{owner.name}")
-    if (
-        stateful_set is None
-        or stateful_set.uid != owner.uid
-        or stateful_set.body.spec.updateStrategy.type == "OnDelete"
-    ):
+    stateful_set = find_stateful_set(states, pod)
+    if stateful_set is None or stateful_set.is_opaque or pod.has_condition("Ready"):
         return False
     status = stateful_set.body.status
     return pod.body.metadata.labels.get("controller-revision-hash") not in {
         status.currentRevision,
         status.updateRevision,
     }
+
+
+def _has_other_account(states: States, pod: KubeObject) -> bool:
+    """Return True if a pod's token names the UID of a recreated ServiceAccount, so that the API server rejects it."""
+    name = f"{pod.namespace}/{pod.body.spec.serviceAccountName}"
+    old = states.backup[Kind.SERVICE_ACCOUNT].get(name)
+    new = states.latest[Kind.SERVICE_ACCOUNT].get(name)
+    earlier = states.backup[Kind.POD].get(pod.name)
+    is_later_pod = earlier is None or earlier.uid != pod.uid
+    # A Job would count the deletion as a failure.
+    is_replaceable = pod.controller is not None and pod.controller.kind != "Job"
+    return old is not None and new is not None and old.uid != new.uid and is_later_pod and is_replaceable
 
 
 def _start_deletion(old: KubeObject, now: datetime) -> KubeObject:

@@ -26,7 +26,9 @@ _MESSAGES = {
     "NodeStatus": "conditions:4:*Condition volumesInUse:9:*string volumesAttached:10:*Named",
     "Named": "name:1:string",
     "Pod": "metadata:1:Metadata spec:2:PodSpec status:3:PodStatus",
-    "PodSpec": "volumes:1:*PodVolume terminationGracePeriodSeconds:4:int64 nodeName:10:string",
+    "PodSpec": """volumes:1:*PodVolume containers:2:*Container terminationGracePeriodSeconds:4:int64
+        serviceAccountName:8:string nodeName:10:string""",
+    "Container": "name:1:string image:2:string",
     # JSON inlines the messages that are called `source` here, so only the protobuf form has them.
     "PodVolume": "name:1:string source:2:PodVolumeSource",
     "PodVolumeSource": "persistentVolumeClaim:10:ClaimSource",
@@ -47,10 +49,14 @@ _MESSAGES = {
     "Service": "metadata:1:Metadata spec:2:ServiceSpec",
     "ServiceSpec": "selector:2:Map",
     "StatefulSet": "metadata:1:Metadata spec:2:StatefulSetSpec status:3:StatefulSetStatus",
-    "StatefulSetSpec": "updateStrategy:7:Strategy persistentVolumeClaimRetentionPolicy:10:RetentionPolicy",
+    "StatefulSetSpec": """replicas:1:int64 updateStrategy:7:Strategy
+        persistentVolumeClaimRetentionPolicy:10:RetentionPolicy ordinals:11:Ordinals""",
+    "Ordinals": "start:1:int64",
     "RetentionPolicy": "whenScaled:2:string",
     "Strategy": "type:1:string",
     "StatefulSetStatus": "currentRevision:6:string updateRevision:7:string",
+    "DaemonSet": "metadata:1:Metadata spec:2:DaemonSetSpec",
+    "DaemonSetSpec": "updateStrategy:3:Strategy",
     "Deployment": "metadata:1:Metadata spec:2:DeploymentSpec",
     "DeploymentSpec": "paused:7:bool",
     "ReplicaSet": "metadata:1:Metadata spec:2:ReplicaSetSpec status:3:ReplicaSetStatus",

@@ -72,6 +72,13 @@ def keep_and_undelete(states: States, kind: Kind) -> Objects:
     return {**latest, **undeleted}
 
 
+def keep_and_refill_namespaces(states: States, kind: Kind) -> Objects:
+    """Use exactly the latest objects, but the backup's in a namespace that was deleted since."""
+    namespaces = states.latest[Kind.NAMESPACE]
+    refilled = {name: old for name, old in states.backup[kind].items() if old.namespace not in namespaces}
+    return {**states.select_latest(kind), **refilled}
+
+
 def drop_deleted(states: States, kind: Kind) -> Objects:
     """Use the backup's objects, except those that were deleted since."""
     return {name: old for name, old in states.backup[kind].items() if name in states.latest[kind]}

@@ -15,6 +15,7 @@ from etcdmanager.stored.backups._facts.objects import Objects
 from etcdmanager.stored.backups._facts.states import (
     States,
     drop_deleted,
+    keep_and_refill_namespaces,
     keep_and_undelete,
     keep_latest,
     keep_unless_wiped,
@@ -46,7 +47,7 @@ TABLE = (
         noun="NodeClaims",
         rule=machines.keep_node_claims,
         rule_by_name=keep_and_undelete,
-        source="""Karpenter terminates every instance without a NodeClaim, and deletes a NodeClaim without an instance.
+        source="""Karpenter terminates every instance without a NodeClaim, and collects that of a dead machine.
             aws/karpenter-provider-aws and kubernetes-sigs/karpenter: pkg/controllers/nodeclaim/garbagecollection""",
     ),
     Row(
@@ -97,7 +98,7 @@ TABLE = (
         kinds=(Kind.JOB,),
         noun="Jobs",
         rule=jobs.keep_jobs,
-        rule_by_name=keep_and_undelete,
+        rule_by_name=keep_and_refill_namespaces,
         source="Only the Job's status counts the pods that have finished. pkg/controller/job/job_controller.go",
     ),
     Row(
@@ -112,7 +113,7 @@ TABLE = (
         kinds=(Kind.POD,),
         noun="Pods",
         rule=pods.keep_pods,
-        rule_by_name=keep_and_undelete,
+        rule_by_name=keep_and_refill_namespaces,
         source="""Only the Pod object of the old copy keeps a StatefulSet from starting a second one.
             pkg/controller/statefulset/stateful_set_control.go""",
     ),
@@ -131,14 +132,15 @@ TABLE = (
         rule_by_name=rewind,
         reads=(Kind.CLAIM,),
         source="""The attacher cannot detach a disk without its volume, and the provisioner erases a released one.
+            kubernetes-csi/external-attacher: csi_handler.go;
             kubernetes-sigs/sig-storage-lib-external-provisioner: controller/controller.go""",
     ),
     Row(
         kinds=(Kind.ENDPOINT_SLICE, Kind.ENDPOINTS),
         noun="endpoints",
         rule=pods.keep_endpoints,
-        rule_by_name=keep_latest,
-        source="kube-proxy uses them before their controller has a new leader. kubernetes/endpointslice: reconciler.go",
+        rule_by_name=pods.keep_endpoints_by_name,
+        source="Only the controller updates them, after its election. kubernetes/endpointslice: reconciler.go",
     ),
     Row(
         kinds=(Kind.API_SERVER,),

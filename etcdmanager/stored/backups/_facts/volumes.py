@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import follow_pods, is_owned_by_pod, will_keep_running
+from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods, is_owned_by_pod, will_keep_running
 from etcdmanager.stored.backups._facts.states import States
 
 #: Marks a volume whose policy a restore changed from Delete to Retain, so that the undo can change it back.
@@ -36,25 +36,29 @@ def keep_volumes(states: States, kind: Kind) -> Objects:
     for name, old in backup.items():
         if name in latest:
             volumes[name] = _merge_versions(states, old, latest[name])
-        elif _get_disk(old) in by_disk:
-            # The disk has been imported as another volume.
+        elif _get_disk(old) in by_disk or _may_survive_without_claim(states, old):
+            # The disk has been imported as another volume, or it is not known to be erased.
             volumes[name] = _retain(old)
         elif _has_claim(states, old) or not (old.is_terminating or _would_be_erased(states, old)):
             volumes[name] = old
-    at_risk = _list_claims_of_surplus_pods(states)
+    at_risk = _list_claims_of_surplus_pods(states) | _list_claims_that_regain_owners(states)
     return {name: _retain(one) if _get_claim_name(one) in at_risk else one for name, one in volumes.items()}
 
 
 def list_switched_claims(states: States) -> set[str]:
-    """Return the claims that go back to another volume. A pod that keeps running would stay on the later disk."""
+    """Return the latest claims that go back to another volume, or whose volume goes back to another claim."""
     backup = states.backup[Kind.CLAIM]
-    return {
-        name
-        for name, new in states.latest[Kind.CLAIM].items()
-        if name in backup
-        and backup[name].body.spec.volumeName != new.body.spec.volumeName
-        and not _supersedes(states, new, backup[name])
-    }
+    bound = {old.body.spec.volumeName for old in backup.values() if not old.is_terminating} - {""}
+    switched = set()
+    for name, new in states.latest[Kind.CLAIM].items():
+        old = backup.get(name)
+        if old is None:
+            is_switched = new.body.spec.volumeName in bound
+        else:
+            is_switched = old.body.spec.volumeName != new.body.spec.volumeName and not _supersedes(states, new, old)
+        if is_switched:
+            switched.add(name)
+    return switched
 
 
 def list_claim_names(pod: KubeObject) -> list[str]:
@@ -71,15 +75,32 @@ def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:
 
 
 def _list_claims_of_surplus_pods(states: States) -> set[str]:
-    """Return the claims that a rewound StatefulSet may delete, because it scales down pods that the backup lacks."""
+    """Return the claims that a rewound StatefulSet deletes, because their pods are beyond its replica count."""
     claims: set[str] = set()
-    for name, pod in states.result[Kind.POD].items():
-        owner = pod.controller
-        if owner is not None and owner.kind == "StatefulSet" and name not in states.backup[Kind.POD]:
-            stateful_set = states.backup[Kind.STATEFUL_SET].get(f"{pod.namespace}/{owner.name}")
-            if stateful_set and stateful_set.body.spec.persistentVolumeClaimRetentionPolicy.whenScaled == "Delete":
+    for pod in states.result[Kind.POD].values():
+        if stateful_set := find_stateful_set(states, pod):
+            spec = stateful_set.body.spec
+            ordinal = pod.name.rpartition("-")[2]
+            is_wanted = ordinal.isdecimal() and 0 <= int(ordinal) - spec.ordinals.start < spec.replicas
+            if spec.persistentVolumeClaimRetentionPolicy.whenScaled == "Delete" and not is_wanted:
                 claims.update(list_claim_names(pod))
     return claims
+
+
+def _list_claims_that_regain_owners(states: States) -> set[str]:
+    """Return the claims that get back an owner which was removed since, perhaps to save them from its deletion."""
+
+    def list_owners(claim: KubeObject) -> set[str]:
+        return {owner.uid for owner in claim.body.metadata.ownerReferences}
+
+    latest = states.latest[Kind.CLAIM]
+    return {
+        name
+        for name, claim in states.result[Kind.CLAIM].items()
+        if name in latest
+        and list_owners(claim) - list_owners(latest[name])
+        and latest[name].body.spec.volumeName == claim.body.spec.volumeName
+    }
 
 
 def _keep_created(states: States, new: KubeObject) -> KubeObject:
@@ -99,7 +120,7 @@ def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObj
         return new
     # The backup's version is still bound. The latest may be released, which the provisioner would act on at once.
     is_rebound = new.body.spec.claimRef.uid != old.body.spec.claimRef.uid
-    uses_latest = old.is_terminating or (is_rebound and _has_claim(states, new))
+    uses_latest = old.is_terminating or (is_rebound and _has_claim(states, new) and not _has_claim(states, old))
     volume = new if uses_latest else old
     is_rescued = not _is_deletable(new) and RETAINED_ANNOTATION not in new.body.metadata.annotations
     if is_rescued and _is_deletable(volume):
@@ -132,12 +153,23 @@ def _has_claim(states: States, volume: KubeObject) -> bool:
 
 
 def _is_disk_erased(states: States, claim: KubeObject) -> bool:
-    """Return True if the history shows that the provisioner deleted the volume of a claim of the backup."""
+    """Return True if the provisioner has deleted the volume of a claim of the backup.
+
+    Without a history, the policy decides. A pod that works must not be moved to a disk that is probably gone.
+    """
     old = states.backup[Kind.VOLUME].get(claim.body.spec.volumeName)
     if old is None or old.name in states.latest[Kind.VOLUME]:
         return False
     last = states.find_last_version(Kind.VOLUME, old)
-    return last is not None and _is_being_erased(last)
+    return _is_deletable(old) if last is None else _is_being_erased(last)
+
+
+def _may_survive_without_claim(states: States, old: KubeObject) -> bool:
+    """Return True if a deleted volume has lost its claim to a newer one only because its fate is unknown."""
+    name = _get_claim_name(old)
+    is_superseded = states.result[Kind.CLAIM].get(name) is not states.backup[Kind.CLAIM].get(name)
+    is_replaced = name in states.result[Kind.CLAIM] and not is_owned_by_pod(states.result[Kind.CLAIM][name])
+    return is_superseded and is_replaced and states.find_last_version(Kind.VOLUME, old) is None
 
 
 def _is_being_erased(volume: KubeObject) -> bool:

@@ -25,6 +25,7 @@ PATHS = {
     "service": "/api/v1/namespaces/{}/services",
     "endpoints": "/api/v1/namespaces/{}/endpoints",
     "configmap": "/api/v1/namespaces/{}/configmaps",
+    "serviceaccount": "/api/v1/namespaces/{}/serviceaccounts",
     "slice": "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
     "deployment": "/apis/apps/v1/namespaces/{}/deployments",

@@ -57,6 +57,7 @@ def _running_cluster(directory, members):
             objects.finish("migration")
             objects.remove("job", "migration")
             objects.create("configmap", "new")
+            objects.create("job", "running", spec=JOB)
             objects.add_node("new")
             yield group, backup
 
@@ -105,7 +106,7 @@ def test_restore_and_undo_keep_machines_and_exact_restores_do_not(tmp_path):
         assert asyncio.run(_read_first(group, "etcd-a", NEW_NODE, CONFIG_MAP)) == (node, None)
 
         undo = _restore(group, asyncio.run(group.wait_for_pre_restore_backup(receipt)))
-        assert _count(undo) == {"Jobs": 1}
+        assert (_count(undo), undo.kept.suspended) == ({"Jobs": 1}, ())
         assert asyncio.run(_read_first(group, "etcd-a", NEW_NODE, CONFIG_MAP)) == before
 
         for command in (_queue(group, backup, "--exact"), None):

@@ -25,6 +25,7 @@ from tests.etcdmanager.backups.facts.cluster import (
     API_SERVER_FLAGS,
     CONTAINERS,
     JOB,
+    READY,
     TIME,
     Objects,
     write_encryption_config,
@@ -298,12 +299,57 @@ def test_scaling_a_stateful_set_that_deletes_its_claims_erases_no_disk(cluster):
     for name in ("scaled-down", "scaled-up"):
         cluster.add_volume(name, name)
     pod = cluster.add_pod("db-0", owner=owner, claim="scaled-down")
+    cluster.add_pod("db-1", owner=owner, claim="scaled-up")
     cluster.back_up()
     reference = {"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": pod["metadata"]["uid"], "controller": True}
     cluster.patch("pvc", "scaled-down", metadata={"ownerReferences": [reference]})
-    cluster.add_pod("db-1", owner=owner, claim="scaled-up")
     assert cluster.restore().retained == ("scaled-up",)
     assert "ownerReferences" not in cluster.get("pvc", "scaled-down")["metadata"]
+
+
+def test_claim_that_was_taken_from_its_owner_is_retained(cluster):
+    cluster.add_volume("disk", "data", owner=cluster.add_stateful_set("db"))
+    cluster.back_up()
+    cluster.patch("pvc", "data", metadata={"ownerReferences": None})
+    assert cluster.restore().retained == ("disk",)
+
+
+def test_volume_of_a_renamed_claim_goes_back_to_the_claim_of_the_backup(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.add_volume("disk", "old")
+    cluster.back_up()
+    cluster.remove("pvc", "old")
+    cluster.patch("pv", "disk", spec={"claimRef": cluster.add_claim("new", "disk")})
+    cluster.add_pod("db-0", owner=owner, claim="new")
+    cluster.restore()
+    assert (cluster.get("pv", "disk")["spec"]["claimRef"]["name"], cluster.get("pvc", "new")) == ("old", None)
+    assert "deletionTimestamp" in cluster.get("pod", "db-0")["metadata"]
+
+
+def test_pod_is_replaced_if_its_token_belongs_to_a_recreated_service_account(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.create("serviceaccount", "db")
+    cluster.back_up()
+    cluster.remove("serviceaccount", "db")
+    cluster.create("serviceaccount", "db")
+    cluster.create(
+        "pod", "db-0", owner=owner, spec={"containers": CONTAINERS, "serviceAccountName": "db"}, status=READY
+    )
+    cluster.restore()
+    assert "deletionTimestamp" in cluster.get("pod", "db-0")["metadata"]
+
+
+def test_images_that_survive_are_named(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.patch("statefulset", "db", spec={"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}})
+    cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": "good"})
+    cluster.back_up()
+    cluster.patch("pod", "db-0", spec={"containers": [{"name": "c", "image": "bad"}]})
+    cluster.add_pod("db-1", owner=owner, labels={"controller-revision-hash": "bad"})
+    assert cluster.restore().edits == (
+        f"pod/{cluster.namespace}/db-0: image of c changed",
+        f"pod/{cluster.namespace}/db-1: revision changed, until you delete the pod",
+    )
 
 
 def test_released_volume_is_bound_again_before_the_provisioner_can_see_it(cluster):
@@ -373,14 +419,37 @@ def test_finished_jobs_do_not_run_again_and_a_deleted_one_that_was_running_retur
     assert "deletionTimestamp" not in jobs["terminating"]["metadata"]
 
 
-def test_without_a_history_only_a_job_that_cleans_up_after_itself_counts_as_finished(cluster):
-    cluster.create("job", "plain", spec=JOB)
-    cluster.create("job", "expiring", spec={**JOB, "ttlSecondsAfterFinished": 0})
+def test_without_a_history_a_deleted_job_is_suspended_and_a_recreated_claim_keeps_its_disk(cluster):
+    cluster.create("job", "hook", spec=JOB)
+    cluster.add_volume("old", "data")
     cluster.back_up()
-    for name in ("plain", "expiring"):
-        cluster.remove("job", name)
-    cluster.restore(has_history=False)
-    assert (bool(cluster.get("job", "plain")), cluster.get("job", "expiring")) == (True, None)
+    cluster.remove("job", "hook")
+    cluster.release("old", "data")
+    cluster.remove("pv", "old")
+    cluster.add_volume("new", "data")
+    summary = cluster.restore(has_history=False)
+    assert (summary.suspended, summary.retained, summary.edits) == ((f"{cluster.namespace}/hook",), ("new", "old"), ())
+    assert cluster.get("job", "hook")["spec"]["suspend"]
+    assert cluster.get("pvc", "data")["spec"]["volumeName"] == "new"
+
+
+def test_job_that_failed_because_its_namespace_was_deleted_is_suspended(cluster):
+    cluster.create("job", "import", spec=JOB)
+    cluster.back_up()
+    cluster.api.delete(cluster.path("namespace", cluster.namespace))
+    cluster.set_status("job", "import", {"conditions": [{"type": "FailureTarget", "status": "True"}]})
+    assert cluster.restore().suspended == (f"{cluster.namespace}/import",)
+    assert not cluster.get("job", "import")["status"]
+
+
+def test_recreated_job_keeps_running_and_is_named(cluster):
+    cluster.create("job", "migration", spec=JOB)
+    cluster.finish("migration")
+    cluster.back_up()
+    cluster.remove("job", "migration")
+    later = cluster.create("job", "migration", spec=JOB)
+    assert cluster.restore().edits == (f"job/{cluster.namespace}/migration: uid changed",)
+    assert cluster.get("job", "migration")["metadata"]["uid"] == later["metadata"]["uid"]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -433,12 +502,16 @@ def test_address_records_are_the_latest_unless_all_were_deleted(cluster, latest,
 
 def test_objects_that_cannot_be_decrypted_are_kept_by_name(cluster):
     cluster.add_node("deleted")
+    cluster.add_pod("web-a")
     cluster.back_up()
+    cluster.remove("pod", "web-a")
+    cluster.add_pod("web-b")
     cluster.remove("node", "deleted")
     cluster.add_node("new")
     cluster.configs = []
-    assert cluster.restore().opaque == ("Nodes",)
+    assert cluster.restore().opaque == ("Nodes", "Pods")
     assert [_get_ready(cluster.get("node", name)) for name in ("deleted", "new")] == ["True", "True"]
+    assert (cluster.get("pod", "web-a"), bool(cluster.get("pod", "web-b"))) == (None, True)
 
 
 def test_nothing_is_kept_if_the_api_servers_lack_the_key_of_a_latest_object(cluster, tmp_path):
