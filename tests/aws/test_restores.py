@@ -25,6 +25,8 @@ pytestmark = [pytest.mark.machine, pytest.mark.restores, pytest.mark.timeout(300
 
 DEFAULT = "/api/v1/namespaces/default"
 NODES = "/api/v1/nodes"
+#: Each restore makes the scheduler exit, and the kubelet doubles its back-off each time: 80 s after the fourth restore.
+REPEATED_LIMIT_SECONDS = 240
 
 
 class ThreeControlPlanes(KopsInstallation):
@@ -63,13 +65,13 @@ def test_newer_worker_registers_again_after_exact_restore(cluster: Cluster) -> N
     original = cluster.api.request("PATCH", f"{NODES}/{worker}", {"metadata": {"labels": {"team": "a"}}})
     cluster.check.assert_works()
 
-    undo = restore(Workstation(cluster), backup, "--again", "--exact", limit_seconds=90)
+    undo = restore(Workstation(cluster), backup, "--again", "--exact", limit_seconds=REPEATED_LIMIT_SECONDS)
 
     registered = cluster.nodes()[worker]
     assert registered["spec"]["podCIDR"] != original["spec"]["podCIDR"], "the scenario must change the pod range"
     assert registered["metadata"]["labels"].items() >= original["metadata"]["labels"].items()
 
-    restore(Workstation(cluster), undo, "--again", "--exact", limit_seconds=90)
+    restore(Workstation(cluster), undo, "--again", "--exact", limit_seconds=REPEATED_LIMIT_SECONDS)
 
     assert cluster.nodes()[worker]["metadata"]["uid"] == original["metadata"]["uid"]
     cluster.wait_until_healthy()
