@@ -21,7 +21,7 @@ def check_rollout_transcript(name: str, step: tuple[str, str]) -> None:
 def check_restore_transcript(step: tuple[str, str]) -> None:
     """The findings about Services, the kept kinds and the state after the wait depend on when pods become ready."""
     varies = [
-        r"^ *(▸|Services whose|fix: none|restore complete|Kubernetes, read|The restore succeeded).*",
+        r"^ *(▸|Not checked: edits of Pods|fix: none|restore complete|Kubernetes, read|The restore succeeded).*",
         r"(?<=from the replaced data of etcd-a: ).*",
     ]
     check_transcript("restore-cluster", step, varies=varies)
