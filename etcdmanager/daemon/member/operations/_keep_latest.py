@@ -117,11 +117,11 @@ class KeepLatestJob:
     async def _read_history(self, keys: set[bytes], revision: int) -> History:
         """Return as much of the history of deleted objects as is quick to read. The rules also work without it."""
         history: History = {}
+        after = self.request.backup_revision
         if keys and self.replaced_data is not None:
             with suppress(AgentError):
-                history = await asyncio.to_thread(sources.read_replaced_history, self.replaced_data, keys)
+                history = await asyncio.to_thread(sources.read_replaced_history, self.replaced_data, keys, after=after)
         if missing := keys - history.keys():
-            after = self.request.backup_revision
             with suppress(TimeoutError):
                 # A store that hangs must not keep the clients waiting.
                 async with asyncio.timeout(sources.HISTORY_SECONDS + 1):

@@ -71,10 +71,10 @@ def read_recorded_state(backups: BackupStore, *, scratch: Path, now: datetime) -
     return retry_without_corrupt_backups(read)
 
 
-def read_replaced_history(data_dir: Path, keys: Collection[bytes]) -> History:
-    """Return the history of the keys whose deletion etcd has not compacted yet."""
+def read_replaced_history(data_dir: Path, keys: Collection[bytes], *, after: int) -> History:
+    """Return the history of the keys whose deletion after a revision etcd has not compacted yet."""
     with _open_database(data_dir) as (file, size_bytes):
-        history = _collect_until_deleted(iter_key_versions(file, size_bytes, keys), keys)
+        history = _collect_until_deleted(iter_key_versions(file, size_bytes, keys, after=after), keys)
     # A compaction can leave the deletion of a key without any of its values.
     return {key: values for key, values in history.items() if values}
 

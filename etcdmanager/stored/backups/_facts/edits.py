@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import find_controller
+from etcdmanager.stored.backups._facts.owners import find_controller, get_ordinal, get_revision
 from etcdmanager.stored.backups._facts.states import State
 from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
 
@@ -31,25 +31,30 @@ def find_edits(kind: Kind, backup: Objects, kept: Objects) -> Iterator[str]:
     for name in sorted(backup.keys() & kept.keys()):
         old = backup[name]
         new = kept[name]
-        # A pod that has been replaced was not edited. A Node that has registered again may have lost its labels.
-        if old is new or old.is_opaque or new.is_opaque or (kind is Kind.POD and old.uid != new.uid):
+        # A Pod or Job that has been replaced was not edited. A Node that has registered again may have lost its labels.
+        is_replaced = kind in {Kind.POD, Kind.JOB} and old.uid != new.uid
+        if old is new or old.is_opaque or new.is_opaque or is_replaced:
             continue
         if changes := _compare(_list_settings(kind, old), _list_settings(kind, new)):
             yield f"{EDITED_KINDS[kind]}/{name}: {', '.join(changes)}"
 
 
 def find_pods_awaiting_deletion(backup: State, result: State) -> Iterator[str]:
-    """Yield a line for each pod of a later revision that stays, because its controller has the strategy OnDelete."""
-    known = {_get_revision(pod) for pod in backup[Kind.POD].values()}
+    """Yield a line for each pod of a later revision that its controller does not replace."""
+    known = {get_revision(pod) for pod in backup[Kind.POD].values()}
     for name, pod in sorted(result[Kind.POD].items()):
-        if pod.controller and pod.controller.kind in {"StatefulSet", "DaemonSet"} and not pod.is_terminating:
-            owner = find_controller(backup, pod)
-            if owner and owner.body.spec.updateStrategy.type == "OnDelete" and _get_revision(pod) not in known:
-                yield f"pod/{name}: revision changed, until you delete the pod"
+        if get_revision(pod) not in known and not pod.is_terminating and _is_exempt_from_updates(backup, pod):
+            yield f"pod/{name}: revision changed, until you delete the pod"
 
 
-def _get_revision(pod: KubeObject) -> str:
-    return str(pod.body.metadata.labels.get("controller-revision-hash", ""))
+def _is_exempt_from_updates(backup: State, pod: KubeObject) -> bool:
+    owner = find_controller(backup, pod)
+    if owner is None or pod.controller.kind not in {"StatefulSet", "DaemonSet"}:
+        return False
+    strategy = owner.body.spec.updateStrategy
+    if pod.controller.kind == "StatefulSet" and get_ordinal(pod, owner) < strategy.rollingUpdate.partition:
+        return True
+    return bool(strategy.type == "OnDelete")
 
 
 def _compare(old: dict[str, object], new: dict[str, object]) -> list[str]:
@@ -82,5 +87,4 @@ def _list_settings(kind: Kind, one: KubeObject) -> dict[str, object]:
         fields = ("parallelism", "activeDeadlineSeconds", "ttlSecondsAfterFinished")
         settings |= {field: getattr(spec, field) for field in fields}
         settings["suspend"] = spec.suspend and SUSPENDED_ANNOTATION not in metadata.annotations
-        settings["uid"] = one.uid
     return settings

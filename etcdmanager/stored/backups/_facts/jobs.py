@@ -19,7 +19,7 @@ def keep_jobs(states: States, kind: Kind) -> Objects:
     jobs = {name: job for name, job in latest.items() if is_finished(job) or _has_cron_job(states, job)}
     for name, old in states.backup[kind].items():
         new = latest.get(name)
-        if new is not None and not new.is_terminating and not _has_failed_with_its_namespace(states, new):
+        if new is not None and _continues(new, old) and not _has_failed_with_its_namespace(states, new):
             jobs[name] = new
         elif job := _undelete(states, old):
             jobs[name] = job
@@ -30,14 +30,16 @@ def keep_schedule_status(states: States, kind: Kind) -> Objects:
     """Rewind CronJobs, but keep their status, from which the controller knows the times that have been run."""
     cron_jobs = dict(states.backup[kind])
     for name, old in cron_jobs.items():
-        new = states.latest[kind].get(name) or states.find_last_version(kind, old)
-        if new is None:
+        last = states.find_last_version(kind, old)
+        if last is None:
             # The CronJob was deleted at an unknown time, and may have run until then.
             cron_jobs[name] = old.edit()
             cron_jobs[name].body.status.lastScheduleTime.FromSeconds(int(states.now.timestamp()))
-        elif new.body.status.lastScheduleTime.seconds > old.body.status.lastScheduleTime.seconds:
+            continue
+        newest = max(old, last, states.latest[kind].get(name, old), key=_get_schedule_time)
+        if newest is not old:
             cron_jobs[name] = old.edit()
-            cron_jobs[name].body.status.CopyFrom(new.body.status)
+            cron_jobs[name].body.status.CopyFrom(newest.body.status)
     return cron_jobs
 
 
@@ -46,13 +48,19 @@ def is_finished(job: KubeObject) -> bool:
     return job.has_condition("Complete", "Failed", "SuccessCriteriaMet", "FailureTarget")
 
 
+def _continues(new: KubeObject, old: KubeObject) -> bool:
+    """Return True if the latest Job of a name is the backup's, or a later one that has finished."""
+    is_later = new.body.metadata.creationTimestamp.seconds >= old.body.metadata.creationTimestamp.seconds
+    return not new.is_terminating and (new.uid == old.uid or (is_later and is_finished(new)))
+
+
 def _undelete(states: States, old: KubeObject) -> KubeObject | None:
     """Return a Job of the backup that was deleted since or is being deleted, or None if it stays away."""
     last = states.find_last_version(Kind.JOB, old)
     if old.is_terminating or is_finished(old):
         return old
     if last is not None and not _has_failed_with_its_namespace(states, last):
-        return _cancel_deletion(last) if last.is_terminating else last
+        return last.cancel_deletion() if is_finished(last) else _restart_deadline(last.cancel_deletion())
     # It is unknown whether the work has been done. A CronJob starts another Job, and otherwise the user must decide.
     return None if _has_cron_job(states, old) else _suspend(old)
 
@@ -74,13 +82,17 @@ def _suspend(old: KubeObject) -> KubeObject:
     return job
 
 
-def _cancel_deletion(terminating: KubeObject) -> KubeObject:
-    job = terminating.edit()
-    job.body.metadata.ClearField("deletionTimestamp")
-    job.body.metadata.ClearField("deletionGracePeriodSeconds")
+def _restart_deadline(old: KubeObject) -> KubeObject:
+    """Clear the start time, so that activeDeadlineSeconds does not count the time for which the Job was deleted."""
+    job = old.edit()
+    job.body.status.ClearField("startTime")
     return job
 
 
 def _has_cron_job(states: States, job: KubeObject) -> bool:
     owner = job.controller
     return owner is not None and states.has_result(Kind.CRON_JOB, f"{job.namespace}/{owner.name}", owner.uid)
+
+
+def _get_schedule_time(cron_job: KubeObject) -> int:
+    return int(cron_job.body.status.lastScheduleTime.seconds)

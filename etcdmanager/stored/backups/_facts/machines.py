@@ -9,6 +9,7 @@ from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.pods import mark_not_ready
 from etcdmanager.stored.backups._facts.states import States, keep_and_undelete, keep_unless_wiped
 
+_EXCLUDED_LABEL = "node.kubernetes.io/exclude-from-external-load-balancers"
 _UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}
 
 
@@ -21,20 +22,20 @@ def keep_nodes(states: States, kind: Kind) -> Objects:
     latest = states.latest[kind]
     used_ranges = {cidr for node in latest.values() for cidr in node.body.spec.podCIDRs}
     nodes = dict(keep_and_undelete(states, kind))
+    saved = {claim.uid for claim in states.result[Kind.NODE_CLAIM].values() if not claim.is_terminating}
+    saved &= {claim.uid for claim in states.latest[Kind.NODE_CLAIM].values() if claim.is_terminating}
     for name, node in nodes.items():
         if name not in latest:
             nodes[name] = _mark_unreachable(states, node, used_ranges)
-        elif node is not latest[name]:
-            nodes[name] = _cancel_deletion(node, latest[name])
+        elif node is not latest[name] or any(owner.uid in saved for owner in node.body.metadata.ownerReferences):
+            nodes[name] = _cancel_termination(latest[name])
     return nodes
 
 
 def keep_node_claims(states: States, kind: Kind) -> Objects:
     """Use the latest NodeClaims, and bring back deleted ones. One without an instance would launch a machine."""
-    latest = states.latest[kind]
-    claims = keep_and_undelete(states, kind)
-    launched = {name: claim for name, claim in claims.items() if claim.body.status.providerID}
-    return {**latest, **launched}
+    launched = {name: one for name, one in keep_and_undelete(states, kind).items() if one.body.status.providerID}
+    return {name: _rewind_pool(states, claim) for name, claim in {**states.latest[kind], **launched}.items()}
 
 
 def keep_cilium_nodes(states: States, kind: Kind) -> Objects:
@@ -45,22 +46,16 @@ def keep_cilium_nodes(states: States, kind: Kind) -> Objects:
 
 
 def keep_pools_in_use(states: States, kind: Kind) -> Objects:
-    """Rewind NodePools, but keep one that owns a NodeClaim. The garbage collector would delete those claims."""
+    """Rewind NodePools, but keep a newer one that owns a NodeClaim. The garbage collector would delete those claims."""
     claims = states.result[Kind.NODE_CLAIM].values()
     owners = {owner.uid for claim in claims for owner in claim.body.metadata.ownerReferences}
-    missing = owners - {pool.uid for pool in states.backup[kind].values()}
-    return {**states.backup[kind], **{name: pool for name, pool in states.latest[kind].items() if pool.uid in missing}}
+    return {**{name: pool for name, pool in states.latest[kind].items() if pool.uid in owners}, **states.backup[kind]}
 
 
 def keep_classes_in_use(states: States, kind: Kind) -> Objects:
     """Rewind node classes, but keep one that a NodeClaim names and the backup lacks."""
     used = {claim.body.spec.nodeClassRef.name for claim in states.result[Kind.NODE_CLAIM].values()}
     return {**{name: one for name, one in states.latest[kind].items() if name in used}, **states.backup[kind]}
-
-
-def add_created(states: States, kind: Kind) -> Objects:
-    """Use the backup's objects, and keep those that were created since."""
-    return {**states.latest[kind], **states.backup[kind]}
 
 
 def _mark_unreachable(states: States, old: KubeObject, used_ranges: Collection[str]) -> KubeObject:
@@ -78,8 +73,27 @@ def _mark_unreachable(states: States, old: KubeObject, used_ranges: Collection[s
     return node
 
 
-def _cancel_deletion(old: KubeObject, terminating: KubeObject) -> KubeObject:
-    """Return the backup's Node with the latest status, which lists the disks that the machine uses."""
-    node = old.edit()
-    node.body.status.CopyFrom(terminating.body.status)
+def _rewind_pool(states: States, claim: KubeObject) -> KubeObject:
+    """Give a NodeClaim to the backup's NodePool, and cancel a deletion that began with that of its pool."""
+    owner = next((one for one in claim.body.metadata.ownerReferences if one.kind == "NodePool"), None)
+    pool = states.backup[Kind.NODE_POOL].get(owner.name) if owner else None
+    if owner is None or pool is None or pool.is_terminating:
+        return claim
+    latest = states.latest[Kind.NODE_POOL].get(owner.name)
+    if latest is None or latest.is_terminating or latest.uid != owner.uid:
+        claim = claim.cancel_deletion()
+    if owner.uid == pool.uid:
+        return claim
+    claim = claim.edit()
+    for reference in claim.body.metadata.ownerReferences:
+        if reference.uid == owner.uid:
+            reference.uid = pool.uid
+    return claim
+
+
+def _cancel_termination(terminating: KubeObject) -> KubeObject:
+    """Return the latest Node without its deletion, and without the label that Karpenter sets before it drains."""
+    node = terminating.cancel_deletion()
+    if node.is_edited and node.body.metadata.labels.get(_EXCLUDED_LABEL) == "karpenter":
+        del node.body.metadata.labels[_EXCLUDED_LABEL]
     return node

@@ -65,15 +65,17 @@ def decode_final(history: Mapping[bytes, Sequence[bytes]], backup: State, cipher
     for key, values in history.items():
         kind = next(kind for kind in Kind if key.startswith(kind.prefix))
         old = backup[kind][kind.get_name(key)]
-        versions = (decode_object(kind, key, value, cipher) for value in reversed(values))
-        state[kind][old.name] = next(
-            (one for one in versions if one and one.uid == old.uid and not one.is_terminating), old
-        )
+        decoded = (decode_object(kind, key, value, cipher) for value in values)
+        versions = [one for one in decoded if one is not None and one.uid == old.uid]
+        if versions:
+            state[kind][old.name] = next((one for one in reversed(versions) if not one.is_terminating), versions[0])
+        elif not values:
+            state[kind][old.name] = old
     return state
 
 
 def list_history_keys(backup: State, latest: State) -> set[bytes]:
-    """Return the keys of the deleted objects whose last version can change the outcome."""
+    """Return the keys of the deleted or recreated objects whose last version can change the outcome."""
     replaced_claims = (claim for name, claim in backup[Kind.CLAIM].items() if name in latest[Kind.CLAIM])
     names = {
         Kind.JOB: {name for name, job in backup[Kind.JOB].items() if not is_finished(job)},
@@ -81,7 +83,12 @@ def list_history_keys(backup: State, latest: State) -> set[bytes]:
         Kind.CRON_JOB: set(backup[Kind.CRON_JOB]),
         Kind.VOLUME: {claim.body.spec.volumeName for claim in replaced_claims} & backup[Kind.VOLUME].keys(),
     }
-    return {kind.get_key(name) for kind in names for name in names[kind] - latest[kind].keys()}
+    return {
+        kind.get_key(name)
+        for kind in names
+        for name in names[kind]
+        if name not in latest[kind] or latest[kind][name].uid != backup[kind][name].uid
+    }
 
 
 def apply_table(backup: State, latest: State, final: State, *, now: datetime) -> State:

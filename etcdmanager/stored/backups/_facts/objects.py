@@ -69,6 +69,15 @@ class KubeObject:
         """Return a copy whose `body` may be changed."""
         return replace(self, body=copy.deepcopy(self.body), is_edited=True)
 
+    def cancel_deletion(self) -> Self:
+        """Return the object as it was before its deletion began."""
+        if not self.is_terminating:
+            return self
+        one = self.edit()
+        one.body.metadata.ClearField("deletionTimestamp")
+        one.body.metadata.ClearField("deletionGracePeriodSeconds")
+        return one
+
 
 #: Objects by NAME or NAMESPACE/NAME.
 Objects = Mapping[str, KubeObject]
@@ -119,7 +128,24 @@ def encode_object(kind: Kind, one: KubeObject, cipher: Cipher) -> bytes:
         return one.value
     key = kind.get_key(one.name)
     decrypted = cipher.decrypt(key, one.value) if is_encrypted(one.value) else None
-    envelope = load_message_classes()["Envelope"].FromString((decrypted or one.value).removeprefix(_PROTOBUF_PREFIX))
-    envelope.raw = one.body.SerializeToString(deterministic=True)
-    plain: bytes = _PROTOBUF_PREFIX + envelope.SerializeToString()
+    encode = _encode_json if kind.is_custom else _encode_protobuf
+    plain = encode(one.body, decrypted or one.value)
     return cipher.encrypt_like(key, plain, one.value) if decrypted else plain
+
+
+def _encode_protobuf(body: Any, original: bytes) -> bytes:
+    envelope = load_message_classes()["Envelope"].FromString(original.removeprefix(_PROTOBUF_PREFIX))
+    envelope.raw = body.SerializeToString(deterministic=True)
+    return _PROTOBUF_PREFIX + bytes(envelope.SerializeToString())
+
+
+def _encode_json(body: Any, original: bytes) -> bytes:
+    """Apply the only edits of a custom resource: a canceled deletion, and the UIDs of its owners."""
+    document = json.loads(original)
+    metadata = document["metadata"]
+    if not body.metadata.HasField("deletionTimestamp"):
+        metadata.pop("deletionTimestamp", None)
+        metadata.pop("deletionGracePeriodSeconds", None)
+    for stored, owner in zip(metadata.get("ownerReferences") or (), body.metadata.ownerReferences, strict=True):
+        stored["uid"] = owner.uid
+    return json.dumps(document, separators=(",", ":")).encode()

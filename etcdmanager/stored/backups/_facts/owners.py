@@ -26,6 +26,30 @@ def follow_pods(states: States, kind: Kind) -> Objects:
     return {**owned, **{name: old for name, old in states.backup[kind].items() if not is_owned_by_pod(old)}}
 
 
+def rewind_owner(states: States, pod: KubeObject) -> KubeObject:
+    """Give a kept pod to the backup's controller if that was recreated since, or has lost the pod to another owner.
+
+    Otherwise the garbage collector would delete all pods of such a controller at once.
+    """
+    old = states.backup[Kind.POD].get(pod.name)
+    owner = pod.controller
+    if find_controller(states.result, pod) is not None:
+        return pod
+    if old is not None and old.uid == pod.uid and old.controller and old.controller != owner:
+        adopted = pod.edit()
+        del adopted.body.metadata.ownerReferences[:]
+        adopted.body.metadata.ownerReferences.extend(old.body.metadata.ownerReferences)
+        return adopted
+    kind = _OWNER_KINDS.get((owner.apiVersion, owner.kind)) if owner else None
+    if kind in {Kind.STATEFUL_SET, Kind.REPLICA_SET, Kind.DAEMON_SET}:
+        namesake = states.result[kind].get(f"{pod.namespace}/{owner.name}")
+        if namesake is not None and _selects(namesake, pod):
+            adopted = pod.edit()
+            adopted.controller.uid = namesake.uid
+            return adopted
+    return pod
+
+
 def will_keep_running(states: States, pod: KubeObject) -> bool:
     """Return True unless a pod is terminating, or its controller is known to be missing after the restore."""
     is_checked = pod.controller is not None and (pod.controller.apiVersion, pod.controller.kind) in _OWNER_KINDS
@@ -53,6 +77,26 @@ def is_owned_by_pod(one: KubeObject) -> bool:
     return one.controller is not None and one.controller.kind == "Pod"
 
 
+def _selects(controller: KubeObject, pod: KubeObject) -> bool:
+    """Return True if a controller certainly selects a pod. It would release any other, which then runs for ever."""
+    selector = controller.body.spec.selector
+    labels = pod.body.metadata.labels
+    return not selector.matchExpressions and all(
+        labels.get(key) == value for key, value in selector.matchLabels.items()
+    )
+
+
 def _has_pod(states: States, one: KubeObject) -> bool:
     owner = one.controller
     return is_owned_by_pod(one) and states.has_result(Kind.POD, f"{one.namespace}/{owner.name}", owner.uid)
+
+
+def get_revision(pod: KubeObject) -> str:
+    """Return the hash of the template from which a StatefulSet or DaemonSet created a pod, or ""."""
+    return str(pod.body.metadata.labels.get("controller-revision-hash", ""))
+
+
+def get_ordinal(pod: KubeObject, stateful_set: KubeObject) -> int:
+    """Return the position of a pod in its StatefulSet, counted from 0, or -1 if its name has none."""
+    number = pod.name.rpartition("-")[2]
+    return int(number) - int(stateful_set.body.spec.ordinals.start) if number.isdecimal() else -1

@@ -6,10 +6,11 @@ from datetime import datetime, timedelta
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods
+from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods, get_revision, rewind_owner
 from etcdmanager.stored.backups._facts.states import State, States, keep_and_undelete
 from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_switched_claims
 
+_GENERATION_LABEL = "pod-template-generation"
 _SLICE_CONTROLLER = "endpointslice-controller.k8s.io"
 #: The API servers maintain the endpoints of this Service, which has no selector.
 _API_SERVICE = "default/kubernetes"
@@ -27,13 +28,20 @@ def keep_pods(states: States, kind: Kind) -> Objects:
     pods = {name: _rewind_pod(states, old, latest.get(name)) for name, old in backup.items() if not old.controller}
     lost_groups = _list_custom_groups(states.latest) - _list_custom_groups(states.backup)
     switched_claims = list_switched_claims(states)
-    for name, pod in latest.items():
-        owner = pod.controller or (name in backup and backup[name].controller)
+    known_revisions = {get_revision(old) for old in backup.values()}
+    for name, new in latest.items():
+        pod = rewind_owner(states, new)
+        if pod.controller is None:
+            continue
+        if get_revision(pod) not in known_revisions:
+            pod = _forget_generation(pod)
         # The garbage collector never deletes an object whose owner has an unknown type.
-        if owner and owner.apiVersion.rpartition("/")[0] not in lost_groups:
-            has_other_disk = not switched_claims.isdisjoint(list_claim_names(pod))
-            must_stop = has_other_disk or _blocks_rollback(states, pod) or _has_other_account(states, pod)
-            pods[name] = _start_deletion(pod, states.now) if must_stop and not pod.is_terminating else pod
+        has_unknown_owner = pod.controller.apiVersion.rpartition("/")[0] in lost_groups
+        has_other_disk = not switched_claims.isdisjoint(list_claim_names(pod))
+        must_stop = (
+            has_unknown_owner or has_other_disk or _blocks_rollback(states, pod) or _has_other_account(states, pod)
+        )
+        pods[name] = _start_deletion(pod, states.now) if must_stop and not pod.is_terminating else pod
     return pods
 
 
@@ -88,16 +96,25 @@ def _copy_status(old: KubeObject, new: KubeObject) -> KubeObject:
     return pod
 
 
+def _forget_generation(later: KubeObject) -> KubeObject:
+    """Remove a later pod's template generation, because a rewound DaemonSet uses that number again.
+
+    The pod would then count as up to date (IsPodUpdated in pkg/controller/daemon/util).
+    """
+    if _GENERATION_LABEL not in later.body.metadata.labels:
+        return later
+    pod = later.edit()
+    del pod.body.metadata.labels[_GENERATION_LABEL]
+    return pod
+
+
 def _blocks_rollback(states: States, pod: KubeObject) -> bool:
     """Return True for a broken pod of a later revision. Its StatefulSet would wait for it for ever."""
     stateful_set = find_stateful_set(states, pod)
     if stateful_set is None or stateful_set.is_opaque or pod.has_condition("Ready"):
         return False
     status = stateful_set.body.status
-    return pod.body.metadata.labels.get("controller-revision-hash") not in {
-        status.currentRevision,
-        status.updateRevision,
-    }
+    return get_revision(pod) not in {status.currentRevision, status.updateRevision}
 
 
 def _has_other_account(states: States, pod: KubeObject) -> bool:

@@ -14,8 +14,9 @@ from etcdmanager.stored.backups.contents._message_classes import build_message_c
 _MESSAGES = {
     "Envelope": "raw:2:bytes",
     "Object": "metadata:1:Metadata",
-    "Metadata": """name:1:string namespace:3:string uid:5:string deletionTimestamp:9:Timestamp
-        deletionGracePeriodSeconds:10:int64 labels:11:Map annotations:12:Map ownerReferences:13:*Owner""",
+    "Metadata": """name:1:string namespace:3:string uid:5:string creationTimestamp:8:Timestamp
+        deletionTimestamp:9:Timestamp deletionGracePeriodSeconds:10:int64 labels:11:Map annotations:12:Map
+        ownerReferences:13:*Owner""",
     "Owner": "kind:1:string name:3:string uid:4:string apiVersion:5:string controller:6:bool",
     "Reference": "namespace:2:string name:3:string uid:4:string",
     # Nodes, Pods and Jobs number the other fields of their conditions alike.
@@ -43,24 +44,28 @@ _MESSAGES = {
     "ClaimSpec": "volumeName:3:string",
     "Job": "metadata:1:Metadata spec:2:JobSpec status:3:JobStatus",
     "JobSpec": "parallelism:1:int64 activeDeadlineSeconds:3:int64 ttlSecondsAfterFinished:8:int64 suspend:10:bool",
-    "JobStatus": "conditions:1:*Condition",
+    "JobStatus": "conditions:1:*Condition startTime:2:Timestamp",
     "CronJob": "metadata:1:Metadata status:3:CronJobStatus",
     "CronJobStatus": "lastScheduleTime:4:Timestamp",
     "Service": "metadata:1:Metadata spec:2:ServiceSpec",
     "ServiceSpec": "selector:2:Map",
     "StatefulSet": "metadata:1:Metadata spec:2:StatefulSetSpec status:3:StatefulSetStatus",
-    "StatefulSetSpec": """replicas:1:int64 updateStrategy:7:Strategy
+    "StatefulSetSpec": """replicas:1:int64 selector:2:Selector updateStrategy:7:SetStrategy
         persistentVolumeClaimRetentionPolicy:10:RetentionPolicy ordinals:11:Ordinals""",
     "Ordinals": "start:1:int64",
     "RetentionPolicy": "whenScaled:2:string",
     "Strategy": "type:1:string",
+    "SetStrategy": "type:1:string rollingUpdate:2:Partition",
+    "Partition": "partition:1:int64",
+    "Selector": "matchLabels:1:Map matchExpressions:2:*Requirement",
+    "Requirement": "key:1:string",
     "StatefulSetStatus": "currentRevision:6:string updateRevision:7:string",
     "DaemonSet": "metadata:1:Metadata spec:2:DaemonSetSpec",
-    "DaemonSetSpec": "updateStrategy:3:Strategy",
+    "DaemonSetSpec": "selector:1:Selector updateStrategy:3:Strategy",
     "Deployment": "metadata:1:Metadata spec:2:DeploymentSpec",
     "DeploymentSpec": "paused:7:bool",
     "ReplicaSet": "metadata:1:Metadata spec:2:ReplicaSetSpec status:3:ReplicaSetStatus",
-    "ReplicaSetSpec": "replicas:1:int64",
+    "ReplicaSetSpec": "replicas:1:int64 selector:2:Selector",
     "ReplicaSetStatus": "readyReplicas:4:int64",
     # A custom resource is stored as JSON, so its numbers are arbitrary.
     "NodeClaim": "metadata:1:Metadata spec:2:NodeClaimSpec status:3:NodeClaimStatus",

@@ -47,6 +47,7 @@ TABLE = (
         noun="NodeClaims",
         rule=machines.keep_node_claims,
         rule_by_name=keep_and_undelete,
+        reads=(Kind.NODE_POOL,),
         source="""Karpenter terminates every instance without a NodeClaim, and collects that of a dead machine.
             aws/karpenter-provider-aws and kubernetes-sigs/karpenter: pkg/controllers/nodeclaim/garbagecollection""",
     ),
@@ -54,7 +55,7 @@ TABLE = (
         kinds=(Kind.NODE_POOL,),
         noun="NodePools",
         rule=machines.keep_pools_in_use,
-        rule_by_name=machines.add_created,
+        rule_by_name=keep_and_undelete,
         reads=(Kind.NODE_CLAIM,),
         source="""A NodePool owns its NodeClaims.
             kubernetes-sigs/karpenter: pkg/controllers/provisioning/scheduling/nodeclaimtemplate.go""",
@@ -63,7 +64,7 @@ TABLE = (
         kinds=(Kind.NODE_CLASS,),
         noun="EC2NodeClasses",
         rule=machines.keep_classes_in_use,
-        rule_by_name=machines.add_created,
+        rule_by_name=keep_and_undelete,
         reads=(Kind.NODE_CLAIM,),
         source="No machine is launched without its class. aws/karpenter-provider-aws: pkg/cloudprovider",
     ),

@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods, is_owned_by_pod, will_keep_running
+from etcdmanager.stored.backups._facts.owners import (
+    find_stateful_set,
+    follow_pods,
+    get_ordinal,
+    is_owned_by_pod,
+    will_keep_running,
+)
 from etcdmanager.stored.backups._facts.states import States
 
 #: Marks a volume whose policy a restore changed from Delete to Retain, so that the undo can change it back.
@@ -32,7 +38,7 @@ def keep_volumes(states: States, kind: Kind) -> Objects:
     backup = states.backup[kind]
     latest = states.latest[kind]
     by_disk = {_get_disk(volume): volume for volume in latest.values()}
-    volumes = {name: _keep_created(states, new) for name, new in latest.items() if name not in backup}
+    volumes = {name: _keep_later_binding(states, new) for name, new in latest.items() if name not in backup}
     for name, old in backup.items():
         if name in latest:
             volumes[name] = _merge_versions(states, old, latest[name])
@@ -80,8 +86,7 @@ def _list_claims_of_surplus_pods(states: States) -> set[str]:
     for pod in states.result[Kind.POD].values():
         if stateful_set := find_stateful_set(states, pod):
             spec = stateful_set.body.spec
-            ordinal = pod.name.rpartition("-")[2]
-            is_wanted = ordinal.isdecimal() and 0 <= int(ordinal) - spec.ordinals.start < spec.replicas
+            is_wanted = 0 <= get_ordinal(pod, stateful_set) < spec.replicas
             if spec.persistentVolumeClaimRetentionPolicy.whenScaled == "Delete" and not is_wanted:
                 claims.update(list_claim_names(pod))
     return claims
@@ -103,8 +108,8 @@ def _list_claims_that_regain_owners(states: States) -> set[str]:
     }
 
 
-def _keep_created(states: States, new: KubeObject) -> KubeObject:
-    """Retain a volume that the backup lacks, because a rewound owner or replica count can delete even a kept claim."""
+def _keep_later_binding(states: States, new: KubeObject) -> KubeObject:
+    """Retain a volume that was bound since, because a rewound owner or replica count can delete even a kept claim."""
     if _is_being_erased(new):
         return _retain(new) if _has_claim(states, new) else new
     name = _get_claim_name(new)
@@ -118,10 +123,11 @@ def _keep_created(states: States, new: KubeObject) -> KubeObject:
 def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObject:
     if _is_being_erased(new) and not _has_claim(states, old):
         return new
-    # The backup's version is still bound. The latest may be released, which the provisioner would act on at once.
     is_rebound = new.body.spec.claimRef.uid != old.body.spec.claimRef.uid
-    uses_latest = old.is_terminating or (is_rebound and _has_claim(states, new) and not _has_claim(states, old))
-    volume = new if uses_latest else old
+    if is_rebound and new.body.spec.claimRef.uid and not _has_claim(states, old):
+        return _keep_later_binding(states, new)
+    # The backup's version is still bound. The latest may be released, which the provisioner would act on at once.
+    volume = new if old.is_terminating else old
     is_rescued = not _is_deletable(new) and RETAINED_ANNOTATION not in new.body.metadata.annotations
     if is_rescued and _is_deletable(volume):
         volume = volume.edit()

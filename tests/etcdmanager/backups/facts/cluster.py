@@ -30,6 +30,7 @@ PATHS = {
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
     "deployment": "/apis/apps/v1/namespaces/{}/deployments",
     "replicaset": "/apis/apps/v1/namespaces/{}/replicasets",
+    "daemonset": "/apis/apps/v1/namespaces/{}/daemonsets",
     "job": "/apis/batch/v1/namespaces/{}/jobs",
     "cronjob": "/apis/batch/v1/namespaces/{}/cronjobs",
 }

@@ -106,7 +106,7 @@ def test_restore_and_undo_keep_machines_and_exact_restores_do_not(tmp_path):
         assert asyncio.run(_read_first(group, "etcd-a", NEW_NODE, CONFIG_MAP)) == (node, None)
 
         undo = _restore(group, asyncio.run(group.wait_for_pre_restore_backup(receipt)))
-        assert (_count(undo), undo.kept.suspended) == ({"Jobs": 1}, ())
+        assert _count(undo) == {"Jobs": 2}
         assert asyncio.run(_read_first(group, "etcd-a", NEW_NODE, CONFIG_MAP)) == before
 
         for command in (_queue(group, backup, "--exact"), None):

@@ -17,6 +17,7 @@ from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
+from agents.values.timestamps import format_second
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.backups._facts import merge
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
@@ -32,6 +33,7 @@ from tests.etcdmanager.backups.facts.cluster import (
 )
 from tests.support.etcd_server import running_etcd
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
+from tests.support.recorded_cluster import wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
 
@@ -184,19 +186,75 @@ def test_deletion_of_a_machine_is_canceled_and_its_disks_stay_in_use(cluster):
 
 def test_node_pool_is_rewound_unless_the_backup_lacks_the_owner_of_a_node_claim(cluster):
     _add_pool(cluster, "edited", weight=1)
-    _add_pool(cluster, "recreated")
+    recreated = _add_pool(cluster, "recreated")
     cluster.back_up()
     cluster.add_node_claim("a", cluster.patch("nodepool", "edited", spec={"weight": 2}))
     cluster.remove("nodepool", "recreated")
-    recreated = _add_pool(cluster, "recreated")
-    cluster.add_node_claim("b", recreated)
+    cluster.add_node_claim("b", _add_pool(cluster, "recreated"))
     cluster.add_node_claim("c", _add_pool(cluster, "new"))
     _add_pool(cluster, "unused")
     cluster.restore()
     assert all(cluster.get("nodeclaim", name) for name in "abc")
     assert cluster.get("nodepool", "edited")["spec"] == {"weight": 1}
     assert cluster.get("nodepool", "recreated")["metadata"]["uid"] == recreated["metadata"]["uid"]
+    assert cluster.get("nodeclaim", "b")["metadata"]["ownerReferences"][0]["uid"] == recreated["metadata"]["uid"]
     assert (bool(cluster.get("nodepool", "new")), cluster.get("nodepool", "unused")) == (True, None)
+
+
+@pytest.mark.parametrize("is_pool_deleted", [True, False])
+def test_termination_of_a_newer_machine_is_canceled_only_if_its_pool_was_deleted(cluster, is_pool_deleted):
+    pool = _add_pool(cluster, "default")
+    cluster.back_up()
+    labels = {"team": "a", "node.kubernetes.io/exclude-from-external-load-balancers": "karpenter"}
+    cluster.create("node", "a", owner=cluster.add_node_claim("a", pool), labels=labels)
+    if is_pool_deleted:
+        cluster.remove("nodepool", "default")
+    for kind in ("nodeclaim", "node"):
+        cluster.start_deletion(kind, "a")
+    cluster.restore()
+    assert {"deletionTimestamp" in cluster.get(kind, "a")["metadata"] for kind in ("nodeclaim", "node")} == {
+        not is_pool_deleted
+    }
+    assert cluster.get("node", "a")["metadata"]["labels"] == ({"team": "a"} if is_pool_deleted else labels)
+
+
+def test_pods_of_a_recreated_stateful_set_go_back_to_the_one_of_the_backup(cluster):
+    old = cluster.add_stateful_set("db")
+    cluster.add_pod("db-0", owner=old, labels={"app": "db"})
+    cluster.back_up()
+    cluster.remove("statefulset", "db")
+    new = cluster.add_stateful_set("db")
+    later = cluster.add_pod("db-1", owner=new, labels={"app": "db"})
+    cluster.add_pod("db-2", owner=new, labels={"app": "other"})
+    cluster.patch("pod", "db-0", metadata={"ownerReferences": later["metadata"]["ownerReferences"]})
+    cluster.restore()
+    owners = [cluster.get("pod", f"db-{number}")["metadata"]["ownerReferences"][0]["uid"] for number in range(3)]
+    assert owners == [one["metadata"]["uid"] for one in (old, old, new)]
+
+
+def test_later_pod_of_a_daemon_set_loses_the_generation_that_the_next_deploy_reuses(cluster):
+    template = {"metadata": {"labels": {"app": "agent"}}, "spec": {"containers": CONTAINERS}}
+    owner = cluster.create(
+        "daemonset", "agent", spec={"selector": {"matchLabels": {"app": "agent"}}, "template": template}
+    )
+    cluster.add_pod("old", owner=owner, labels={"controller-revision-hash": "one", "pod-template-generation": "1"})
+    cluster.back_up()
+    cluster.add_pod("new", owner=owner, labels={"controller-revision-hash": "two", "pod-template-generation": "2"})
+    cluster.restore()
+    labels = [cluster.get("pod", name)["metadata"]["labels"] for name in ("old", "new")]
+    assert [one.get("pod-template-generation") for one in labels] == ["1", None]
+
+
+def test_volume_that_was_available_in_the_backup_is_retained_once_it_was_bound(cluster):
+    cluster.add_volume("disk", "data")
+    cluster.release("disk", "data")
+    cluster.patch("pv", "disk", spec={"claimRef": None})
+    cluster.set_status("pv", "disk", {"phase": "Available"})
+    cluster.back_up()
+    cluster.patch("pv", "disk", spec={"claimRef": cluster.add_claim("later", "disk")})
+    cluster.set_status("pv", "disk", {"phase": "Bound"})
+    assert cluster.restore().retained == ("disk",)
+    assert cluster.get("pv", "disk")["spec"]["claimRef"]["name"] == "later"
 
 
 def test_moved_pod_of_a_stateful_set_stays_with_its_attachment(cluster):
@@ -264,7 +322,7 @@ def test_bare_pods_are_rewound_but_do_not_run_twice_or_get_traffic_before_they_r
     }
 
 
-def test_pod_is_not_kept_if_nothing_could_ever_delete_it(cluster):
+def test_pod_is_stopped_if_no_controller_could_ever_delete_it(cluster):
     cluster.back_up()
     cluster.define("example.com", "Database")
     owner = {"apiVersion": "example.com/v1", "kind": "Database", "metadata": {"name": "db", "uid": "1"}}
@@ -273,7 +331,8 @@ def test_pod_is_not_kept_if_nothing_could_ever_delete_it(cluster):
     other.create("namespace", other.namespace)
     other.add_pod("db-0", owner=other.add_stateful_set("db"))
     cluster.restore()
-    assert (cluster.get("pod", "of-unknown-kind"), other.get("pod", "db-0")) == (None, None)
+    assert "deletionTimestamp" in cluster.get("pod", "of-unknown-kind")["metadata"]
+    assert other.get("pod", "db-0") is None
 
 
 def test_volume_created_since_is_retained_and_the_undo_brings_back_its_policy(cluster):
@@ -339,9 +398,10 @@ def test_pod_is_replaced_if_its_token_belongs_to_a_recreated_service_account(clu
     assert "deletionTimestamp" in cluster.get("pod", "db-0")["metadata"]
 
 
-def test_images_that_survive_are_named(cluster):
+@pytest.mark.parametrize("strategy", [{"type": "OnDelete", "rollingUpdate": None}, {"rollingUpdate": {"partition": 2}}])
+def test_images_that_survive_are_named(cluster, strategy):
     owner = cluster.add_stateful_set("db")
-    cluster.patch("statefulset", "db", spec={"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}})
+    cluster.patch("statefulset", "db", spec={"updateStrategy": strategy})
     cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": "good"})
     cluster.back_up()
     cluster.patch("pod", "db-0", spec={"containers": [{"name": "c", "image": "bad"}]})
@@ -442,24 +502,30 @@ def test_job_that_failed_because_its_namespace_was_deleted_is_suspended(cluster)
     assert not cluster.get("job", "import")["status"]
 
 
-def test_recreated_job_keeps_running_and_is_named(cluster):
-    cluster.create("job", "migration", spec=JOB)
+def test_job_that_runs_again_under_an_old_name_is_rewound_and_the_undo_brings_it_back(cluster):
+    first = cluster.create("job", "migration", spec=JOB)
     cluster.finish("migration")
     cluster.back_up()
     cluster.remove("job", "migration")
-    later = cluster.create("job", "migration", spec=JOB)
-    assert cluster.restore().edits == (f"job/{cluster.namespace}/migration: uid changed",)
-    assert cluster.get("job", "migration")["metadata"]["uid"] == later["metadata"]["uid"]
+    wait_until(lambda: format_second(datetime.now(UTC)) > first["metadata"]["creationTimestamp"])
+    second = cluster.create("job", "migration", spec=JOB)
+    pre_restore = cluster.call(lambda client: client.read_revision())
+    for expected in (first, second):
+        cluster.restore()
+        assert cluster.get("job", "migration")["metadata"]["uid"] == expected["metadata"]["uid"]
+        cluster.revision = pre_restore
 
 
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_cron_job_gets_its_old_schedule_and_does_not_repeat_a_run(cluster, is_deleted):
+@pytest.mark.parametrize("fate", ["exists", "deleted", "recreated"])
+def test_cron_job_gets_its_old_schedule_and_does_not_repeat_a_run(cluster, fate):
     cluster.create("cronjob", "report", spec={"schedule": "0 0 * * *", "jobTemplate": {"spec": JOB}})
     cluster.back_up()
     cluster.patch("cronjob", "report", spec={"schedule": "* * * * *"})
     cluster.set_status("cronjob", "report", {"lastScheduleTime": TIME})
-    if is_deleted:
+    if fate != "exists":
         cluster.remove("cronjob", "report")
+    if fate == "recreated":
+        cluster.create("cronjob", "report", spec={"schedule": "* * * * *", "jobTemplate": {"spec": JOB}})
     cluster.restore()
     cron_job = cluster.get("cronjob", "report")
     assert (cron_job["spec"]["schedule"], cron_job["status"]["lastScheduleTime"]) == ("0 0 * * *", TIME)
