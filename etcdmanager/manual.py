@@ -207,6 +207,9 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
 
         # Restore without a member whose machine is permanently down
         etcd-manager restore-backup latest --gone etcd-b
+
+        # After a break-in, also rewind the Nodes, Pods and Jobs that a restore normally keeps
+        etcd-manager restore-backup --at 3h --exact
         """,
         "recover-state": """
         # Show what can be brought back after kops delete cluster

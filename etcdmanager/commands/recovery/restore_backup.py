@@ -230,7 +230,7 @@ def _execute(arguments: argparse.Namespace, request: _Request, plan: RestorePlan
     queued = queue_restore(plan, request.overrides, reason=arguments.reason, timeout=timeout, keep_latest=keep_latest)
     if arguments.wait:
         style = RestoreProgressStyle.JSON if arguments.progress == "json" else choose_text_style()
-        finished = _watch(queued, timeout, style)
+        finished = _watch(queued, timeout, style, is_exact=request.overrides.exact)
         print_restore_result(options, finished, survey, timeout, is_quiet=style is RestoreProgressStyle.JSON)
     else:
         print_result(options, "RestoreCommand", _identify(queued), _format_queued(queued, arguments.timeout))
@@ -300,7 +300,9 @@ def _format_queued(queued: QueuedRestore, timeout: str) -> str:
     return text
 
 
-def _watch(queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyle) -> FinishedRestore:
+def _watch(
+    queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyle, *, is_exact: bool
+) -> FinishedRestore:
     target, command = queued.plan.target, queued.command
     if queued.plan.is_executor_unknown and style is not RestoreProgressStyle.JSON:
         print_progress(describe_queued_restore(target, command, is_upstream=False))
@@ -312,7 +314,9 @@ def _watch(queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyl
         document = {**_identify(queued), "upstream": True}
         return FinishedRestore(kind="RestoreResult", document=document, text=text, receipt=None)
     receipt, pre_restore = finished
-    undo = _format_undo_command(target, pre_restore)
+    # After an exact restore, the latest objects are older than those that the undo brings back.
+    is_undo_exact = is_exact or (receipt.kept is not None and bool(receipt.kept.failure))
+    undo = _format_undo_command(target, pre_restore, is_exact=is_undo_exact)
     return FinishedRestore(
         kind="RestoreResult",
         document=_build_result_document(receipt, pre_restore, undo),
@@ -322,10 +326,11 @@ def _watch(queued: QueuedRestore, timeout: timedelta, style: RestoreProgressStyl
     )
 
 
-def _format_undo_command(target: Target, pre_restore: BackupResponse | None) -> str:
+def _format_undo_command(target: Target, pre_restore: BackupResponse | None, *, is_exact: bool) -> str:
     if pre_restore is None or not pre_restore.backup:
         return ""
-    return f"etcd-manager restore-backup {target.etcd} {pre_restore.backup} --discard-newer --again {target.options}"
+    options = "--discard-newer --again --exact" if is_exact else "--discard-newer --again"
+    return f"etcd-manager restore-backup {target.etcd} {pre_restore.backup} {options} {target.options}"
 
 
 def _format_result(receipt: RestoreReceipt, pre_restore: BackupResponse | None, undo: str) -> str:

@@ -301,6 +301,7 @@ def test_exact_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cl
     undone = cluster.run("restore-backup", result["preRestoreBackup"], *YES, "--exact", kubeconfig=cluster.kubeconfig)
 
     assert result["kubernetes"]["state"] == "degraded"
+    assert " --exact " in result["undo"]
     assert by_id(result["kubernetes"]["problems"]) == {
         "volumes-at-risk": ["kept"],
         "attachments-stale": ["csi-kept (old on kept)"],

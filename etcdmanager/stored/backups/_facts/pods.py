@@ -1,4 +1,4 @@
-"""The rules for Pods, and for the objects that follow them. No I/O."""
+"""The rules for Pods and their devices. No I/O."""
 
 from __future__ import annotations
 
@@ -7,21 +7,18 @@ from datetime import datetime, timedelta
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods, get_revision, rewind_owner
-from etcdmanager.stored.backups._facts.states import State, States, keep_and_undelete
+from etcdmanager.stored.backups._facts.states import State, States
 from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_switched_claims
 
 _GENERATION_LABEL = "pod-template-generation"
-_SLICE_CONTROLLER = "endpointslice-controller.k8s.io"
-#: The API servers maintain the endpoints of this Service, which has no selector.
-_API_SERVICE = "default/kubernetes"
 
 
 def keep_pods(states: States, kind: Kind) -> Objects:
     """Use the latest Pods of controllers, and rewind the others.
 
     A controller replaces its pods as after any deploy, and a StatefulSet waits until the old copy has stopped. If a
-    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period. A pod
-    that cannot work with the rewound objects is deleted in the same way, because its controller would not notice.
+    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period. A pod that
+    cannot work with the rewound objects is deleted in the same way, because its controller would not notice.
     """
     backup = states.backup[kind]
     latest = states.select_latest(kind)
@@ -48,20 +45,6 @@ def keep_pods(states: States, kind: Kind) -> Objects:
 def keep_device_claims(states: States, kind: Kind) -> Objects:
     """Keep the ResourceClaims of the kept pods, and the allocation of shared claims, whose spec cannot change."""
     return {name: states.find_last_version(kind, one) or one for name, one in follow_pods(states, kind).items()}
-
-
-def keep_endpoints(states: States, kind: Kind) -> Objects:
-    """Use the latest endpoints that Kubernetes maintains, and rewind those that users have written."""
-    services = {name for name, one in states.backup[Kind.SERVICE].items() if one.body.spec.selector or one.is_opaque}
-    services.add(_API_SERVICE)
-    rewound = {name: old for name, old in states.backup[kind].items() if _find_service(kind, old) not in services}
-    kept = {name: one for name, one in states.latest[kind].items() if _find_service(kind, one) in services}
-    return {**rewound, **kept}
-
-
-def keep_endpoints_by_name(states: States, kind: Kind) -> Objects:
-    """Use the latest endpoints, and bring back deleted Endpoints objects, which a user may have written."""
-    return keep_and_undelete(states, kind) if kind is Kind.ENDPOINTS else states.select_latest(kind)
 
 
 def mark_not_ready(old: KubeObject, status: str, now: datetime) -> KubeObject:
@@ -137,16 +120,6 @@ def _start_deletion(old: KubeObject, now: datetime) -> KubeObject:
     pod.body.metadata.deletionGracePeriodSeconds = seconds
     pod.body.metadata.deletionTimestamp.FromSeconds(int((now + timedelta(seconds=seconds)).timestamp()))
     return pod
-
-
-def _find_service(kind: Kind, one: KubeObject) -> str:
-    """Return the Service whose pods an Endpoints object or an EndpointSlice may list, or "" if there is none."""
-    if kind is Kind.ENDPOINTS or one.name == _API_SERVICE:
-        return one.name
-    labels = one.body.metadata.labels
-    if labels.get("endpointslice.kubernetes.io/managed-by") != _SLICE_CONTROLLER:
-        return ""
-    return f"{one.namespace}/{labels.get('kubernetes.io/service-name')}"
 
 
 def _list_custom_groups(state: State) -> set[str]:

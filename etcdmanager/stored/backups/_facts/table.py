@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from etcdmanager.stored.backups._facts import deployments, jobs, machines, pods, volumes
+from etcdmanager.stored.backups._facts import deployments, endpoints, jobs, machines, pods, volumes
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import Objects
 from etcdmanager.stored.backups._facts.states import (
@@ -139,8 +139,8 @@ TABLE = (
     Row(
         kinds=(Kind.ENDPOINT_SLICE, Kind.ENDPOINTS),
         noun="endpoints",
-        rule=pods.keep_endpoints,
-        rule_by_name=pods.keep_endpoints_by_name,
+        rule=endpoints.keep_endpoints,
+        rule_by_name=endpoints.keep_endpoints_by_name,
         source="Only the controller updates them, after its election. kubernetes/endpointslice: reconciler.go",
     ),
     Row(
