@@ -39,8 +39,8 @@ class RestoreReceipt:
     #: The outage that ended Kubernetes' leader-elected controllers. None if the leader did not wait for them, because
     #: it found no Leases or runs a release before 0.5.0.
     hold: ClientHold | None = None
-    #: The objects that kept their latest state. None if the restore was exact from the start: on request, for data
-    #: without Kubernetes, or because a manager runs 0.5.0 or earlier.
+    #: The objects that kept their latest state. None if the restore was exact on request or for data without
+    #: Kubernetes, or if a manager runs 0.5.0 or earlier. Such a manager can also finish a restore that kept objects.
     kept: KeptObjects | None = None
 
 

@@ -36,8 +36,9 @@ class Row:
     rule: Rule
     #: The rule to use if objects of these kinds, or of those in `reads`, are opaque. None if `rule` works by name.
     rule_by_name: Rule | None = None
+    #: Other kinds whose fields `rule` depends on.
     reads: tuple[Kind, ...] = ()
-    #: What the controllers do with rewound objects, and where.
+    #: The controller behavior that justifies the rule, and the path of its source code.
     source: str
 
 
