@@ -57,6 +57,7 @@ from etcdmanager.daemon.leader.state.maintenance import MaintenancePolicy
 from etcdmanager.daemon.leader.state.observe import ClusterObserver
 from etcdmanager.daemon.leader.state.view import BackupPolicy
 from etcdmanager.daemon.leader.version_sweeper import is_superseded_by_overwrite, sweep_old_versions
+from etcdmanager.daemon.member._disk_monitor import DiskMonitor
 from etcdmanager.daemon.member._settings_restart import SettingsRestarter
 from etcdmanager.daemon.member.authorization import LeaderTracker
 from etcdmanager.daemon.member.departed_peers import forget_departed_peers
@@ -310,6 +311,7 @@ class Manager:
                 exchange.run(),
                 member.run(detach=False),
                 restarter.run(),
+                DiskMonitor(handlers.describer, self._clock, tls=credentials.current_tls).run(),
                 handlers.names.update_while_leaderless(gossip.list_healthy_peers),
                 sources.lock_keeper.run(),
                 self._create_wake_relay(gossip, lock).run(),

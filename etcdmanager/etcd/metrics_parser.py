@@ -68,7 +68,7 @@ def parse_histograms(text: str, *names: str) -> Mapping[str, Histogram]:
     """
     buckets_by_name: dict[str, dict[float, float]] = {name: {} for name in names}
     for line in text.splitlines():
-        match = _SAMPLE.match(line)
+        match = _SAMPLE.match(line) if line.startswith(names) else None
         if match is None or not match[1].endswith("_bucket"):
             continue
         counts = buckets_by_name.get(match[1].removesuffix("_bucket"))

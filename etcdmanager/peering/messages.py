@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
+from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering.work import RunningWork
 
 #: Capability that every manager of this project announces in `PeerInfo`. Upstream announces no capabilities.
@@ -339,6 +340,8 @@ class MemberDescription:
     #: The long-running operations on the member, such as a backup. Only managers with the `WORK` capability report
     #: them.
     work: tuple[RunningWork, ...] = ()
+    #: Empty if etcd has not written recently, and for managers of 0.5.0 or earlier.
+    disk_latency: tuple[RecentLatency, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -52,6 +52,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }}: etcd is not being started because the data on its disk is in an unexpected state"
       command: etcd-manager status
+  - alert: EtcdDiskSlow
+    expr: etcd_manager_member_disk_slow > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }}: etcd's disk is slow; check its burst credits and provisioned IOPS"
+      command: etcd-manager status
   - alert: EtcdAlarm
     expr: max by (job) (etcd_manager_alarms) > 0
     labels: {severity: critical}

@@ -98,6 +98,8 @@ def test_diagnostic_commands_metrics_and_history_describe_live_cluster(tmp_path:
         status = await run_etcd_manager(group, "status", "main", "-W", "--count", "2", "--interval", "10ms", "--json")
         assert len(status.stdout.splitlines()) == 2
 
+        await group.until(lambda: "WAL fsync" in (group.directory / "etcd-a.status.json").read_text())
+
         text = await fetch_metrics(port)
         assert "etcd_manager_elections_total 1.0" in text
         assert 'etcd_manager_backups_taken_total{kind="request"}' in text

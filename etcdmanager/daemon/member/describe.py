@@ -22,6 +22,7 @@ from etcdmanager.daemon.member.storage.disk import DiskContents
 from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering import messages as m
 from etcdmanager.peering._kept import KEEPS_LATEST
+from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.restoring.restore_tool import build_binaries_report
 
@@ -60,6 +61,8 @@ class MemberDescriber:
         self._pid_and_quota = 0, 0
         #: The most recent description sent to any caller, or None before the first request.
         self.latest: TimedDescription | None = None
+        #: Kept current by `DiskMonitor`.
+        self.disk_latency: tuple[RecentLatency, ...] = ()
 
     async def info(self) -> m.MemberInfo:
         """Build the response to GetInfo."""
@@ -106,6 +109,7 @@ class MemberDescriber:
             prepared_token=self._preparation.reserved_token(member.setup.clock.monotonic()),
             now=member.setup.clock.now(),
             work=work,
+            disk_latency=self.disk_latency,
         )
 
     def _read_disk(

@@ -110,6 +110,10 @@ GAUGES: dict[str, tuple[str, GaugeReader]] = {
         "whether the local member is kept stopped because its disk is in an unexpected state",
         _member_gauge(lambda m: m.hold is not None),
     ),
+    "etcd_manager_member_disk_slow": (
+        "whether the local etcd's disk was slow for most of the last minute",
+        _member_gauge(lambda m: any(latency.is_slow for latency in m.disk_latency)),
+    ),
     "etcd_manager_etcd_failures_in_a_row": (
         "number of consecutive unexpected exits of the local etcd",
         _member_gauge(lambda m: m.process.failures),

@@ -15,6 +15,7 @@ from typing import Annotated
 from agents.codec.encode import encode
 from agents.codec.fields import FieldFormat
 from agents.values.transfers import format_transfer
+from etcdmanager.peering._latency import RecentLatency
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +52,8 @@ class MemberStatus:
     quota_bytes: int = 0
     disk_free_bytes: int = field(default=0, metadata={"key": "freeBytes"})
     peer_urls: tuple[str, ...] = ()
+    #: The latency of etcd's disk operations in the last minute. Empty if it is unknown.
+    disk_latency: tuple[RecentLatency, ...] = field(default=(), metadata={"omitempty": True})
 
     @property
     def is_listed(self) -> bool:
@@ -250,6 +253,8 @@ class LocalMemberStatus:
     trash: tuple[str, ...] = ()
     #: The types of the cluster's active alarms, such as NOSPACE, as this member reports them.
     alarms: tuple[str, ...] = ()
+    #: The latency of etcd's disk operations in the last minute. Empty if it is unknown.
+    disk_latency: tuple[RecentLatency, ...] = field(default=(), metadata={"omitempty": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

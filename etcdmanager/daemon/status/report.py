@@ -167,6 +167,7 @@ def _build_local_member_status(member: MemberDescription, token: str) -> m.Local
         last_exit=member.process.last_exit,
         free_bytes=member.disk.free_bytes,
         trash=member.disk.trash,
+        disk_latency=member.disk_latency,
     )
     if etcd is None:
         return status
@@ -271,6 +272,7 @@ def build_member_status(peer: ObservedPeer, listed: Member | None) -> m.MemberSt
         asked_version=peer.etcd_version,
         disk_free_bytes=peer.disk_free_bytes or 0,
         peer_urls=peer.state_peer_urls,
+        disk_latency=peer.disk_latency,
     )
     etcd = peer.etcd
     if etcd is None:

@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from agents.service.status import WaitingEntry
 from etcdmanager.daemon.election.controller import LockAccessStatus
 from etcdmanager.daemon.leader.actions import Notice, Wait
+from etcdmanager.daemon.status._slow_disk import slow_disk_wait_reasons
 from etcdmanager.daemon.status.advice import hint_for_error
 from etcdmanager.daemon.status.observed_state import ObservedState
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
@@ -46,7 +47,12 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
         *lock_wait_reasons(picture.lock_news, picture.leaderless_since, now),
     )
     if not picture.leads:
-        return (*local_reasons, *_election_wait_reasons(picture), *_isolation_wait_reasons(picture))
+        return (
+            *local_reasons,
+            *_election_wait_reasons(picture),
+            *_isolation_wait_reasons(picture),
+            *slow_disk_wait_reasons(picture),
+        )
     since = leader_status.since or now
     failed = (
         [
@@ -76,6 +82,7 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
         ),
         *delta_wait_reasons(picture.deltas, now),
         *secondary_store_wait_reasons(picture.copies, now),
+        *slow_disk_wait_reasons(picture),
     )
 
 

@@ -35,7 +35,7 @@ class ClusterSample:
     answered_in: Mapping[str, timedelta] = field(default_factory=dict)
     #: Database growth of each member. Available once two samples are far enough apart.
     growth_per_hour_bytes: Mapping[str, int] = field(default_factory=dict)
-    #: The p99 latencies of the local etcd since the previous sample, or None if etcd does not report them.
+    #: The p99 latencies of the local etcd in the last minute, or None if no recent write is known.
     fsync_p99_seconds: float | None = None
     commit_p99_seconds: float | None = None
     notes: tuple[str, ...] = ()

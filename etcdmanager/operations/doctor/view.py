@@ -118,7 +118,10 @@ class ManagerUnitState:
 
     active: str
     sub: str
+    #: The number of automatic restarts since the last manual start, which may be months ago.
     restarts: int
+    #: The time since the last start, or None if it is unknown.
+    started_ago: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +137,7 @@ class LocalManagerStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskLatency:
-    """The p99 disk latencies of etcd in seconds. A value is None until etcd has recorded a sample."""
+    """The recent p99 disk latencies of etcd in seconds. A value is None unless the manager finds it too slow."""
 
     fsync_p99: float | None
     commit_p99: float | None

@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from agents.errors import AgentError, none_on_error
+from etcdmanager.daemon.status._slow_disk import list_slow_disks
 from etcdmanager.daemon.status.liveness import read_live_report
 from etcdmanager.daemon.status.read import STALE_AFTER, ReportedProblem
 from etcdmanager.daemon.status.store_damage import find_store_damage
@@ -33,7 +34,8 @@ def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResul
     observed = read_freshness_info(backups, listed, versions)
     stale_after = timedelta.min if report.leader_lost else STALE_AFTER
     result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
-    return add_problems(result, [find_store_damage(backups, report)]), len(listed)
+    slow_disks = () if report.is_stale(datetime.now(UTC)) else list_slow_disks(report)
+    return add_problems(result, [find_store_damage(backups, report), *slow_disks]), len(listed)
 
 
 def add_problems(result: FreshnessResult, problems: Iterable[ReportedProblem | None]) -> FreshnessResult:

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import time
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from agents.errors import AgentError
 from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.daemon.status._slow_disk import list_slow_disks
+from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.daemon.status.watching import ClusterSample, DatabaseSizeHistory
+from etcdmanager.etcd._latency_window import LatencyWindow, merge, parse_reading
+from etcdmanager.etcd.metrics_parser import COMMIT, FSYNC
 from etcdmanager.operations.target.latest_report import read_latest_report
 from etcdmanager.operations.target.target import Target
-
-if TYPE_CHECKING:
-    from etcdmanager.etcd.metrics_parser import Histogram
+from etcdmanager.peering._latency import BACKEND_COMMIT, WAL_FSYNC
 
 
 class MemberSampler:
@@ -26,7 +27,7 @@ class MemberSampler:
         self._config_path = config_path
         self._config = config
         self._sizes = DatabaseSizeHistory()
-        self._disk: Mapping[str, Histogram] = {}
+        self._disk = LatencyWindow()
 
     def take_sample(self) -> ClusterSample:
         """Take the next sample. The store is read every time to get the current leader and any pause."""
@@ -37,6 +38,8 @@ class MemberSampler:
         sample = ClusterSample(at=now, report=report.for_display(now))
         if report.told_at is None:
             notes += [report.message, *(problem.reason for problem in report.problems)]
+        if not report.is_stale(now):
+            notes += [problem.reason for problem in list_slow_disks(report)]
         if report.pause is not None and report.pause.is_active(now):
             notes.append(f"paused by {report.pause.by} until {report.pause.until:%H:%M:%S}Z")
         if self._config is not None:
@@ -47,27 +50,34 @@ class MemberSampler:
                     )
                 )
                 sample = self._with_disk_latency(
-                    ClusterSample(at=now, report=direct_report, answered_in=latencies), self._config
+                    ClusterSample(at=now, report=direct_report, answered_in=latencies), self._config, sample.report
                 )
             except AgentError as error:
                 notes.append(f"cannot query the etcd members directly: {error}")
         self._sizes, sample = self._sizes.add_sample(sample)
         return replace(sample, notes=tuple(notes))
 
-    def _with_disk_latency(self, sample: ClusterSample, config: ManagerConfig) -> ClusterSample:
-        """Add this node's disk latency since the previous sample, or since etcd started if this is the first sample."""
-        from etcdmanager.etcd.metrics_parser import COMMIT, FSYNC, Histogram, parse_histograms
+    def _with_disk_latency(self, sample: ClusterSample, config: ManagerConfig, report: ClusterReport) -> ClusterSample:
+        """Add this node's disk latency in the last minute. Until the samples show a write, `report` supplies it."""
         from etcdmanager.operations.doctor.collectors.etcd_metrics import fetch_metrics
         from etcdmanager.operations.target.etcd_clients import EtcdClientFactory
 
         try:
-            totals = parse_histograms(
-                fetch_metrics(config, EtcdClientFactory(config).identity, sample.at), FSYNC, COMMIT
-            )
+            identity = EtcdClientFactory(config).identity
+            exposition = fetch_metrics(config, identity, sample.at)
         except AgentError:
             return sample
-        recent = {name: totals[name].subtract(self._disk.get(name, Histogram())) for name in totals}
-        # If there were no writes since the previous sample, show the latency since etcd started instead.
-        p99 = {name: (recent[name] if recent[name].count else totals[name]).quantile(0.99) for name in totals}
-        self._disk = totals
-        return replace(sample, fsync_p99_seconds=p99[FSYNC], commit_p99_seconds=p99[COMMIT])
+        at = time.monotonic()
+        self._disk = self._disk.add(parse_reading(exposition, at=at, now=datetime.now(UTC)))
+        reported = {
+            latency.operation: latency.p99_seconds
+            for member in report.members
+            if member.name == identity.peer_id
+            for latency in member.disk_latency
+        }
+        return replace(
+            sample,
+            fsync_p99_seconds=merge(self._disk.list_periods(FSYNC, at)).quantile(0.99) or reported.get(WAL_FSYNC),
+            commit_p99_seconds=merge(self._disk.list_periods(COMMIT, at)).quantile(0.99)
+            or reported.get(BACKEND_COMMIT),
+        )

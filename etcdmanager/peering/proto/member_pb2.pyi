@@ -20,7 +20,7 @@ class DescribeRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class DescribeResponse(_message.Message):
-    __slots__ = ("peer_id", "manager_version", "capabilities", "info", "disk", "process", "etcd", "binaries", "restore", "hold_code", "hold_reason", "hold_hint", "leader_id", "leadership_epoch", "prepared_token", "now_unix_ms", "work")
+    __slots__ = ("peer_id", "manager_version", "capabilities", "info", "disk", "process", "etcd", "binaries", "restore", "hold_code", "hold_reason", "hold_hint", "leader_id", "leadership_epoch", "prepared_token", "now_unix_ms", "work", "disk_latency")
     PEER_ID_FIELD_NUMBER: _ClassVar[int]
     MANAGER_VERSION_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class DescribeResponse(_message.Message):
     PREPARED_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NOW_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     WORK_FIELD_NUMBER: _ClassVar[int]
+    DISK_LATENCY_FIELD_NUMBER: _ClassVar[int]
     peer_id: str
     manager_version: str
     capabilities: _containers.RepeatedScalarFieldContainer[str]
@@ -55,7 +56,20 @@ class DescribeResponse(_message.Message):
     prepared_token: str
     now_unix_ms: int
     work: _containers.RepeatedCompositeFieldContainer[Work]
-    def __init__(self, peer_id: _Optional[str] = ..., manager_version: _Optional[str] = ..., capabilities: _Optional[_Iterable[str]] = ..., info: _Optional[_Union[_manager_pb2.GetInfoResponse, _Mapping]] = ..., disk: _Optional[_Union[Disk, _Mapping]] = ..., process: _Optional[_Union[Process, _Mapping]] = ..., etcd: _Optional[_Union[LiveStatus, _Mapping]] = ..., binaries: _Optional[_Iterable[_Union[Binaries, _Mapping]]] = ..., restore: _Optional[_Union[Restore, _Mapping]] = ..., hold_code: _Optional[str] = ..., hold_reason: _Optional[str] = ..., hold_hint: _Optional[str] = ..., leader_id: _Optional[str] = ..., leadership_epoch: _Optional[int] = ..., prepared_token: _Optional[str] = ..., now_unix_ms: _Optional[int] = ..., work: _Optional[_Iterable[_Union[Work, _Mapping]]] = ...) -> None: ...
+    disk_latency: _containers.RepeatedCompositeFieldContainer[RecentLatency]
+    def __init__(self, peer_id: _Optional[str] = ..., manager_version: _Optional[str] = ..., capabilities: _Optional[_Iterable[str]] = ..., info: _Optional[_Union[_manager_pb2.GetInfoResponse, _Mapping]] = ..., disk: _Optional[_Union[Disk, _Mapping]] = ..., process: _Optional[_Union[Process, _Mapping]] = ..., etcd: _Optional[_Union[LiveStatus, _Mapping]] = ..., binaries: _Optional[_Iterable[_Union[Binaries, _Mapping]]] = ..., restore: _Optional[_Union[Restore, _Mapping]] = ..., hold_code: _Optional[str] = ..., hold_reason: _Optional[str] = ..., hold_hint: _Optional[str] = ..., leader_id: _Optional[str] = ..., leadership_epoch: _Optional[int] = ..., prepared_token: _Optional[str] = ..., now_unix_ms: _Optional[int] = ..., work: _Optional[_Iterable[_Union[Work, _Mapping]]] = ..., disk_latency: _Optional[_Iterable[_Union[RecentLatency, _Mapping]]] = ...) -> None: ...
+
+class RecentLatency(_message.Message):
+    __slots__ = ("operation", "median_microseconds", "p99_microseconds", "is_slow")
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    MEDIAN_MICROSECONDS_FIELD_NUMBER: _ClassVar[int]
+    P99_MICROSECONDS_FIELD_NUMBER: _ClassVar[int]
+    IS_SLOW_FIELD_NUMBER: _ClassVar[int]
+    operation: str
+    median_microseconds: int
+    p99_microseconds: int
+    is_slow: bool
+    def __init__(self, operation: _Optional[str] = ..., median_microseconds: _Optional[int] = ..., p99_microseconds: _Optional[int] = ..., is_slow: _Optional[bool] = ...) -> None: ...
 
 class Work(_message.Message):
     __slots__ = ("kind", "age_ms")

@@ -656,3 +656,10 @@ def test_backup_now_command_is_not_suggested_without_leader() -> None:
     ]
 
     assert ("backup-now" in fix_with_leader, "backup-now" in fix_without_leader) == (True, False)
+
+
+@pytest.mark.parametrize(("started_ago", "rules"), [(timedelta(minutes=2), ["EM071"]), (timedelta(days=7), [])])
+def test_restarts_of_the_manager_are_reported_only_if_recent(started_ago: timedelta, rules: list[str]) -> None:
+    view = view_with_node(unit=ManagerUnitState(active="active", sub="running", restarts=9, started_ago=started_ago))
+
+    assert [finding.rule for finding in diagnose(RULES, view).findings] == rules

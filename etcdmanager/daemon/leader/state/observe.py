@@ -432,6 +432,7 @@ def peer_from_description(described: MemberDescription) -> ObservedPeer:
         problem=_describe_member_problem(described),
         state_peer_urls=own.peer_urls if own is not None else (),
         disk_free_bytes=described.disk.free_bytes if described.disk.total_bytes else None,
+        disk_latency=described.disk_latency,
         work=described.work if WORK in described.capabilities else None,
         can_keep_latest=KEEPS_LATEST in described.capabilities,
     )

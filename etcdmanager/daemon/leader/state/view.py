@@ -27,6 +27,7 @@ from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.etcd.features import get_major_minor, satisfies_version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import Member, RaisedAlarm, parse_alarms
+from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.formats.restorable import DataVersion
@@ -99,6 +100,8 @@ class ObservedPeer:
     work: tuple[RunningWork, ...] | None = None
     #: False for a manager that cannot keep objects in a restore: upstream's, or one of 0.5.0 or earlier.
     can_keep_latest: bool = False
+    #: The recent latency of the peer's disk. It is only reported, and no rule depends on it.
+    disk_latency: tuple[RecentLatency, ...] = ()
 
     def can_run(self, version: Version) -> bool:
         """Return True if the peer has binaries for this etcd version."""

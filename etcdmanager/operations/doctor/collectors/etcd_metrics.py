@@ -49,7 +49,7 @@ def fetch_metrics(config: ManagerConfig, identity: ManagerIdentity, now: datetim
 
 
 def parse_disk_latency(exposition: str) -> DiskLatency:
-    """Extract the p99 fsync and commit latencies from etcd's metrics text."""
+    """Extract the p99 fsync and commit latencies since etcd started from its metrics text."""
     by_name = parse_histograms(exposition, FSYNC, COMMIT)
     return DiskLatency(fsync_p99=by_name[FSYNC].quantile(0.99), commit_p99=by_name[COMMIT].quantile(0.99))
 

@@ -1,11 +1,12 @@
 """Collect the state of this control-plane node for the doctor.
 
-This covers the volume, disk, state file, certificates, etcd binaries, systemd service, clock and etcd metrics.
+This covers the volume, disk, state file, certificates, etcd binaries, systemd service, clock and disk latency.
 """
 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
 from typing import TypeVar
@@ -23,17 +24,21 @@ from etcdmanager.daemon.member.storage.layout import MemberLayout
 from etcdmanager.daemon.member.storage.state import CorruptState, NoState, ParsedMemberState, StateFile, StoredState
 from etcdmanager.daemon.member.tls.inventory import inspect_certificates, iter_expected_certificates
 from etcdmanager.daemon.status.model import ManagerStatus
+from etcdmanager.etcd._latency_window import WINDOW
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
-from etcdmanager.operations.doctor.collectors.etcd_metrics import fetch_metrics, parse_disk_latency
 from etcdmanager.operations.doctor.view import (
     DataFilesystem,
+    DiskLatency,
     DoctorNodeView,
     LocalManagerStatus,
     ManagerUnitState,
     VolumeProblem,
 )
+from etcdmanager.peering._latency import BACKEND_COMMIT, WAL_FSYNC
 
 _COMMAND_TIMEOUT = timedelta(seconds=5)
+_STARTED = "ExecMainStartTimestampMonotonic"
+_UNIT_PROPERTIES = f"LoadState,ActiveState,SubState,NRestarts,{_STARTED}"
 Value = TypeVar("Value")
 Mapped = TypeVar("Mapped")
 
@@ -72,7 +77,7 @@ def collect_node_view(host: Host, config: ManagerConfig, etcd: str, *, now: Call
         status=try_observe(lambda: _summarize_local_status(host, config)),
         stale_hosts=try_observe(lambda: _find_stale_hosts_entries(host, config)) if config.dns_suffix else NOT_CHECKED,
         is_synchronized=try_observe(lambda: _is_clock_synchronized(host)),
-        speed=_map_observed(known_identity, lambda value: parse_disk_latency(fetch_metrics(config, value, now()))),
+        speed=try_observe(lambda: _read_slow_latencies(host, config, now())),
         unread_variables=describe_ignored_variables(config),
         log_file=config.etcd_log_file
         or ("" if isinstance(known_identity, Unknown) else MemberLayout(known_identity.data_dir).log),
@@ -148,7 +153,7 @@ def _find_mount(host: Host, path: str) -> tuple[str, str]:
 
 
 def _read_unit_state(host: Host, etcd: str) -> ManagerUnitState:
-    argv = ["systemctl", "show", f"etcd-manager@{etcd}.service", "--property=LoadState,ActiveState,SubState,NRestarts"]
+    argv = ["systemctl", "show", f"etcd-manager@{etcd}.service", f"--property={_UNIT_PROPERTIES}"]
     result = host.run(argv, timeout=_COMMAND_TIMEOUT)
     properties = dict(line.split("=", 1) for line in result.stdout.splitlines() if "=" in line)
     if not result.ok or properties.get("LoadState") != "loaded":
@@ -156,10 +161,12 @@ def _read_unit_state(host: Host, etcd: str) -> ManagerUnitState:
             f"systemd unit etcd-manager@{etcd}.service not found: "
             f"{(result.stderr or properties.get('LoadState', '')).strip()}"
         )
+    started = properties.get(_STARTED, "")
     return ManagerUnitState(
         active=properties.get("ActiveState", ""),
         sub=properties.get("SubState", ""),
         restarts=int(properties.get("NRestarts", "0") or 0),
+        started_ago=timedelta(seconds=time.monotonic() - int(started) / 1e6) if started.isdigit() else None,
     )
 
 
@@ -186,6 +193,15 @@ def _summarize_local_status(host: Host, config: ManagerConfig) -> LocalManagerSt
         restarts=details.member.restarts if details.member is not None else 0,
         last_exit=details.member.last_exit if details.member is not None else "",
     )
+
+
+def _read_slow_latencies(host: Host, config: ManagerConfig, now: datetime) -> DiskLatency:
+    """Return the latencies that the local manager finds too slow. etcd's own metrics do not show what is recent."""
+    status, details = _read_local_status(host, config)
+    if details.member is None or status.updated is None or now - status.updated > WINDOW:
+        raise NotFoundError("this node's manager has not measured the disk latency recently")
+    slow = {latency.operation: latency.p99_seconds for latency in details.member.disk_latency if latency.is_slow}
+    return DiskLatency(fsync_p99=slow.get(WAL_FSYNC), commit_p99=slow.get(BACKEND_COMMIT))
 
 
 def _find_stale_hosts_entries(host: Host, config: ManagerConfig) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
+from etcdmanager.daemon.status._slow_disk import SLOW_DISK_HINT, list_slow_disks
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.operations.doctor.view import DoctorView
 
@@ -21,8 +22,9 @@ _MIN_FREE_SPACE_RATIO = 0.1
 _MIN_FREE_INODE_RATIO = 0.05
 #: The manager writes its status file every ten seconds, so an older file means that the manager is stuck.
 _MAX_STATUS_AGE = timedelta(seconds=60)
-#: From "Hardware recommendations" in etcd's documentation: the p99 latency should be below 10 ms for WAL fsync and
-#: below 25 ms for backend commits.
+#: systemd counts restarts since the last manual start. They are history once the manager has run for this long.
+_RESTART_WINDOW = timedelta(hours=1)
+#: From etcd's FAQ: the p99 latency should be below 10 ms for WAL fsync and below 25 ms for backend commits.
 _MAX_FSYNC_SECONDS = 0.010
 _MAX_COMMIT_SECONDS = 0.025
 #: Certificates are renewed when a third of their lifetime remains. If only a month remains, renewal has been failing.
@@ -232,10 +234,10 @@ def check_service(view: DoctorView) -> Iterator[DiagnosedProblem]:
                 "when protokube has mounted and published the volume)"
             ),
         )
-    elif unit.restarts > 5:
+    elif unit.restarts > 5 and (unit.started_ago is None or unit.started_ago < _RESTART_WINDOW):
         yield warning_problem(
             f"{name} was restarted {unit.restarts} times",
-            evidence=f"{unit.active} ({unit.sub})",
+            evidence=f"{unit.active} ({unit.sub}){f' for {format_age(unit.started_ago)}' if unit.started_ago else ''}",
             fix=f"journalctl -u {name} shows the cause; systemctl reset-failed {name} resets the counter",
         )
 
@@ -304,9 +306,12 @@ def check_time_sync(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 
 def check_disk_latency(view: DoctorView) -> Iterator[DiagnosedProblem]:
-    """Report disk latencies above etcd's recommended limits."""
+    """Report the slow disks that the leader lists. If it lists none, or is missing, this node's manager decides."""
+    reported = list_slow_disks(view.report)
+    for problem in reported:
+        yield warning_problem("etcd's disk is slow", evidence=problem.reason, fix=problem.hint)
     speed = value_or_none(view.node.speed)
-    if speed is None:
+    if reported or speed is None:
         return
     for operation, latency, limit in (
         ("WAL fsync", speed.fsync_p99, _MAX_FSYNC_SECONDS),
@@ -314,12 +319,9 @@ def check_disk_latency(view: DoctorView) -> Iterator[DiagnosedProblem]:
     ):
         if latency is not None and latency > limit:
             yield warning_problem(
-                f"etcd's disk is slow: p99 {operation} latency is above {latency * 1000:.0f} ms",
-                evidence=f"measured since etcd started; the p99 latency should be below {limit * 1000:.0f} ms",
-                fix=(
-                    "use a dedicated volume with more IOPS that does not rely on burst credits; "
-                    "a slow disk causes leader elections"
-                ),
+                f"etcd's disk is slow: p99 {operation} latency is {latency * 1000:.0f} ms",
+                evidence=f"measured on this node in the last minute; etcd recommends less than {limit * 1000:.0f} ms",
+                fix=SLOW_DISK_HINT,
             )
 
 
