@@ -6,7 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, suppress
 from urllib.parse import urlsplit
 
 from agents.clock import Clock
@@ -22,7 +22,6 @@ from etcdmanager.etcd.client import ClientTls
 log = logging.getLogger(__name__)
 
 _TIMEOUT_SECONDS = 3.0
-_MAX_RESPONSE_BYTES = 8 << 20
 
 
 class DiskMonitor:
@@ -33,38 +32,48 @@ class DiskMonitor:
         self._clock = clock
         self._tls = tls
         self._window = LatencyWindow()
-        self._context: tuple[ClientTls, ssl.SSLContext] | None = None
+        self._connection: HTTPConnection | None = None
+        self._connected_to: tuple[str, ClientTls | None] | None = None
         self._was_slow = False
 
     async def run(self) -> None:
         """Sample until canceled."""
-        while True:
-            await sleep_until_tick(SAMPLE_INTERVAL)
-            at = self._clock.monotonic()
-            try:
-                await self._sample(at)
-            except (AgentError, OSError, HTTPException) as error:
-                log.debug("cannot read etcd's metrics: %s", error)
-            self._describer.disk_latency = judge_disk(self._window, at)
-            self._log_change()
+        try:
+            while True:
+                await sleep_until_tick(SAMPLE_INTERVAL)
+                await self._update()
+        finally:
+            self._disconnect()
+
+    async def _update(self) -> None:
+        at = self._clock.monotonic()
+        try:
+            await self._sample(at)
+        except (AgentError, OSError, HTTPException) as error:
+            log.debug("cannot read etcd's metrics: %s", error)
+        self._describer.disk_latency = judge_disk(self._window, at)
+        self._log_change()
 
     async def _sample(self, at: float) -> None:
         if (address := await self._describer.find_client_address()) is None:
             return
-        context = self._get_context() if address.url.startswith("https:") else None
-        exposition = await asyncio.to_thread(_fetch_metrics, urlsplit(address.url).netloc, context)
+        exposition = await asyncio.to_thread(self._fetch, address.url, self._tls())
         self._window = self._window.add(parse_reading(exposition, at=at, now=self._clock.now()))
 
-    def _get_context(self) -> ssl.SSLContext | None:
-        if (tls := self._tls()) is None:
-            return None
-        if self._context is None or self._context[0] != tls:
-            context = create_client_context(tls.ca_pem)
-            # The request goes to this machine's IP address, but a member's certificate holds its name.
-            context.check_hostname = False
-            load_client_certificate(context, tls.certificate_pem, tls.key)
-            self._context = (tls, context)
-        return self._context[1]
+    def _fetch(self, url: str, tls: ClientTls | None) -> str:
+        """Request the metrics. The connection stays open, because a TLS handshake costs more than the request."""
+        if self._connection is not None and self._connected_to == (url, tls):
+            # A restarted etcd has closed the connection.
+            with suppress(ConnectionError, ssl.SSLError):
+                return _request_metrics(self._connection)
+        self._disconnect()
+        self._connection = _create_connection(url, tls)
+        self._connected_to = (url, tls)
+        return _request_metrics(self._connection)
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
 
     def _log_change(self) -> None:
         slow = [latency for latency in self._describer.disk_latency if latency.is_slow]
@@ -75,15 +84,25 @@ class DiskMonitor:
         self._was_slow = bool(slow)
 
 
-def _fetch_metrics(endpoint: str, context: ssl.SSLContext | None) -> str:
-    """Request the metrics from etcd's client port. `fetch_local_url` would keep urllib in the manager's memory."""
-    if context is None:
-        connection = HTTPConnection(endpoint, timeout=_TIMEOUT_SECONDS)
-    else:
-        connection = HTTPSConnection(endpoint, timeout=_TIMEOUT_SECONDS, context=context)
-    with closing(connection):
+def _create_connection(url: str, tls: ClientTls | None) -> HTTPConnection:
+    parts = urlsplit(url)
+    if tls is None or parts.scheme == "http":
+        return HTTPConnection(parts.netloc, timeout=_TIMEOUT_SECONDS)
+    context = create_client_context(tls.ca_pem)
+    # The request goes to this machine's IP address, but a member's certificate holds its name.
+    context.check_hostname = False
+    load_client_certificate(context, tls.certificate_pem, tls.key)
+    return HTTPSConnection(parts.netloc, timeout=_TIMEOUT_SECONDS, context=context)
+
+
+def _request_metrics(connection: HTTPConnection) -> str:
+    """Return etcd's metrics. After an error, the connection is closed, and the next request opens it again."""
+    with ExitStack() as on_error:
+        on_error.callback(connection.close)
         connection.request("GET", "/metrics")
         with connection.getresponse() as response:
             if response.status != 200:
-                raise HTTPException(f"{endpoint} responded with status {response.status}")
-            return response.read(_MAX_RESPONSE_BYTES).decode(errors="replace")
+                raise HTTPException(f"etcd responded with status {response.status}")
+            exposition = response.read().decode(errors="replace")
+        on_error.pop_all()
+    return exposition
