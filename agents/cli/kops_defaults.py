@@ -8,6 +8,7 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
+from agents.codec._key_suggestions import Key, suggest_key
 from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
 from agents.errors import SpecError
 from agents.host.user_files import read_user_file
@@ -60,6 +61,10 @@ def _read_configured_state_store(environment: Mapping[str, str]) -> str:
         return ""
     # kops ignores the case of keys, and its documentation uses lowercase.
     settings = {str(key).upper(): value for key, value in _read_settings(path).items()}
+    for key in () if "KOPS_STATE_STORE" in settings else settings:
+        # The file belongs to kops, so other keys are not mistakes.
+        if advice := suggest_key(Key("", key), [Key("", "kops_state_store")]):
+            log.warning("%s: ignoring the unknown key %s; %s", path, key.lower(), advice)
     return as_str(settings.get("KOPS_STATE_STORE") or "", where=f"{path}: kops_state_store").strip()
 
 

@@ -29,7 +29,10 @@ def load_yaml(text: str | bytes, *, where: str) -> object:
     Raises:
         SpecError: If the text is not valid YAML, has a second document, or has keys that JSON cannot represent.
     """
-    documents = load_yaml_all(text, where=where)
+    return _only_document(load_yaml_all(text, where=where), where=where)
+
+
+def _only_document(documents: Sequence[object], *, where: str) -> object:
     if len(documents) > 1:
         raise SpecError(f"{where}: expected one YAML document, found {len(documents)}")
     return documents[0] if documents else None
@@ -43,13 +46,17 @@ def load_yaml_all(text: str | bytes, *, where: str) -> tuple[object, ...]:
             number.
     """
     # Import lazily, because PyYAML takes 17 ms of the 150 ms startup budget.
-    import yaml
-
     from agents.codec.go_yaml import GoLoader
+
+    return _load_yaml_documents(text, GoLoader, where=where)
+
+
+def _load_yaml_documents(text: str | bytes, loader: type[Any], *, where: str) -> tuple[object, ...]:
+    import yaml
 
     decoded = _decode_text(text, where=where)
     try:
-        documents = tuple(document for document in yaml.load_all(decoded, Loader=GoLoader) if document is not None)
+        documents = tuple(document for document in yaml.load_all(decoded, Loader=loader) if document is not None)
     except yaml.MarkedYAMLError as error:
         line = f" line {error.problem_mark.line + 1}:" if error.problem_mark else ""
         # The parser often detects a missing colon or wrong indentation only on the following line.
