@@ -39,6 +39,7 @@ from agents.service.ticks import sleep_until_tick
 from agents.stores.old_versions import prune_on_overwrite
 from agents.stores.protocol import Store
 from agents.values.backup_layout import CONTROL
+from etcdmanager.config._former_names import record_names
 from etcdmanager.config.identity import DataDirectoryLock, ManagerIdentity, read_or_create_identity
 from etcdmanager.config.spec import ManagerConfig, SeedPeer, format_endpoint, manager_unit_name
 from etcdmanager.config.wake_socket import wake_socket_path
@@ -194,6 +195,7 @@ class Manager:
         asyncio.get_running_loop().set_default_executor(
             ThreadPoolExecutor(max_workers=_THREAD_POOL_SIZE, thread_name_prefix="etcd-manager")
         )
+        await asyncio.to_thread(record_names, self._config, self._host)
         identity = await asyncio.to_thread(read_or_create_identity, self._config, self._host)
         held = await asyncio.to_thread(DataDirectoryLock, self._host, identity.data_dir)
         try:

@@ -58,12 +58,18 @@ def run_checks(config_path: str) -> list[ProtokubeFinding]:
         return [*findings, ProtokubeFinding(check="configuration", ok=False, finding=str(error), hint=error.hint)]
     return [
         *findings,
-        ProtokubeFinding(check="configuration"),
+        *_check_configuration(config),
         _check_daemon(),
         *_check_volumes(config),
         _check_hosts_file(config),
         *_check_certificates(),
     ]
+
+
+def _check_configuration(config: ProtokubeConfig) -> list[ProtokubeFinding]:
+    hint = "correct the file, then `systemctl restart protokube`"
+    findings = [ProtokubeFinding(check="configuration", ok=False, finding=text, hint=hint) for text in config.warnings]
+    return findings or [ProtokubeFinding(check="configuration")]
 
 
 def _check_daemon() -> ProtokubeFinding:

@@ -63,12 +63,13 @@ def describe_marker_mismatch(marker: VolumeMarker | InvalidVolumeMarker, wanted:
     """Return why the volume's identity file does not match the configured volume, or "" if it matches."""
     if isinstance(marker, InvalidVolumeMarker):
         return marker.reason
+    is_accepted = not wanted.member_name or marker.member_name == wanted.former_member_name != ""
     differences = [
         f"{label} {found!r}, expected {expected!r}"
         for label, found, expected in (
             ("cluster", marker.cluster_name, wanted.cluster_name),
             ("etcd cluster", marker.etcd_cluster, wanted.etcd_cluster),
-            ("member", marker.member_name, wanted.member_name or marker.member_name),
+            ("member", marker.member_name, marker.member_name if is_accepted else wanted.member_name),
         )
         if found != expected
     ]

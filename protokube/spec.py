@@ -10,6 +10,7 @@ write them, because their defaults apply to every node.
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -17,8 +18,17 @@ from datetime import timedelta
 from enum import Enum
 
 from agents.clouds.volume import VolumeQuery
+from agents.codec._settings_file import (
+    Keys,
+    Leaf,
+    SettingsFile,
+    derive_keys,
+    format_advice,
+    read_settings,
+    select_variable_leaf,
+)
 from agents.codec.decode import decode
-from agents.codec.documents import as_list, as_mapping, as_str, load_yaml
+from agents.codec.documents import as_list, as_mapping, as_str
 from agents.errors import NotFoundError, SpecError
 from agents.host.protocol import Host
 from agents.host.reading import list_names_if_exists
@@ -34,8 +44,13 @@ DEFAULT_CONFIG_PATH = "/etc/node-agents/protokube.yaml"
 DROP_IN_HINT = "in /etc/node-agents/protokube.d/, then `systemctl restart protokube`"
 #: The fields allowed in a drop-in. Any other field is an error, because it would otherwise be ignored silently.
 _DROP_IN_FIELDS = frozenset({"apiVersion", "kind", "volumes", "rollout", "health"})
+#: Endings of files that were meant as drop-ins, unlike a README or an editor's backup.
+_MISNAMED_DROP_INS = (".yml", ".yaml", ".yaml.txt", ".json", ".conf")
 #: Each health check starts nodeup, so a shorter interval would keep a processor busy.
 _MIN_HEALTH_INTERVAL = timedelta(seconds=1)
+
+
+_Document = dict[str, object]
 
 
 class VolumeLookupMethod(Enum):
@@ -78,6 +93,9 @@ class DesiredVolume:
     allow_format: bool = False
     #: Deprecated and ignored.
     backup_store: str = ""
+    #: The name that releases up to 0.5.0 read if YAML changed the unquoted `member_name`, such as "1" for 01, or "".
+    #: A volume that is marked with this name belongs to the member, which keeps that name.
+    former_member_name: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,6 +163,8 @@ class ProtokubeConfig:
     certificates: RenewalSettings | None = None
     rollout: RolloutSettings = RolloutSettings()
     health: HealthSettings = HealthSettings()
+    #: The keys and files that have no effect.
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
 
 def load_config(host: Host, path: str = DEFAULT_CONFIG_PATH) -> ProtokubeConfig:
@@ -155,7 +175,8 @@ def load_config(host: Host, path: str = DEFAULT_CONFIG_PATH) -> ProtokubeConfig:
         SpecError: If the file or a drop-in is invalid.
     """
     directory = f"{path.removesuffix('.yaml')}.d"
-    names = [name for name in list_names_if_exists(host, directory) if name.endswith(".yaml")]
+    present = list_names_if_exists(host, directory)
+    names = [name for name in present if name.endswith(".yaml")]
     drop_ins = [(f"{directory}/{name}", host.read(f"{directory}/{name}")) for name in names]
     try:
         text = host.read(path)
@@ -163,7 +184,15 @@ def load_config(host: Host, path: str = DEFAULT_CONFIG_PATH) -> ProtokubeConfig:
         raise NotFoundError(
             f"configuration file {path} not found", hint="on a cluster node, run `nodeup apply` to create it"
         ) from error
-    return parse_config(text, where=path, drop_ins=drop_ins)
+    config = parse_config(text, where=path, drop_ins=drop_ins)
+    skipped = [
+        f"{directory}/{name}: ignoring this file; the name of a drop-in must end in .yaml"
+        for name in present
+        if name not in names and name.lower().endswith(_MISNAMED_DROP_INS)
+    ]
+    for warning in skipped:
+        log.warning("%s", warning)
+    return replace(config, warnings=(*config.warnings, *skipped))
 
 
 def parse_config(text: str | bytes, *, where: str, drop_ins: Sequence[tuple[str, str | bytes]] = ()) -> ProtokubeConfig:
@@ -171,19 +200,44 @@ def parse_config(text: str | bytes, *, where: str, drop_ins: Sequence[tuple[str,
 
     Unknown fields in `text` are logged and ignored.
     """
-    document = _load_document(text, where)
+    main = _load_file(text, where)
+    others = [(name, _load_file(content, name)) for name, content in drop_ins]
+    warnings = [warning for file in (main, *(file for _, file in others)) for warning in file.warnings]
+    try:
+        config = _merge_files(main.document, [(name, file.document) for name, file in others], where)
+    except SpecError as error:
+        raise SpecError(str(error), code=error.code, hint=error.hint or format_advice(warnings)) from error
+    for warning in warnings:
+        log.warning("%s", warning)
+    former = _merge_volumes(main.former, [(name, file.former) for name, file in others], where)
+    return replace(
+        config,
+        volumes=tuple(_add_former_name(*pair) for pair in zip(config.volumes, former, strict=False)),
+        warnings=tuple(map(str, warnings)),
+    )
+
+
+def _add_former_name(volume: DesiredVolume, former: Mapping[str, object]) -> DesiredVolume:
+    value = former.get("memberName")
+    name = "" if value is None else as_str(value, where="memberName")
+    return volume if name == volume.member_name else replace(volume, former_member_name=name)
+
+
+def _merge_volumes(document: _Document, drop_ins: Sequence[tuple[str, _Document]], where: str) -> list[_Document]:
     volumes = [
         as_mapping(item, where=f"{where}: volumes")
         for item in as_list(document.get("volumes"), where=f"{where}: volumes")
     ]
-    for name, content in drop_ins:
-        drop_in = _load_document(content, name)
+    for name, drop_in in drop_ins:
         volumes = _apply_drop_in(volumes, drop_in, name)
-        document |= _merge_settings(document, drop_in, name)
-    decoded = decode(_ConfigDocument, document | {"volumes": volumes}, where=where)
-    if decoded.unknown:
-        log.warning("%s: ignoring unknown fields: %s", where, ", ".join(decoded.unknown))
-    parsed = decoded.value
+    return volumes
+
+
+def _merge_files(document: _Document, drop_ins: Sequence[tuple[str, _Document]], where: str) -> ProtokubeConfig:
+    merged = document | {"volumes": _merge_volumes(document, drop_ins, where)}
+    for name, drop_in in drop_ins:
+        merged |= _merge_settings(merged, drop_in, name)
+    parsed = decode(_ConfigDocument, merged, where=where).value
     names = [volume.etcd_cluster for volume in parsed.volumes]
     if duplicates := {name for name in names if names.count(name) > 1}:
         raise SpecError(f"{where}: more than one volume for etcd cluster {', '.join(sorted(duplicates))}")
@@ -236,14 +290,23 @@ class _ConfigDocument:
     health: HealthSettings = HealthSettings()
 
 
-def _load_document(text: str | bytes, where: str) -> dict[str, object]:
-    document = as_mapping(load_yaml(text, where=where), where=where)
+@functools.cache
+def _build_shape() -> Keys:
+    selectors = (*(by.value for by in VolumeLookupMethod), "tags", "nameTag", "memberPrefix", "instanceGroup")
+    volume = derive_keys(_VolumeEntry, find=Keys(dict.fromkeys(selectors, Leaf.TEXT)))
+    return derive_keys(_ConfigDocument, volumes=volume, env=Keys({}, other=select_variable_leaf))
+
+
+def _load_file(text: str | bytes, where: str) -> SettingsFile:
+    file = read_settings(text, _build_shape(), where=where)
+    document = file.document
     if (document.get("apiVersion"), document.get("kind")) != (API_VERSION, KIND):
         raise SpecError(
             f"{where}: expected a {KIND} of {API_VERSION}, found {document.get('kind')!r} of "
-            f"{document.get('apiVersion')!r}"
+            f"{document.get('apiVersion')!r}",
+            hint=format_advice(file.warnings),
         )
-    return document
+    return file
 
 
 def _apply_drop_in(

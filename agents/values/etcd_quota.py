@@ -13,7 +13,8 @@ DEFAULT_QUOTA_BYTES = 8 * 1024**3
 _ETCD_BUILTIN_QUOTA_BYTES = 2 * 1024**3
 #: A lowered quota must leave room for growth. `etcd-manager doctor` warns at the same level.
 _MAX_USED_PERCENT = 80
-_SIZE = re.compile(r"(\d+)\s*([KkMGgT])(i?)B?")
+#: A lone "m" is not a unit, because Kubernetes reads it as a thousandth.
+_SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?)\s*(?!m$)(?i:([kmgt])(i?)b?|b)")
 
 
 def find_quota_problem(old: Mapping[str, str], new: Mapping[str, str], *, db_size_bytes: int) -> str:
@@ -38,12 +39,13 @@ def effective_quota_bytes(inherited: Mapping[str, str]) -> int:
 
 
 def convert_size_to_bytes(text: str) -> str:
-    """Convert a Kubernetes-style size such as "8Gi" or "8GB" to the plain number that etcd expects.
+    """Convert a Kubernetes-style size such as "8Gi", "8GB" or "1.5 GiB" to the plain number that etcd expects.
 
     Any other text is returned unchanged.
     """
     parsed = _SIZE.fullmatch(text.strip())
     if parsed is None:
         return text
-    power = "kmgt".index(parsed[2].lower()) + 1
-    return str(int(parsed[1]) * (1024 if parsed[3] else 1000) ** power)
+    power = "kmgt".index(parsed[2].lower()) + 1 if parsed[2] else 0
+    whole, _, decimals = parsed[1].partition(".")
+    return str(int(whole + decimals) * (1024 if parsed[3] else 1000) ** power // 10 ** len(decimals))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import socket
 from datetime import timedelta
@@ -12,12 +13,17 @@ from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.etcd_connection import add_connection_options, resolve_connection
 from etcdmanager.commands.common.target import add_store_options, parse_selection
+from etcdmanager.config._ignored_settings import UNENCRYPTED
+from etcdmanager.config._recorder_variables import check_recorder_environment
 from etcdmanager.config.spec import DEFAULT_BACKUP_INTERVAL, DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
 from etcdmanager.config.variables import variable_for_flag
 from etcdmanager.daemon.recording.settings import RecorderSettings
+from etcdmanager.operations.target.node_settings import _check_recorder_file
 from etcdmanager.operations.target.selection import STORE_VARIABLE
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
+
+log = logging.getLogger(__name__)
 
 #: The name, value and help of each option that also has a variable. The names are those of the manager's settings.
 _OPTIONS = (
@@ -59,6 +65,18 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return run_recorder(settings)
 
 
+def _log_ignored_settings(etcd: str, key_file: str) -> None:
+    """Log the mistakes in the environment and in the unit's file, whose invalid lines do not reach the environment."""
+    in_file = _check_recorder_file(etcd, key_file=key_file)
+    in_environment = [
+        warning
+        for warning in check_recorder_environment(os.environ, key_file=key_file)
+        if not any(other.endswith(warning.removeprefix("environment")) for other in in_file)
+    ]
+    for warning in (*in_environment, *in_file):
+        log.log(logging.ERROR if warning == UNENCRYPTED else logging.WARNING, "%s", warning)
+
+
 def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
     values = {
         name: (vars(arguments)[name.replace("-", "_")] or os.environ.get(variable_for_flag(name), "")).strip()
@@ -69,6 +87,7 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
         return parse_human_duration(values[name], where=f"--{name}") if values[name] else default
 
     selection = parse_selection(arguments)
+    _log_ignored_settings(arguments.etcd or "main", selection.read_key_file(os.environ))
     store = (selection.backup_store or os.environ.get(STORE_VARIABLE, "")).strip()
     copy, port = values["backup-copy-store"], values["etcd-manager-metrics-port"] or "0"
     interval = parse_duration("backup-interval", DEFAULT_BACKUP_INTERVAL)

@@ -10,12 +10,15 @@ from pathlib import Path
 from agents.cli.tables import format_table
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
+from agents.host.local import LocalHost
 from agents.service.logging_setup import configure_logging
+from etcdmanager.config._former_names import keep_former_names
+from etcdmanager.config._ignored_settings import UNENCRYPTED
 from etcdmanager.config.flags import (
     FLAGS,
     ManagerFlag,
     ManagerFlagKind,
-    describe_ignored_variables,
+    _list_warnings,
     list_ignored_flags,
     load_manager_config,
     require_data_location,
@@ -39,10 +42,9 @@ def main(argv: Sequence[str]) -> ExitCode:
     configure_logging(1 if config.verbosity >= 2 else 0)
     require_data_location(config)
     _log_ignored_flags(config)
-    for variable in describe_ignored_variables(config):
-        log.warning("ignoring unused environment variable %s", variable)
-    for flag in config.unknown_flags:
-        log.warning("ignoring the unknown flag --%s in the configuration file", flag)
+    config = keep_former_names(config, LocalHost())
+    for warning in _list_warnings(config):
+        log.log(logging.ERROR if warning == UNENCRYPTED else logging.WARNING, "%s", warning)
     from etcdmanager.run import run_manager
 
     return run_manager(config)
@@ -70,7 +72,7 @@ def _log_ignored_flags(config: ManagerConfig) -> None:
 
 def _read_text(path: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8")
+        return Path(path).read_text(encoding="utf-8-sig")
     except OSError as error:
         raise SpecError(f"cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError as error:

@@ -24,13 +24,24 @@ from datetime import timedelta
 from enum import Enum
 from types import MappingProxyType
 
+from agents.codec._settings_file import Leaf, SettingWarning
 from agents.codec.decode import decode
-from agents.codec.documents import as_mapping, as_str, load_json, load_yaml
+from agents.codec.documents import load_json
 from agents.errors import SpecError
-from agents.values.durations import parse_go_duration, parse_human_duration
+from agents.values.durations import parse_human_duration
+from etcdmanager.config._ignored_settings import (
+    MANAGER_PREFIX,
+    UNENCRYPTED,
+    check_trailing_comments,
+    check_variable_names,
+    is_encryption_lost,
+    suggest_variable,
+)
+from etcdmanager.config._manager_file import FileSettings, ManagerFile, read_manager_file
+from etcdmanager.config._peers import check_peer_ports, parse_peers
 from etcdmanager.config.go_flags import KLOG_BOOLEANS, KLOG_TEXTS, split_command_line
 from etcdmanager.config.metrics import default_metrics_listener
-from etcdmanager.config.spec import KeyKind, ManagerConfig, SeedPeer, StaticConfig, format_endpoint
+from etcdmanager.config.spec import KeyKind, ManagerConfig, StaticConfig
 from etcdmanager.config.variables import check_variable, variable_for_flag
 
 
@@ -86,12 +97,12 @@ FLAGS: tuple[ManagerFlag, ...] = (
         "URL of the backup store, which also holds the control files under control/",
     ),
     _define_flag(
-        "backup-interval", ManagerFlagKind.DURATION, "interval between backups, as a Go duration (default 15m)"
+        "backup-interval", ManagerFlagKind.DURATION, "interval between backups, such as 30m or 1d (default 15m)"
     ),
     _define_flag(
         "discovery-poll-interval",
         ManagerFlagKind.DURATION,
-        "interval between peer discovery polls, as a Go duration (default 60s)",
+        "interval between peer discovery polls (default 60s)",
     ),
     _define_flag("data-dir", ManagerFlagKind.TEXT, "directory that holds the member's data"),
     _define_flag("address", ManagerFlagKind.TEXT, "IP address of this node"),
@@ -141,7 +152,12 @@ FLAGS: tuple[ManagerFlag, ...] = (
         "peer ID of this manager, instead of the ID from the volume or the myid file",
         "peer_id",
     ),
-    _define_flag("peers", ManagerFlagKind.SEEDS, "addresses of the other managers: id=host[:port],…", "seeds"),
+    _define_flag(
+        "peers",
+        ManagerFlagKind.SEEDS,
+        "addresses of the other managers: id=host[:port],…, or etcd's --initial-cluster",
+        "seeds",
+    ),
     _define_flag(
         "discovery-dir",
         ManagerFlagKind.TEXT,
@@ -282,6 +298,11 @@ FALLBACK_VARIABLES: Mapping[str, str] = MappingProxyType(
 #: Flags that cannot work without another flag.
 _PREREQUISITES = {"require-encryption": "backup-encryption-key-file", "backup-copy-keys": "backup-copy-store"}
 
+#: The flags that identify a member. See `etcdmanager.config._former_names`.
+_NAMES = ("id", "cluster-name", "dns-suffix", "data-dir")
+_NO_SETTINGS = FileSettings(flags={}, variables={})
+_NO_FILE = ManagerFile(typed=_NO_SETTINGS, former=_NO_SETTINGS, unknown_flags=(), warnings=())
+
 Values = Mapping[str, tuple[str, ...]]
 
 
@@ -306,30 +327,30 @@ def parse_go_flags(argv: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 def parse_config_document(text: str | bytes, *, where: str) -> tuple[dict[str, tuple[str, ...]], dict[str, str]]:
     """Return a configuration file's flags, with overrides from its variables applied, and the variables themselves."""
-    flags, variables, _ = _read_document(text, where=where)
-    return _apply_variable_overrides(flags, variables), variables
+    settings = _read_document(text, where=where).typed
+    return _resolve_flags(settings, {}), dict(settings.variables)
 
 
-def _read_document(
-    text: str | bytes, *, where: str
-) -> tuple[dict[str, tuple[str, ...]], dict[str, str], tuple[str, ...]]:
-    """Return a configuration file's flags, variables and unknown flags. A newer kops may write unknown flags."""
-    document = as_mapping(load_yaml(text, where=where), where=where)
-    kind = document.get("kind")
-    if kind != "EtcdManagerConfig":
-        raise SpecError(f"{where}: expected kind EtcdManagerConfig, found {kind!r}")
-    flags: dict[str, tuple[str, ...]] = {}
-    raw_flags = as_mapping(document.get("flags", {}), where=f"{where}: flags")
-    for name, value in raw_flags.items():
-        if value is None or name not in _BY_NAME:
-            continue
-        texts = tuple(_to_flag_text(item) for item in value) if isinstance(value, list) else (_to_flag_text(value),)
-        flags[name] = (
-            (",".join(texts),) if _BY_NAME[name].kind in {ManagerFlagKind.LIST, ManagerFlagKind.SEEDS} else texts
-        )
-    environment = as_mapping(document.get("env", {}), where=f"{where}: env")
-    variables = {name: as_str(value, where=f"{where}: env.{name}") for name, value in environment.items()}
-    return flags, variables, tuple(name for name in raw_flags if name not in _BY_NAME)
+def _read_document(text: str | bytes, *, where: str) -> ManagerFile:
+    variables = {name: _select_leaf(flag) for name, flag in _BY_VARIABLE.items()} | dict.fromkeys(TUNABLES, Leaf.TEXT)
+    return read_manager_file(
+        text, where=where, flags={flag.name: _select_leaf(flag) for flag in FLAGS}, variables=variables
+    )
+
+
+def _select_leaf(flag: ManagerFlag) -> Leaf:
+    is_text = flag.kind not in {*_BOOLEANS, ManagerFlagKind.NUMBER, ManagerFlagKind.DURATION}
+    return Leaf.TEXT if is_text else Leaf.VALUE
+
+
+def _resolve_flags(settings: FileSettings, overrides: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    """Return a file's known flags, overridden by its variables and by those of the env-file."""
+    flags = {
+        name: (",".join(texts),) if _BY_NAME[name].kind in {ManagerFlagKind.LIST, ManagerFlagKind.SEEDS} else texts
+        for name, texts in settings.flags.items()
+        if name in _BY_NAME
+    }
+    return _apply_variable_overrides(flags, {**settings.variables, **overrides})
 
 
 def _apply_variable_overrides(flags: Values, variables: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -475,7 +496,7 @@ def _unquote(value: str) -> str:
 def describe_ignored_variables(config: ManagerConfig) -> tuple[str, ...]:
     """Return the ignored ETCD_MANAGER_* variables, each with its error or a suggestion for the intended name."""
     known = (*TUNABLES, *_BY_VARIABLE)
-    unknown = sorted(name for name in config.etcd_environment if name.startswith("ETCD_MANAGER_"))
+    unknown = sorted(name for name in config.etcd_environment if name.startswith(MANAGER_PREFIX))
     return (
         *(_add_suggestion(name, known) for name in unknown),
         *(f"{name} (invalid value: {error})" for name, error in config.invalid_variables.items()),
@@ -537,26 +558,44 @@ def load_manager_config(
     """Build the configuration from a command line, reading its `--config` and `--env-file` with `read_text`."""
     values = parse_go_flags(argv)
     files = [values[name][-1] for name in ("config", "env-file") if name in values]
-    flags: Values = {}
-    variables: dict[str, str] = {}
-    unknown: tuple[str, ...] = ()
+    file = _NO_FILE
+    overrides: dict[str, str] = {}
+    warnings: list[SettingWarning] = []
     if "config" in values:
         path = values["config"][-1]
-        flags, variables, unknown = _read_document(read_text(path), where=path)
+        file = _read_document(read_text(path), where=path)
+        warnings += file.warnings
     if "env-file" in values:
         path = values["env-file"][-1]
-        variables |= parse_env_file(read_text(path), where=path)
+        overrides = parse_env_file(read_text(path), where=path)
+        unprefixed = (name for name in overrides if not name.startswith(MANAGER_PREFIX))
+        warnings += check_trailing_comments(overrides, where=path)
+        warnings += check_variable_names(unprefixed, (*TUNABLES, *_BY_VARIABLE), where=path)
+    flags = {**_resolve_flags(file.typed, overrides), **values}
+    former = {**_resolve_flags(file.former, overrides), **values}
     try:
-        config = build_manager_config(
-            {**_apply_variable_overrides(flags, variables), **values}, environment={**environment, **variables}
-        )
-        return replace(config, unknown_flags=unknown)
+        config = build_manager_config(flags, environment={**environment, **file.typed.variables, **overrides})
     except SpecError as error:
         if error.hint or not files:
             raise
-        raise SpecError(
-            str(error), code=error.code, hint=f"settings are also read from {' and '.join(files)}"
-        ) from error
+        # An ignored key often explains why a setting is missing.
+        hint = "\n".join((f"settings are also read from {' and '.join(files)}", *map(str, warnings)))
+        raise SpecError(str(error), code=error.code, hint=hint) from error
+    warnings += check_peer_ports(config)
+    messages = (*(warning.message for warning in warnings), *describe_ignored_variables(config))
+    is_lost = is_encryption_lost(messages, key_file=config.backup_encryption_key_file)
+    return replace(
+        config,
+        unknown_flags=file.unknown_flags,
+        warnings=(*map(str, warnings), *([UNENCRYPTED] if is_lost else [])),
+        former_names={name: former[name][-1] for name in _NAMES if name in former and former[name] != flags.get(name)},
+    )
+
+
+def _list_warnings(config: ManagerConfig) -> tuple[str, ...]:
+    """Return a log line for each setting that does not have the intended effect."""
+    variables = (f"ignoring unused environment variable {text}" for text in describe_ignored_variables(config))
+    return (*variables, *config.warnings)
 
 
 def parse_static_config(text: str) -> StaticConfig:
@@ -581,7 +620,7 @@ def _check_copy_store(store: str, copy: str) -> None:
 def _parse_flag_value(flag: ManagerFlag, texts: tuple[str, ...], values: Values) -> object:
     if flag.kind is ManagerFlagKind.SEEDS:
         port = _parse_flag_value(_BY_NAME["grpc-port"], values.get("grpc-port", ("8000",)), values)
-        return tuple(_parse_seed_peer(item, int(str(port))) for text in texts for item in _split_list(text))
+        return parse_peers(",".join(texts), int(str(port)))
     if flag.kind is ManagerFlagKind.REPEATED:
         return texts
     converters: dict[ManagerFlagKind, Callable[[str], object]] = {
@@ -589,7 +628,7 @@ def _parse_flag_value(flag: ManagerFlag, texts: tuple[str, ...], values: Values)
         ManagerFlagKind.BOOLEAN: lambda text: _BOOLEAN_TEXTS[text],
         ManagerFlagKind.NUMBER: _parse_port if flag.name.endswith("port") else int,
         ManagerFlagKind.DURATION: _parse_interval,
-        ManagerFlagKind.LIST: _split_list,
+        ManagerFlagKind.LIST: _split_urls if flag.name.endswith("-urls") else _split_list,
         ManagerFlagKind.STATIC: lambda text: parse_static_config(text) if text else None,
         ManagerFlagKind.KEY: KeyKind,
     }
@@ -611,10 +650,15 @@ def _split_list(text: str) -> tuple[str, ...]:
     return tuple(item for part in text.split(",") if (item := part.strip()))
 
 
+def _split_urls(text: str) -> tuple[str, ...]:
+    return tuple(text.replace(",", " ").split())
+
+
 def _parse_interval(text: str) -> timedelta:
     """Parse a polling or backup interval. A zero or negative value is replaced with ten seconds."""
-    interval = parse_go_duration(text)
-    return interval if interval > timedelta() else _FALLBACK_INTERVAL
+    plain = text.strip()
+    interval = parse_human_duration(plain.removeprefix("-"))
+    return interval if interval and not plain.startswith("-") else _FALLBACK_INTERVAL
 
 
 def _parse_port(text: str) -> int:
@@ -637,20 +681,6 @@ def _convert_value(what: str, convert: Callable[[str], object], text: str, *, wa
         raise SpecError(f"{what}: {error}", code=error.code, hint=error.hint) from error
 
 
-def _parse_seed_peer(text: str, default_port: int) -> SeedPeer:
-    peer_id, separator, address = text.partition("=")
-    if not separator or not peer_id or not address:
-        raise SpecError(f"--peers: invalid peer {text!r}: expected id=host or id=host:port")
-    has_port = re.fullmatch(r"(\[.*\]|[^:]*):\d+", address)
-    return SeedPeer(id=peer_id, endpoints=(address if has_port else format_endpoint(address, default_port),))
-
-
-def _to_flag_text(value: object) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return str(value)
-
-
 def _construct_config(settings: Mapping[str, object], **rest: object) -> ManagerConfig:
     known = {field.name for field in fields(ManagerConfig)}
     chosen = {name: value for name, value in {**settings, **rest}.items() if name in known}
@@ -659,7 +689,5 @@ def _construct_config(settings: Mapping[str, object], **rest: object) -> Manager
 
 
 def _add_suggestion(name: str, known: tuple[str, ...]) -> str:
-    from difflib import get_close_matches
-
-    suggestions = get_close_matches(name, known, n=1)
-    return f"{name} (did you mean {suggestions[0]}?)" if suggestions else name
+    advice = suggest_variable(name, known)
+    return f"{name} ({advice})" if advice else name

@@ -273,6 +273,10 @@ class ManagerConfig:
     invalid_variables: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     #: Flags in the configuration file that this version does not know and therefore ignores.
     unknown_flags: tuple[str, ...] = ()
+    #: The settings that do not have the intended effect, other than the ETCD_MANAGER_* variables.
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    #: The value that releases up to 0.5.0 read for each flag whose unquoted text YAML changed, such as "1" for 01.
+    former_names: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}), compare=False)
 
     @property
     def uses_kops(self) -> bool:

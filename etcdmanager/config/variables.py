@@ -36,9 +36,7 @@ def check_variable(flag: str, text: str) -> None:
 def _is_valid_url_list(text: str) -> bool:
     try:
         urls = [
-            urlsplit(expand_url_template(item.strip(), name="name", address="::1"))
-            for item in text.split(",")
-            if item.strip()
+            urlsplit(expand_url_template(item, name="name", address="::1")) for item in text.replace(",", " ").split()
         ]
         return bool(urls) and all(
             url.scheme in {"http", "https"} and url.hostname and url.port and not url.path for url in urls

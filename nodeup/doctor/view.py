@@ -167,6 +167,8 @@ class ConfigurationView:
 
     #: The reason that the boot configuration cannot be used, or "" if it is valid.
     boot_problem: Observed[str] = NOT_CHECKED
+    #: The fields of the boot configuration that nodeup ignores, each with a suggestion if there is one.
+    unknown_fields: Observed[tuple[str, ...]] = NOT_CHECKED
     #: The state store's URL and any problem with reading it. None for a node that gets its configuration from
     #: kops-controller.
     store: Observed[EndpointCheck | None] = NOT_CHECKED

@@ -15,11 +15,13 @@ The cache contains only the network facts.
 from __future__ import annotations
 
 import ipaddress
+import logging
 from collections.abc import Mapping
 from dataclasses import MISSING, asdict, dataclass, field, fields
 from types import MappingProxyType
 
-from agents.codec.documents import as_bool, as_int, as_list, as_mapping, as_str, dump_json, load_yaml
+from agents.codec._settings_file import Keys, Leaf, format_advice, read_settings
+from agents.codec.documents import as_bool, as_int, as_list, as_mapping, as_str, dump_json
 from agents.errors import SpecError
 from agents.host.distribution import Distribution, parse_os_release
 from nodeup.facts.facts import (
@@ -33,11 +35,23 @@ from nodeup.facts.facts import (
     UserAccount,
 )
 
+log = logging.getLogger(__name__)
+
 _CLOUDS: Mapping[str, type[AwsFacts | AzureFacts | GceFacts | OtherCloudFacts]] = MappingProxyType(
     {"aws": AwsFacts, "azure": AzureFacts, "gce": GceFacts, "other": OtherCloudFacts}
 )
 _MACHINE_KEYS = ("hostname", "architecture", "distribution", "interfaces", "users")
 _TOP_LEVEL_KEYS = (*_MACHINE_KEYS, "hostnameAddresses", "instanceTypes", *_CLOUDS)
+_SHAPE = Keys(
+    {
+        **dict.fromkeys(("hostname", "architecture", "hostnameAddresses"), Leaf.TEXT),
+        "distribution": Keys(dict.fromkeys(("id", "version"), Leaf.TEXT)),
+        "interfaces": Keys(dict.fromkeys(("name", "mac", "addresses"), Leaf.TEXT) | {"physical": Leaf.VALUE}),
+        "users": Keys(dict.fromkeys(("name", "group", "home"), Leaf.TEXT)),
+        "instanceTypes": Keys({}, other=lambda _name: Keys({item.name: Leaf.VALUE for item in fields(InstanceType)})),
+        **{name: Keys({item.name: Leaf.TEXT for item in fields(cloud)}) for name, cloud in _CLOUDS.items()},
+    }
+)
 _ARCHITECTURES = ("amd64", "arm64")
 
 
@@ -85,10 +99,18 @@ def parse_facts(text: str, *, where: str) -> ProvidedFacts:
     Raises:
         SpecError: If the file is invalid. The message names the location of the error.
     """
-    document = as_mapping(load_yaml(text, where=where), where=where)
-    if unknown := sorted(set(document) - set(_TOP_LEVEL_KEYS)):
-        raise SpecError(f"{where}: unknown keys: {', '.join(unknown)}; valid keys are {', '.join(_TOP_LEVEL_KEYS)}")
-    return ProvidedFacts(network=_parse_network_facts(document, where), machine=_parse_machine_facts(document, where))
+    file = read_settings(text, _SHAPE, where=where)
+    document = file.document
+    try:
+        _validate_keys(document, where, (), _TOP_LEVEL_KEYS)
+        facts = ProvidedFacts(
+            network=_parse_network_facts(document, where), machine=_parse_machine_facts(document, where)
+        )
+    except SpecError as error:
+        raise SpecError(str(error), code=error.code, hint=error.hint or format_advice(file.warnings)) from error
+    for warning in file.warnings:
+        log.warning("%s", warning)
+    return facts
 
 
 def check_facts_match_cloud(facts: NetworkFacts, cloud: str, *, where: str) -> None:
@@ -223,7 +245,7 @@ def _validate_keys(
 ) -> dict[str, object]:
     given = as_mapping(entry, where=where)
     if unknown := sorted(set(given) - set(known)):
-        raise SpecError(f"{where}: unknown keys: {', '.join(unknown)}; valid keys are {', '.join(sorted(known))}")
+        raise SpecError(f"{where}: unknown keys: {', '.join(unknown)}; valid keys are {', '.join(known)}")
     if missing := [name for name in required if name not in given]:
         raise SpecError(f"{where}: missing {', '.join(missing)}")
     return given

@@ -46,6 +46,7 @@ from nodeup.session.bootstrap_client import OnWait, create_bootstrap_client
 from nodeup.session.inputs import choose_worker_config_source, load_facts, open_bundle_and_config_source
 from nodeup.session.model import NodeSession
 from nodeup.session.options import SessionOptions, open_host, select_host_for_facts
+from nodeup.spec._suggestions import suggest_for_ignored_setting
 from nodeup.spec.node import NodeSpec
 
 log = logging.getLogger(__name__)
@@ -81,7 +82,7 @@ def open_session(
     if ignored := spec.list_ignored_settings():
         log.warning(
             "ignoring fields that this version does not recognize: %s (misspelled, or from a newer kops version?)",
-            ", ".join(ignored),
+            ", ".join(suggest_for_ignored_setting(name, spec) for name in ignored),
         )
     warn_if_addons_not_applied(spec, options.profile)
     given = load_facts(options, host, spec)

@@ -258,6 +258,10 @@ def _add_cloud_state_to_view(view: VolumeView, memory: VolumeMemory) -> VolumeVi
     The member name is taken from the cloud volume unless it is configured.
     """
     wanted = view.wanted
+    if wanted.former_member_name and memory.cloud is not None and isinstance(memory.cloud.said, VolumeListing):
+        tagged = {volume.member_name for volume in memory.cloud.said.volumes}
+        if wanted.former_member_name in tagged and wanted.member_name not in tagged:
+            wanted = replace(wanted, member_name=wanted.former_member_name)
     if memory.volume is not None and not wanted.member_name:
         wanted = replace(wanted, member_name=memory.volume.member_name)
     return replace(view, wanted=wanted, cloud=memory.cloud, volume=memory.volume)

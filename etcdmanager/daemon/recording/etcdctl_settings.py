@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from agents.errors import SpecError
 from agents.secret import Secret
+from etcdmanager.config._ignored_settings import suggest_variable
 from etcdmanager.config.spec import format_endpoint
 from etcdmanager.daemon.recording.connection import EtcdConnection
 
@@ -73,7 +74,8 @@ def list_ignored_settings(settings: Mapping[str, str]) -> Iterator[str]:
         elif name in _OLD_NAMES and _OLD_NAMES[name] not in settings:
             yield f"ignoring {_to_variable(name)}, as etcdctl 3 does: use {_to_variable(_OLD_NAMES[name])}"
         elif name not in {*FLAGS, *_UNRELATED, *_OLD_NAMES}:
-            yield f"ignoring the unknown variable {_to_variable(name)}"
+            advice = suggest_variable(_to_variable(name), map(_to_variable, FLAGS))
+            yield f"ignoring the unknown variable {_to_variable(name)}{f'; {advice}' if advice else ''}"
     if _parse_boolean(settings, "insecure-skip-tls-verify", default=False):
         yield (
             f"ignoring {_describe('insecure-skip-tls-verify')}: etcd's certificate is always verified; if it lacks "

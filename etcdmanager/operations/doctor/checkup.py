@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from agents.diagnostics.diagnosis import Diagnosis, Observed, Unknown, try_observe
-from agents.errors import NotFoundError
+from agents.errors import NotFoundError, SpecError, none_on_error
 from agents.host.local import LocalHost
 from agents.values.backup_layout import CONTROL
 from etcdmanager.config.spec import ManagerConfig
@@ -15,6 +15,8 @@ from etcdmanager.operations.doctor.examine import collect_doctor_view, run_diagn
 from etcdmanager.operations.doctor.time_limit import TimeLimit
 from etcdmanager.operations.doctor.view import DoctorView
 from etcdmanager.operations.target.node_config import is_config_for_target
+from etcdmanager.operations.target.node_settings import _check_recorder_file, read_recorder_settings
+from etcdmanager.operations.target.store_urls import is_same_url
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.control.url_hints import hint_for_empty_store
 
@@ -49,8 +51,10 @@ def run_checkup(
     if config is None:
         limit.start(lambda: _require_nonempty_store(target))()
 
+    of_recorder = _check_local_recorder(target)
+
     def collect(*, probe: bool) -> DoctorView:
-        return collect_doctor_view(
+        view = collect_doctor_view(
             target.store,
             target.etcd,
             host=LocalHost(),
@@ -60,6 +64,7 @@ def run_checkup(
             backups=target.backups_for_checks,
             limit=limit,
         )
+        return replace(view, node=replace(view.node, setting_warnings=(*view.node.setting_warnings, *of_recorder)))
 
     view, diagnosis = run_diagnosis(lambda: collect(probe=may_probe), with_kops=bool(target.kops_cluster))
     fixed, not_fixed = _apply_fixes(target, view, diagnosis) if may_fix else ([], [])
@@ -67,6 +72,19 @@ def run_checkup(
         limit = TimeLimit()
         _, diagnosis = run_diagnosis(lambda: collect(probe=False), with_kops=bool(target.kops_cluster))
     return Checkup(diagnosis=diagnosis, fixed=fixed, not_fixed=not_fixed)
+
+
+def _check_local_recorder(target: Target) -> tuple[str, ...]:
+    """Return the warnings about the file of this node's recorder, unless that file names another store."""
+    flags, variables = read_recorder_settings(target.etcd)
+    store = flags.get("backup-store", "")
+    if not flags or (store and not is_same_url(store, target.store.url)):
+        return ()
+    from etcdmanager.daemon.recording.etcdctl_settings import list_ignored_settings, merge_settings
+
+    # The recorder itself refuses an invalid value.
+    of_etcdctl = none_on_error(SpecError, lambda: tuple(list_ignored_settings(merge_settings({}, variables))))
+    return (*_check_recorder_file(target.etcd), *(of_etcdctl or ()))
 
 
 def _apply_fixes(target: Target, view: DoctorView, diagnosis: Diagnosis) -> tuple[list[str], list[str]]:

@@ -171,6 +171,8 @@ class DoctorNodeView:
     speed: Observed[DiskLatency] = NOT_CHECKED
     #: Environment variables that look like manager settings but are ignored.
     unread_variables: tuple[str, ...] = ()
+    #: Warnings about the settings of this node's manager or recorder.
+    setting_warnings: tuple[str, ...] = ()
     #: Path of etcd's log file, or "" if it is unknown.
     log_file: str = ""
 

@@ -32,6 +32,7 @@ from etcdmanager.operations.target._kops_state import (
     find_backup_store_in_state,
     select_kops_cluster,
 )
+from etcdmanager.operations.target._setting_warnings import log_misspelled_variables
 from etcdmanager.operations.target.node_settings import (
     environment_for_store,
     list_local_etcd_clusters,
@@ -68,6 +69,7 @@ def find_target(
         SpecError: If no cluster is selected.
     """
     variables = os.environ if environment is None else environment
+    log_misspelled_variables(variables)
     url = selection.backup_store
     cluster, cluster_source = selection.read_name(variables)
     kops_name = _to_kops_name(etcd) if url else lookup_kops_etcd_cluster(etcd).kops_name

@@ -7,11 +7,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from agents.diagnostics.diagnosis import try_observe, value_or_none
-from agents.errors import NotFoundError
+from agents.errors import AgentError, NotFoundError, none_on_error
+from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
 from agents.stores.url import open_store
-from etcdmanager.config.flags import load_manager_config
+from etcdmanager.config._former_names import keep_former_names
+from etcdmanager.config.flags import _list_warnings, load_manager_config
 from etcdmanager.config.spec import ManagerConfig
+from etcdmanager.operations.target._setting_warnings import log_once
 from etcdmanager.operations.target.node_settings import manager_config_path
 from etcdmanager.operations.target.target import Target
 
@@ -33,11 +36,15 @@ def load_node_config(etcd: str, *, path: str = "") -> ManagerConfig | None:
         if path:
             raise
         return None
-    return load_manager_config(
+    config = load_manager_config(
         [f"--config={config_path}"],
         environment=dict(os.environ),
         read_text=lambda read: text if read == config_path else _read_text(read),
     )
+    # If the data directory is unavailable, the commands that need it report that.
+    config = none_on_error(AgentError, lambda: keep_former_names(config, LocalHost())) or config
+    log_once(config_path, _list_warnings(config))
+    return config
 
 
 def require_node_config(etcd: str, *, path: str = "") -> ManagerConfig:

@@ -6,8 +6,9 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from agents.errors import AgentError, SpecError
+from agents.errors import AgentError, SpecError, none_on_error
 from etcdmanager.config.spec import KOPS_CLUSTERS, with_secondary_store_overrides
+from etcdmanager.operations.target._setting_warnings import log_once
 from etcdmanager.operations.target.store_urls import is_same_url
 
 #: Path of a manager's configuration file. nodeup writes one for each etcd cluster on a control-plane node.
@@ -44,14 +45,34 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
 
     try:
         flags, variables = parse_config_document(content, where=path)
-    except SpecError:
+    except SpecError as error:
         if needed:
             raise
+        log_once(path, [f"ignoring the manager's settings, including its key file: {error}"])
         return {}, {}
+    if cluster_name := _check_manager_file(content, path):
+        flags["cluster-name"] = (cluster_name,)
     from_variables = {
         field.replace("_", "-"): variables[name] for name, field in FALLBACK_VARIABLES.items() if name in variables
     }
     return from_variables | {name: texts[-1] for name, texts in flags.items() if texts}, variables
+
+
+def _check_manager_file(content: bytes, path: str) -> str:
+    """Log the warnings about a manager's file. Return the manager's cluster name, or "" if it could not start."""
+    from agents.host.local import LocalHost
+    from etcdmanager.config._former_names import keep_former_names
+    from etcdmanager.config.flags import _list_warnings, _read_document, load_manager_config
+
+    text = content.decode(errors="replace")
+    try:
+        config = load_manager_config([f"--config={path}"], environment={}, read_text=lambda _: text)
+    except SpecError:
+        log_once(path, map(str, _read_document(content, where=path).warnings))
+        return ""
+    config = none_on_error(AgentError, lambda: keep_former_names(config, LocalHost())) or config
+    log_once(path, _list_warnings(config))
+    return config.cluster_name
 
 
 def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mapping[str, str], Mapping[str, str]]:
@@ -59,12 +80,29 @@ def read_recorder_settings(etcd: str, *, root: Path = Path("/")) -> tuple[Mappin
     from etcdmanager.config.environment_file import parse_environment_file
     from etcdmanager.config.variables import variable_for_flag
 
+    path = _recorder_file_path(etcd, root)
     try:
-        variables = parse_environment_file((root / f"etc/node-agents/record-{etcd}.env").read_bytes())
+        variables = parse_environment_file(path.read_bytes())
     except OSError:
         return {}, {}
+    log_once(str(path), _check_recorder_file(etcd, root=root))
     names = ("backup-store", "backup-copy-store", "backup-encryption-key-file")
     return {name: variables.get(variable_for_flag(name), "") for name in names}, variables
+
+
+def _check_recorder_file(etcd: str, *, root: Path = Path("/"), key_file: str = "") -> tuple[str, ...]:
+    """Return the warnings about the file of this node's recorder, or none if there is no readable file."""
+    from etcdmanager.config._recorder_variables import check_recorder_file
+
+    path = _recorder_file_path(etcd, root)
+    try:
+        return check_recorder_file(path.read_bytes(), where=str(path), key_file=key_file)
+    except OSError:
+        return ()
+
+
+def _recorder_file_path(etcd: str, root: Path) -> Path:
+    return root / f"etc/node-agents/record-{etcd}.env"
 
 
 def environment_for_store(

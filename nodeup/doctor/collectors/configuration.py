@@ -15,7 +15,8 @@ from nodeup.bootstrap.state import compute_config_hash, try_read_config_copy
 from nodeup.doctor.collectors.probes import LONG_PROBE_TIMEOUT_SECONDS, call_with_timeout
 from nodeup.doctor.view import ConfigurationView, EndpointCheck
 from nodeup.engine.journal import JOURNAL
-from nodeup.spec.boot import BootConfig
+from nodeup.spec._suggestions import add_suggestion
+from nodeup.spec.boot import SHAPE, BootConfig
 from nodeup.status.lock import is_locked
 
 
@@ -50,6 +51,7 @@ def collect_configuration(
     approved_hash = "" if store is None else try_observe(lambda: _read_approved_hash(host, boot, environment))
     return ConfigurationView(
         boot_problem="",
+        unknown_fields=tuple(add_suggestion(path, SHAPE) for path in boot.unknown_fields),
         store=None
         if store is None
         else EndpointCheck(purpose="the state store", address=boot.config_url, problem=store.problem),

@@ -7,7 +7,7 @@ checks that it matches this table. A rule ID is never reused.
 from __future__ import annotations
 
 from agents.diagnostics.diagnosis import DoctorRule
-from nodeup.doctor.rules import certificates, configuration, disk, machine, network, services, time
+from nodeup.doctor.rules import _settings, certificates, configuration, disk, machine, network, services, time
 from nodeup.doctor.rules.logs import LOG_PATTERNS, make_log_check
 from nodeup.doctor.view import DoctorArea, NodeView
 
@@ -26,6 +26,12 @@ RULES: tuple[DoctorRule[NodeView], ...] = (
         area=DoctorArea.CONFIGURATION,
         title="the boot configuration cannot be used",
         check=configuration.check_boot_config,
+    ),
+    DoctorRule(
+        id="ND025",
+        area=DoctorArea.CONFIGURATION,
+        title="the boot configuration has unknown fields",
+        check=_settings.check_unknown_fields,
     ),
     DoctorRule(
         id="ND030", area=DoctorArea.NETWORK, title="there is no default route", check=network.check_default_route

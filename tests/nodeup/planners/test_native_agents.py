@@ -8,6 +8,8 @@ from typing import cast
 import pytest
 import yaml
 
+from agents.codec.documents import dump_yaml
+from etcdmanager.config.flags import load_manager_config
 from nodeup.engine.graph import build_graph
 from nodeup.facts.facts import NetworkInterface
 from nodeup.planners.context import PlanContext, Profile
@@ -18,6 +20,7 @@ from nodeup.resources.content import SecretLiteral
 from nodeup.resources.file import DAEMON_RELOAD, File
 from nodeup.resources.image import ImageFiles
 from nodeup.resources.unit import Unit
+from protokube.spec import parse_config
 from tests.fakes.plan_context import by_id, plan_context
 from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 
@@ -134,6 +137,15 @@ def test_etcd_manager_config_has_pod_flags_with_host_paths() -> None:
         "volume-tag": ["c--main--", "b=c"],
     }
     assert config["env"] == {"S3_SECRET_ACCESS_KEY": "hush", "ETCD_MANAGER_X": "1"}
+
+
+def test_agents_read_the_planned_files_without_warnings() -> None:
+    context = control_plane(manifests={"main": external_volume_pod("main")})
+    manager = dump_yaml(read_planned_config(context, "/etc/node-agents/etcd-manager-main.yaml"))
+    protokube = dump_yaml(read_planned_config(context, "/etc/node-agents/protokube.yaml"))
+    argv = ["--config=c", "--cluster-name=etcd"]
+    assert load_manager_config(argv, environment={}, read_text=lambda _: manager).warnings == ()
+    assert parse_config(protokube, where="c").warnings == ()
 
 
 def test_protokube_environment_has_credentials_but_no_etcd_settings() -> None:

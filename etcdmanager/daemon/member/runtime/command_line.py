@@ -18,26 +18,12 @@ from agents.errors import SpecError
 from agents.values.etcd_quota import DEFAULT_QUOTA_BYTES, QUOTA_VARIABLE, convert_size_to_bytes
 from agents.values.etcd_quota import effective_quota_bytes as effective_quota_bytes  # noqa: PLC0414 - a released name
 from agents.values.versions import Version
+from etcdmanager.config._ignored_settings import RESERVED_VARIABLES
 from etcdmanager.config.spec import EtcdNode, bracket_ipv6
 from etcdmanager.daemon.member.tls.files import EtcdTlsFiles
 from etcdmanager.etcd.features import build_hash_check_env, translate_env_for_version
 from etcdmanager.peering.messages import EtcdState
 
-#: Environment variables that the operator cannot override, because they define the member's identity and data location.
-#: ETCD_FORCE_NEW_CLUSTER is included because it would remove the other members.
-_RESERVED_VARIABLES = frozenset(
-    {
-        "ETCD_DATA_DIR",
-        "ETCD_WAL_DIR",
-        "ETCD_NAME",
-        "ETCD_INITIAL_CLUSTER",
-        "ETCD_INITIAL_CLUSTER_STATE",
-        "ETCD_INITIAL_CLUSTER_TOKEN",
-        "ETCD_INITIAL_ADVERTISE_PEER_URLS",
-        "ETCD_FORCE_NEW_CLUSTER",
-        "ETCD_CONFIG_FILE",
-    }
-)
 #: Prefix of the discovery variables in all etcd versions. etcd refuses to start if one of them is set together with
 #: INITIAL_CLUSTER.
 _DISCOVERY_PREFIX = "ETCD_DISCOVERY"
@@ -166,11 +152,11 @@ def _build_tls_variables(prefix: str, files: EtcdTlsFiles | None) -> dict[str, s
 
 def _filter_inherited_variables(inherited: Mapping[str, str], *, quarantined: bool) -> dict[str, str]:
     return {
-        name: convert_size_to_bytes(value) if name == QUOTA_VARIABLE else value
+        name: convert_size_to_bytes(value) if name.endswith("_BYTES") else value
         for name, value in inherited.items()
         if name.startswith("ETCD_")
         and not name.startswith("ETCD_MANAGER_")
-        and name not in _RESERVED_VARIABLES
+        and name not in RESERVED_VARIABLES
         and not name.startswith(_DISCOVERY_PREFIX)
         and value
         and not (quarantined and _LISTENER.fullmatch(name))

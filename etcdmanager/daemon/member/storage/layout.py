@@ -10,6 +10,7 @@ Entries marked with * exist only in this project.
     restore-intent.json                     the journal of a restore *
     etcd.run.json                           the record of the running etcd process *
     leadership.json                         the highest accepted leader epoch *
+    names.json                              the member's names, if YAML would change them without quotes *
     store-trial.json                        the store that passed the conditional-write test for the leader lock *
     backup-spool/<backup>/                  backups that wait for upload to the store *
     scratch/                                temporary files for backups and copies *

@@ -79,6 +79,7 @@ def collect_node_view(host: Host, config: ManagerConfig, etcd: str, *, now: Call
         is_synchronized=try_observe(lambda: _is_clock_synchronized(host)),
         speed=try_observe(lambda: _read_slow_latencies(host, config, now())),
         unread_variables=describe_ignored_variables(config),
+        setting_warnings=config.warnings,
         log_file=config.etcd_log_file
         or ("" if isinstance(known_identity, Unknown) else MemberLayout(known_identity.data_dir).log),
     )

@@ -7,7 +7,7 @@ lists the rules, and a test checks that the two lists match. A rule ID is never 
 from __future__ import annotations
 
 from agents.diagnostics.diagnosis import DoctorRule
-from etcdmanager.operations.doctor.rules import _upstream, cluster, node, store
+from etcdmanager.operations.doctor.rules import _settings, _upstream, cluster, node, store
 from etcdmanager.operations.doctor.view import DoctorView
 
 RULES: tuple[DoctorRule[DoctorView], ...] = (
@@ -112,6 +112,14 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
         check=node.check_manager_health,
     ),
     DoctorRule(id="EM074", title="a member's entry in /etc/hosts is wrong or missing", check=node.check_hosts_entries),
+    DoctorRule(
+        id="EM090",
+        title="backups are unencrypted because a setting is ignored",
+        check=_settings.check_ignored_encryption,
+    ),
+    DoctorRule(
+        id="EM091", title="a setting is unknown, misplaced or duplicated", check=_settings.check_ignored_settings
+    ),
     DoctorRule(
         id="EM075",
         title="an environment variable of the manager is misspelled or invalid",

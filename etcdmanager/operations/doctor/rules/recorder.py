@@ -13,6 +13,7 @@ from etcdmanager.stored.backups.storage.freshness import CheckLevel
 
 #: The rules about the store, clocks, requests and the database quota, which apply unchanged.
 _SHARED_RULES = frozenset({"EM009", "EM010", "EM011", "EM012", "EM014", "EM015", "EM024", "EM025", "EM045", "EM054"})
+_SETTING_RULES = frozenset({"EM090", "EM091"})
 
 
 def select_rules(view: DoctorView) -> tuple[DoctorRule[DoctorView], ...]:
@@ -21,7 +22,7 @@ def select_rules(view: DoctorView) -> tuple[DoctorRule[DoctorView], ...]:
     if report is None or not report.is_recorded:
         return RULES
     return (
-        *(rule for rule in RULES if rule.id in _SHARED_RULES),
+        *(rule for rule in RULES if rule.id in _SHARED_RULES | _SETTING_RULES),
         DoctorRule(id="EM031", title="no recorder is recording", check=_check_recorder_exists),
         DoctorRule(id="EM050", title="there is no recent verified backup", check=_check_backups),
         DoctorRule(id="EM051", title="the recorder reports a problem", check=_check_recording),

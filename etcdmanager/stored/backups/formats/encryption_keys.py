@@ -75,14 +75,16 @@ def read_key_file(path: str) -> BackupKeys:
     """
     with translate_os_errors("read", path), Path(path).open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-        text = file.read().decode("ascii", "replace")
+        content = file.read()
     if mode & 0o077:
         raise SpecError(
             f"key file {path} can be read by others (mode {mode:04o}); expected mode 0600",
             code="backup-key-file",
             hint=f"restrict the file's permissions: chmod 600 {path}",
         )
-    return parse_keys(text, where=path)
+    # Windows programs write a byte order mark, and PowerShell writes UTF-16.
+    encoding = "utf-16" if content[:2] in {b"\xff\xfe", b"\xfe\xff"} else "utf-8-sig"
+    return parse_keys(content.decode(encoding, "replace"), where=path)
 
 
 def parse_keys(text: str, *, where: str) -> BackupKeys:
