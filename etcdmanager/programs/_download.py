@@ -18,6 +18,7 @@ from agents.host.archives import open_tar, translate_archive_errors
 from agents.net.connection_errors import make_connection_error
 from agents.net.http import HttpClient, HTTPError, HTTPException
 from agents.values.sizes import format_size
+from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.programs.releases import ETCD, Release, find_checksum, to_mirror_url
 
 log = logging.getLogger(__name__)
@@ -53,6 +54,7 @@ def download_release(release: Release, directory: Path, environment: Mapping[str
     path, digest, steps = directory / url.rpartition("/")[2], hashlib.sha256(), StepReporter()
     with path.open("xb") as file:
         for chunk in _iter_body(client, url, _MAX_FILE_BYTES):
+            _require_space_for(path, len(chunk))
             digest.update(chunk)
             file.write(chunk)
             steps.show(f"download {release} ({format_size(file.tell())})")
@@ -106,6 +108,11 @@ def _require_size(name: str, size_bytes: int, limit_bytes: int) -> None:
         )
 
 
+def _require_space_for(path: Path, size_bytes: int) -> None:
+    hint = "free some space, or install the program elsewhere and pass it with --binaries or --kube-apiserver"
+    require_space(path.parent, SpaceNeed(purpose=f"download {path.name}", written_bytes=size_bytes, hint=hint))
+
+
 def _make_status_error(url: str, status: int) -> AgentError:
     message = f"cannot download {url}: HTTP {status}"
     if status == HTTPStatus.NOT_FOUND:
@@ -131,6 +138,7 @@ def _unpack_tar(archive: Path, targets: Mapping[str, Path]) -> None:
         for member in tar:
             if member.name in targets and member.isfile() and (source := tar.extractfile(member)):
                 _require_size(member.name, member.size, _MAX_FILE_BYTES)
+                _require_space_for(targets[member.name], member.size)
                 with targets[member.name].open("wb") as file:
                     shutil.copyfileobj(source, file, _CHUNK_BYTES)
 
@@ -140,6 +148,7 @@ def _unpack_zip(archive: Path, targets: Mapping[str, Path]) -> None:
         with zipfile.ZipFile(archive) as opened:
             for name in targets.keys() & opened.namelist():
                 _require_size(name, opened.getinfo(name).file_size, _MAX_FILE_BYTES)
+                _require_space_for(targets[name], opened.getinfo(name).file_size)
                 with opened.open(name) as source, targets[name].open("wb") as file:
                     shutil.copyfileobj(source, file, _CHUNK_BYTES)
     except zipfile.BadZipFile as error:

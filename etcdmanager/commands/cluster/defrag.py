@@ -15,6 +15,7 @@ from agents.cli.confirm import CommandPlan, add_confirmation_options, is_plan_on
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
+from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
@@ -23,6 +24,7 @@ from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
 from etcdmanager.daemon.status.read import read_report
 from etcdmanager.operations.maintenance.defrag_plan import (
+    _check_disk_space,
     bytes_in_use,
     estimate_pause_seconds,
     select_members_to_defragment,
@@ -30,7 +32,7 @@ from etcdmanager.operations.maintenance.defrag_plan import (
 from etcdmanager.operations.maintenance.member_requests import request_member_change
 from etcdmanager.operations.maintenance.membership_safety import check_report_is_usable
 from etcdmanager.operations.target.upstream_refusals import require_native_leader
-from etcdmanager.stored.control.member_requests import MemberOperation
+from etcdmanager.stored.control.member_requests import MemberOperation, MemberResponse
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -59,26 +61,40 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     items = [{"member": row.name, "dbSizeBytes": row.db_size_bytes, "dbInUseBytes": bytes_in_use(row)} for row in rows]
     # A stale report is acceptable if only the plan is shown.
     report_problem = None if is_plan_only(arguments) else check_report_is_usable(report, datetime.now(UTC))
+    no_room = _check_disk_space(rows)
+    text = _format_plan_table(rows)
+    if no_room is not None:
+        text += f"\nRefused ({no_room.code}): {no_room}\n{no_room.hint}"
     plan = CommandPlan(
         kind="DefragPlan",
-        document={**target.identity_fields, "changed": False, "items": items},
-        text=_format_plan_table(rows),
-        refused=None if report_problem is None else report_problem.to_error(),
+        document={
+            **target.identity_fields,
+            "changed": False,
+            "items": items,
+            "refused": no_room.code if no_room else None,
+        },
+        text=text,
+        refused=no_room if report_problem is None else report_problem.to_error(),
     )
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
     timeout = parse_human_duration(arguments.timeout)
-    responses = [
-        request_member_change(
-            target,
-            MemberOperation.DEFRAGMENT,
-            row.name,
-            timeout=timeout,
-            reason=arguments.reason,
-            on_interrupt=print_status,
-        )
-        for row in rows
-    ]
+    responses: list[MemberResponse] = []
+    for row in rows:
+        try:
+            response = request_member_change(
+                target,
+                MemberOperation.DEFRAGMENT,
+                row.name,
+                timeout=timeout,
+                reason=arguments.reason,
+                on_interrupt=print_status,
+            )
+        except AgentError:
+            for earlier in responses:
+                print_status(earlier.text)
+            raise
+        responses.append(response)
     results = [{"member": row.name, "text": response.text} for row, response in zip(rows, responses, strict=True)]
     content = {**target.identity_fields, "changed": True, "items": results}
     print_result(

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from pathlib import Path
 
 from agents.clock import Clock
-from agents.errors import AgentError, RefusedError, TransientError
-from agents.host.os_errors import translate_os_errors
+from agents.errors import AgentError, TransientError
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.recording._endpoints import ConnectedMember
 from etcdmanager.daemon.recording.settings import RecorderSettings
+from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.backups.taking.take import BackupParameters, BackupTaker
@@ -123,14 +122,13 @@ def _require_store_space(url: str, db_size_bytes: int) -> None:
     """
     if not url.startswith("file://"):
         return
-    with translate_os_errors("read the free space of", url):
-        free = shutil.disk_usage(url.removeprefix("file://")).free
-    if free < (needed := 2 * db_size_bytes + _RESERVED_BYTES):
-        raise RefusedError(
-            f"not enough disk space: {url} has {free >> 20} MiB free, but a scheduled backup needs {needed >> 20} MiB",
-            code="S10-disk-room",
-            hint="free some space, or shorten --hourly-backups-retention and --daily-backups-retention",
-        )
+    need = SpaceNeed(
+        purpose="take a scheduled backup",
+        written_bytes=db_size_bytes,
+        reserve_bytes=db_size_bytes + _RESERVED_BYTES,
+        hint="free some space, or shorten --hourly-backups-retention and --daily-backups-retention",
+    )
+    require_space(Path(url.removeprefix("file://")), need)
 
 
 class _GuardedSource:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -13,9 +12,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from agents.errors import RefusedError, SpecError
+from agents.errors import SpecError
 from agents.host.command import run_command
-from agents.values.sizes import format_size
+from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.object_history.apiserver.launcher import DATABASE, ScratchApiServer, run_api_server
 from etcdmanager.object_history.apiserver.locate import ENCRYPTION_HINT, ApiServerSetup
 from etcdmanager.object_history.apiserver.view_contents import (
@@ -133,12 +132,10 @@ def _build_view_flags(setup: ApiServerSetup, service_cidrs: list[str]) -> tuple[
 
 
 def _require_free_space(work_dir: Path, data_bytes: int) -> None:
-    # Page headers and padding add a few percent.
-    needed, free = data_bytes + data_bytes // 8 + _RESERVE_BYTES, shutil.disk_usage(work_dir).free
-    if free < needed:
-        raise RefusedError(
-            f"not enough disk space for a copy of the data: {work_dir.parent} has {format_size(free)} free, "
-            f"but {format_size(needed)} are needed",
-            code="S10-disk-room",
-            hint="pass --scratch DIR with a directory on a larger file system",
-        )
+    need = SpaceNeed(
+        purpose="copy the data",
+        written_bytes=data_bytes + data_bytes // 8,  # Page headers and padding add a few percent.
+        reserve_bytes=_RESERVE_BYTES,
+        hint="pass --scratch DIR with a directory on a larger file system",
+    )
+    require_space(work_dir.parent, need)

@@ -24,20 +24,21 @@ from agents.host.local import LocalHost
 from agents.host.os_errors import translate_os_errors
 from etcdmanager.config.identity import resolve_data_directory
 from etcdmanager.daemon.member.work import DRILL_DIRECTORY
+from etcdmanager.etcd._disk_space import SpaceNeed, find_shortage, need_restore_reserve, read_free_bytes
 from etcdmanager.operations.target.node_config import load_node_config
 
 log = logging.getLogger(__name__)
 
-#: Required free space as a multiple of the database size. A restore needs 2.5 times that size (`backups.restore`), and
-#: both the drill and the member must be able to restore.
-_SPACE_FACTOR = 2 * 2.5
 #: Extra space for the drill's preallocated WAL files and the file system's overhead.
 _OVERHEAD_BYTES = 256 << 20
 
 
 def has_space_for_drill(free_bytes: int, db_size_bytes: int) -> bool:
     """Return whether `free_bytes` is enough for a drill with a database of this size."""
-    return free_bytes >= db_size_bytes * _SPACE_FACTOR + _OVERHEAD_BYTES
+    # Both the drill and the member must be able to restore.
+    restore_bytes = need_restore_reserve(db_size_bytes).total_bytes
+    need = SpaceNeed(purpose="run a drill", written_bytes=restore_bytes + _OVERHEAD_BYTES, reserve_bytes=restore_bytes)
+    return find_shortage(need, free_bytes) is None
 
 
 @contextmanager
@@ -54,7 +55,7 @@ def drill_work_directory(etcd: str, *, config: str, scratch: str, db_size_bytes:
     if volume is not None:
         # Delete the leftovers of a killed drill first, because they reduce the free space that is measured below.
         _delete_leftovers(volume / DRILL_DIRECTORY)
-    if volume is not None and has_space_for_drill(shutil.disk_usage(volume).free, db_size_bytes):
+    if volume is not None and has_space_for_drill(read_free_bytes(volume), db_size_bytes):
         with _exclusive_directory(volume / DRILL_DIRECTORY) as directory:
             yield directory
         return

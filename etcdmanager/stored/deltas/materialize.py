@@ -8,7 +8,7 @@ too.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from agents.clock import Clock
 from agents.errors import NotFoundError, VerificationError
 from etcdmanager.config.spec import ClusterSpec
+from etcdmanager.etcd._disk_space import SCRATCH_HINT, WAL_FILE_BYTES, SpaceNeed, require_space
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
 from etcdmanager.stored.backups.formats.manifest import POINT_IN_TIME
@@ -111,7 +112,7 @@ class PointInTimeBackupBuilder:
         # No lease may expire until the caller has taken its snapshot.
         async with restoring as client, ReplayLeases(client) as leases:
             segments = self._deltas.read_consecutive(path.lineage, path.spans)
-            await _replay(client, leases, path, segments, report)
+            await _replay(client, leases, path, _require_space_for_each(segments, self._scratch), report)
             yield client
 
 
@@ -127,6 +128,15 @@ async def replay_deltas(
     """
     async with ReplayLeases(client) as leases:
         await _replay(client, leases, path, segments, report)
+
+
+def _require_space_for_each(segments: Iterable[DeltaSegment], scratch: Path) -> Iterator[DeltaSegment]:
+    """Yield the deltas for as long as they fit. The scratch etcd writes each change to its log and its database."""
+    for segment in segments:
+        change_bytes = sum(len(change.key) + len(change.value or b"") for change in segment.changes)
+        written_bytes = 2 * change_bytes + WAL_FILE_BYTES
+        require_space(scratch, SpaceNeed(purpose="replay the deltas", written_bytes=written_bytes, hint=SCRATCH_HINT))
+        yield segment
 
 
 async def _replay(

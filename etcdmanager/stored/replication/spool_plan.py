@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from etcdmanager.etcd._disk_space import WAL_FILE_BYTES, SpaceNeed, find_shortage, need_restore_reserve
 from etcdmanager.stored.backups.formats.manifest import BackupManifest
 
 #: Number of backups to keep in the spool. It equals the number of verified backups that retention never deletes (safety
@@ -20,12 +21,9 @@ MAX_SPOOLED = 3
 #: Spooling starts after the store has been unreachable, or has rejected this member's backups, for this long. After a
 #: shorter outage, the leader takes the missed backup.
 MIN_OUTAGE = timedelta(minutes=5)
-#: Free space to preserve, as a multiple of the database size. A restore needs this much (rule S10), and spooled backups
-#: must never take the space that etcd needs.
-_RESERVED_SPACE_FACTOR = 2.5
 #: Temporary space for taking a backup, as a multiple of the database size: one copy for verification and one compressed
 #: copy.
-_BACKUP_SPACE_FACTOR = 2.0
+_BACKUP_SPACE_FACTOR = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,8 +127,9 @@ def _choose_backup_to_drop(view: SpoolObservation) -> DropSpooledBackup | None:
     spooled, size = view.spooled, view.db_size_bytes or 0
     if len(spooled) > MAX_SPOOLED:
         return DropSpooledBackup(name=spooled[0].name, why=f"only the newest {MAX_SPOOLED} are kept")
-    keep_free = _RESERVED_SPACE_FACTOR * size if len(spooled) > 1 else size
-    if spooled and view.free_bytes < keep_free:
+    keep_free = need_restore_reserve(size).total_bytes if len(spooled) > 1 else size
+    need = SpaceNeed(purpose="keep the spooled backups", written_bytes=0, reserve_bytes=keep_free)
+    if spooled and find_shortage(need, view.free_bytes):
         return DropSpooledBackup(name=spooled[0].name, why=f"only {view.free_bytes >> 20} MiB are free")
     return None
 
@@ -152,9 +151,12 @@ def _find_backup_blocker(view: SpoolObservation) -> str:
     """Return the reason that a backup cannot be taken now, or "" if it can."""
     if view.db_size_bytes is None:
         return "the local etcd is not serving"
-    needed = int((_RESERVED_SPACE_FACTOR + _BACKUP_SPACE_FACTOR) * view.db_size_bytes)
-    return (
-        f"not enough disk space: {view.free_bytes >> 20} MiB are free, but {needed >> 20} MiB are needed"
-        if view.free_bytes < needed
-        else ""
+    # Spooled backups must never take the space that etcd or a restore needs.
+    need = SpaceNeed(
+        purpose="spool a backup",
+        written_bytes=_BACKUP_SPACE_FACTOR * view.db_size_bytes,
+        reserve_bytes=max(need_restore_reserve(view.db_size_bytes).total_bytes, WAL_FILE_BYTES),
     )
+    if find_shortage(need, view.free_bytes) is None:
+        return ""
+    return f"not enough disk space: {view.free_bytes >> 20} MiB are free, but {need.total_bytes >> 20} MiB are needed"

@@ -255,6 +255,7 @@ CASES = {
         report=replace(make_report(make_cluster_status(phase="NoCluster", hasQuorum=False, voters=0)), created=False)
     ),
     "EM034": view_with_problem("other-incarnation"),
+    "EM039": view_with_problem("defragmentation-needs-room"),
     "EM040": view_with_cluster(
         make_member_row("a"), make_member_row("b", serves=False), make_member_row("c", serves=False), hasQuorum=False
     ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -401,7 +402,9 @@ def test_etcd_blocks_requests_if_defragmented_during_snapshot(world: MemberEnvir
     asyncio.run(scenario())
 
 
-def test_defragmentation_completes_even_if_request_is_cancelled(world: MemberEnvironment) -> None:
+def test_defragmentation_needs_space_and_completes_even_if_request_is_cancelled(
+    world: MemberEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with running_member(world, "etcd-a", "127.0.0.1") as one, one.client() as client:
             await form_cluster(one)
@@ -410,6 +413,11 @@ def test_defragmentation_completes_even_if_request_is_cancelled(world: MemberEnv
                 await client.put(b"key", bytes([number]) * 100_000)
             await client.compact((await client.status()).revision, physical=True, deadline=timedelta(seconds=10))
             before = await client.status()
+            with monkeypatch.context() as patch:
+                full = shutil.disk_usage("/")._replace(free=before.db_in_use_bytes)
+                patch.setattr("shutil.disk_usage", lambda _: full)
+                with pytest.raises(RefusedError, match="not enough disk space to defragment"):
+                    await one.handlers.defragment(HEADER, caller=None)
             request_task = asyncio.create_task(one.handlers.defragment(HEADER, caller=None))
             # no event to wait for
             while not one.member.work.list_running() and not request_task.done():  # noqa: ASYNC110

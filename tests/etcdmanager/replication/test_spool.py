@@ -91,7 +91,7 @@ STORE_OUTAGE = replace(STORE_AVAILABLE, away_for=timedelta(minutes=6), answers=F
         ),
         pytest.param(
             replace(STORE_OUTAGE, free_bytes=44 * MIB),
-            SpoolIdle(problem="not enough disk space: 44 MiB are free, but 45 MiB are needed"),
+            SpoolIdle(problem="not enough disk space: 44 MiB are free, but 84 MiB are needed"),
             id="not enough disk space",
         ),
         pytest.param(

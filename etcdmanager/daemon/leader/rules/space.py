@@ -9,11 +9,12 @@ The NOSPACE alarm is disarmed only once all members have free space.
 
 A member serves no requests while it is defragmented, which takes about a second per 100 MB. Followers therefore go
 first, and the raft leader goes last, after handing over the leadership. A member is never defragmented while another
-member is unavailable.
+member is unavailable, or if its disk has no space for the copy that etcd writes.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from agents.values.durations import format_age
@@ -22,10 +23,17 @@ from etcdmanager.daemon.leader.actions import Compact, Defragment, Disarm, Notic
 from etcdmanager.daemon.leader.rules.versions import sort_by_restart_order
 from etcdmanager.daemon.leader.rules.versions_gates import PendingRestart, check_all_members_serving, check_no_learner
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Running
+from etcdmanager.etcd._disk_space import (
+    NO_ROOM_TO_DEFRAGMENT,
+    SpaceNeed,
+    SpaceShortage,
+    find_shortage,
+    need_restore_reserve,
+    need_to_defragment,
+)
 from etcdmanager.etcd.responses import Alarm
 
-#: Free disk space for a restore and its pre-restore backup, as a multiple of the live database's size: the restored
-#: data, a copy of the replaced data, and half a database for logs and growth (safety rule S10).
+#: The total of `need_restore_reserve`, as a multiple of the live database's size.
 RESTORE_SPACE_FACTOR = 2.5
 #: Lower bound for the free space that a restore needs. Even a small cluster needs 200 MB for its log, regardless of the
 #: database's size.
@@ -72,9 +80,9 @@ def report_disk_room(view: Running) -> RuleResult:
         Notice,
         "S10-disk-nearly-full",
         (
-            f"{p.id}: {format_size(free)} free, a restore would need {format_size(needed)}"
+            f"{p.id}: {format_size(short.free_bytes)} free, a restore would need {format_size(short.need.total_bytes)}"
             for p in view.peers
-            if (free := p.disk_free_bytes) is not None and free < (needed := _compute_restore_space(p))
+            if (short := find_shortage(_need_for_restore(p), p.disk_free_bytes))
         ),
         hint=(
             "grow the volume, or move the oldest directories in data-trashcan/ to another disk; do not delete them, "
@@ -124,7 +132,10 @@ def relieve_nospace(view: Running) -> RuleResult:
 
 
 def defragment(view: Running) -> RuleResult:
-    """Defragment the next member whose database file is mostly unused space."""
+    """Defragment the next member whose database file is mostly unused space.
+
+    A member that does not report its free space is left alone. Its manager is upstream's, which never defragments.
+    """
     maintenance, now = view.seen.maintenance, view.seen.now
     policy, done = maintenance.policy, dict(maintenance.defragmented)
     if view.seen.alarms or any(now - at < policy.defragment_gap for at in done.values()):
@@ -133,6 +144,7 @@ def defragment(view: Running) -> RuleResult:
         p
         for p in view.peers
         if p.etcd is not None
+        and p.disk_free_bytes is not None
         and _get_db_size(p) >= policy.defragment_from_bytes
         and _get_db_bytes_in_use(p) < policy.defragment_below * _get_db_size(p)
         and (p.id not in done or now - done[p.id] >= policy.defragment_every)
@@ -143,8 +155,13 @@ def defragment(view: Running) -> RuleResult:
 def plan_defragmentation(view: Running, peers: tuple[ObservedPeer, ...], *, request: str = "") -> RuleResult:
     """Return an action that defragments the next of `peers`, or a notice that explains what blocks it.
 
-    `request` is the ID of the operator's request, if there is one.
+    `request` is the ID of the operator's request, if there is one. Members without enough disk space are skipped.
     """
+    shortages = {p.id: shortage for p in peers if (shortage := _find_shortage_to_defragment(p))}
+    fitting = tuple(p for p in peers if p.id not in shortages)
+    if shortages and not fitting:
+        reason = "; ".join(shortage.describe(name) for name, shortage in shortages.items())
+        return Notice(code=NO_ROOM_TO_DEFRAGMENT, reason=reason, hint=shortages[peers[0].id].need.hint)
     maintenance, now = view.seen.maintenance, view.seen.now
     is_new = maintenance.since is None or now - maintenance.since < maintenance.policy.defragment_after
     if is_new and any(p.work is None for p in view.seen.peers):
@@ -155,7 +172,7 @@ def plan_defragmentation(view: Running, peers: tuple[ObservedPeer, ...], *, requ
                 "defragmentation that is still running"
             ),
         )
-    peer = sort_by_restart_order(peers)[0]
+    peer = sort_by_restart_order(fitting)[0]
     for gate in (check_no_learner, check_all_members_serving):
         blocker = gate(view, PendingRestart(peer=peer))
         if isinstance(blocker, Notice):
@@ -163,8 +180,14 @@ def plan_defragmentation(view: Running, peers: tuple[ObservedPeer, ...], *, requ
     return Defragment(peer=peer.id, request=request)
 
 
-def _compute_restore_space(peer: ObservedPeer) -> int:
-    return max(_MIN_RESTORE_SPACE_BYTES, int(RESTORE_SPACE_FACTOR * _get_db_size(peer)))
+def _find_shortage_to_defragment(peer: ObservedPeer) -> SpaceShortage | None:
+    need = need_to_defragment(db_size_bytes=_get_db_size(peer), in_use_bytes=_get_db_bytes_in_use(peer))
+    return find_shortage(need, peer.disk_free_bytes)
+
+
+def _need_for_restore(peer: ObservedPeer) -> SpaceNeed:
+    need = need_restore_reserve(_get_db_size(peer))
+    return replace(need, reserve_bytes=max(need.reserve_bytes, _MIN_RESTORE_SPACE_BYTES - need.written_bytes))
 
 
 def _get_db_size(peer: ObservedPeer) -> int:

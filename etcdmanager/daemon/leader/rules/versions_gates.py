@@ -22,6 +22,7 @@ from etcdmanager.daemon.leader.actions import CompareHashes, Notice, RuleResult,
 from etcdmanager.daemon.leader.rules.backups import is_backup_of_running_cluster, rank_backup_sources
 from etcdmanager.daemon.leader.state.maintenance import HashComparison
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Running
+from etcdmanager.etcd._disk_space import SpaceNeed, find_shortage
 from etcdmanager.etcd.features import satisfies_version
 from etcdmanager.etcd.quorum import MAX_RAFT_LAG
 
@@ -150,16 +151,18 @@ def check_disk_space(view: Running, change: PendingRestart) -> RuleResult:
     """Block while the member's disk has no space for a second copy of its database plus new log files."""
     del view
     peer = change.peer
-    needed = (peer.etcd.db_size_bytes if peer.etcd is not None else 0) + EXTRA_DISK_SPACE_BYTES
-    if peer.disk_free_bytes is None or peer.disk_free_bytes >= needed:
+    size_bytes = peer.etcd.db_size_bytes if peer.etcd is not None else 0
+    need = SpaceNeed(purpose="change the version", written_bytes=size_bytes, reserve_bytes=EXTRA_DISK_SPACE_BYTES)
+    shortage = find_shortage(need, peer.disk_free_bytes)
+    if shortage is None:
         return None
     return Notice(
         code="upgrade-needs-room",
         reason=(
-            f"{change.description}: the member's disk has {format_size(peer.disk_free_bytes)} free, "
-            f"but {format_size(needed)} are required"
+            f"{change.description}: the member's disk has {format_size(shortage.free_bytes)} free, "
+            f"but {format_size(need.total_bytes)} are required"
         ),
-        hint="grow the volume, or move the oldest entries of data-trashcan/ to another disk",
+        hint=need.hint,
     )
 
 

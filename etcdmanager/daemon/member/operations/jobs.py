@@ -35,6 +35,7 @@ from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd, LocalEtcdAdd
 from etcdmanager.daemon.member.storage.layout import validate_cluster_token
 from etcdmanager.daemon.member.storage.restore_journal import RestoreIntent
 from etcdmanager.daemon.member.storage.trash import token_from_trash_name
+from etcdmanager.etcd._disk_space import need_to_defragment, require_space
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
 from etcdmanager.peering import messages as m
@@ -228,6 +229,9 @@ class MemberJobs:
         """Defragment the local etcd.
 
         The operation continues if the caller disconnects, because etcd cannot abort it.
+
+        Raises:
+            RefusedError: If etcd is not running, or its copy of the database would not fit on the disk.
         """
         address = await self._address()
         if address is None:
@@ -238,6 +242,10 @@ class MemberJobs:
     async def _run_defragment(self, address: LocalEtcdAddress) -> None:
         with self._busy_with(WorkKind.DEFRAGMENTATION):
             async with self._etcd.connection(address) as client:
+                setup = self._member.setup
+                status = await client.status()
+                need = need_to_defragment(db_size_bytes=status.db_size_bytes, in_use_bytes=status.db_in_use_bytes)
+                await asyncio.to_thread(require_space, Path(setup.host.local_path(setup.layout.data)), need)
                 await client.defragment()
 
     async def _record_upload_result(self, taking: Awaitable[m.TakenBackup]) -> m.TakenBackup:

@@ -29,7 +29,7 @@ from agents.codec.decode import decode
 from agents.codec.documents import dump_json, load_json
 from agents.codec.encode import encode
 from agents.codec.fields import OffsetTime
-from agents.errors import AgentError, NotFoundError, SpecError, TransientError
+from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.host.exit_reason import find_go_panic
 from agents.host.os_errors import translate_os_errors
 from agents.host.protocol import Host
@@ -37,6 +37,7 @@ from etcdmanager.daemon.member.runtime import procfs
 from etcdmanager.daemon.member.runtime.data_dir_users import is_foreign_etcd
 from etcdmanager.daemon.member.runtime.process_handle import ProcessHandle
 from etcdmanager.daemon.member.step import MIN_STABLE_UPTIME, StopGrace
+from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.log_line import find_exit_reason
 
 log = logging.getLogger(__name__)
@@ -313,9 +314,12 @@ class EtcdProcess:
             if not path.exists() or path.stat().st_size <= LOG_LIMIT_BYTES:
                 return
             try:
+                rotated.unlink(missing_ok=True)
+                need = SpaceNeed(purpose="keep the previous log", written_bytes=path.stat().st_size)
+                require_space(path.parent, need)
                 shutil.copyfile(path, rotated)
                 shutil.copymode(path, rotated)
-            except OSError as error:
+            except (OSError, RefusedError) as error:
                 log.warning("failed to copy %s during log rotation, discarding its contents: %s", path, error)
                 rotated.unlink(missing_ok=True)
             os.truncate(path, 0)

@@ -72,6 +72,7 @@ RULES: tuple[DoctorRule[DoctorView], ...] = (
     DoctorRule(
         id="EM042", title="members are quarantined although no restore is in progress", check=cluster.check_quarantine
     ),
+    DoctorRule(id="EM039", title="a disk is too full to defragment", check=cluster._check_room_to_defragment),  # noqa: SLF001
     DoctorRule(id="EM043", title="an etcd alarm is active", check=cluster.check_alarms),
     DoctorRule(id="EM044", title="members have inconsistent data", check=cluster.check_data_consistency),
     DoctorRule(id="EM045", title="a database is above 80 % of its quota", check=cluster.check_database_quota),

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from agents.diagnostics.diagnosis import DiagnosedProblem, critical_problem, warning_problem
 from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import ReportedProblem
+from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT
 from etcdmanager.operations.doctor.view import DoctorView
 
 #: Fraction of the quota above which etcd's documentation recommends planning for more space or defragmentation.
@@ -161,6 +162,16 @@ def check_database_quota(view: DoctorView) -> Iterator[DiagnosedProblem]:
                 evidence=f"{in_use}; quota {format_size(member.quota_bytes)}",
                 fix=_QUOTA_HINT if in_use_ratio > _QUOTA_WARNING_RATIO else _FRAGMENTATION_HINT,
             )
+
+
+def _check_room_to_defragment(view: DoctorView) -> Iterator[DiagnosedProblem]:
+    """Report a defragmentation that the leader skips. During an alarm, etcd rejects writes until it has run."""
+    if problem := _find_leader_problem(view, NO_ROOM_TO_DEFRAGMENT):
+        yield (critical_problem if view.cluster.alarms else warning_problem)(
+            "the leader cannot defragment a database, because its disk is too full",
+            evidence=problem.reason,
+            fix=problem.hint,
+        )
 
 
 def check_data_consistency(view: DoctorView) -> Iterator[DiagnosedProblem]:

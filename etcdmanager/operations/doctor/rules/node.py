@@ -13,11 +13,9 @@ from agents.values.versions import Version
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
 from etcdmanager.daemon.status._slow_disk import SLOW_DISK_HINT, list_slow_disks
 from etcdmanager.daemon.status.formatting import format_size
+from etcdmanager.etcd._disk_space import find_shortage, need_restore_reserve
 from etcdmanager.operations.doctor.view import DoctorView
 
-#: Required free space as a multiple of the database size. With less, a restore and its pre-restore backup may not fit
-#: next to the database (safety rule S10).
-_FREE_SPACE_FACTOR = 2.5
 _MIN_FREE_SPACE_RATIO = 0.1
 _MIN_FREE_INODE_RATIO = 0.05
 #: The manager writes its status file every ten seconds, so an older file means that the manager is stuck.
@@ -73,17 +71,16 @@ def check_free_space(view: DoctorView) -> Iterator[DiagnosedProblem]:
     filesystem, report = value_or_none(view.node.filesystem), value_or_none(view.store.report)
     if filesystem is None or not filesystem.size_bytes:
         return
-    required_bytes = (
-        _FREE_SPACE_FACTOR * max((m.db_size_bytes for m in report.members), default=0) if report is not None else 0
-    )
+    members = report.members if report is not None else ()
+    need = need_restore_reserve(max((m.db_size_bytes for m in members), default=0))
     free_ratio = filesystem.free_bytes / filesystem.size_bytes
-    if free_ratio < _MIN_FREE_SPACE_RATIO or filesystem.free_bytes < required_bytes:
+    if free_ratio < _MIN_FREE_SPACE_RATIO or find_shortage(need, filesystem.free_bytes):
         make_finding = critical_problem if free_ratio < _MIN_FREE_SPACE_RATIO / 2 else warning_problem
         yield make_finding(
             f"{filesystem.mount_point} has {format_size(filesystem.free_bytes)} free ({free_ratio:.0%})",
             evidence=(
                 f"total size {format_size(filesystem.size_bytes)}; a restore next to the live data needs "
-                f"{format_size(int(required_bytes))}"
+                f"{format_size(need.total_bytes)}"
             ),
             fix=(
                 "grow the volume, or move the oldest directory in data-trashcan/ to another disk (it may be the only "

@@ -9,11 +9,13 @@ from __future__ import annotations
 import math
 import shutil
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from typing import IO
 
 from agents.errors import RefusedError
 from agents.values.sizes import format_size
+from etcdmanager.etcd._disk_space import SpaceNeed, find_shortage
 
 #: Space for two preallocated WAL files, and a reserve for the etcd that is running on the same volume.
 _FIXED_BYTES = 256 << 20
@@ -29,8 +31,7 @@ _PUNCH_HOLE = 0x01 | 0x02
 
 def compute_restore_space(db_size_bytes: int, *, can_free_blocks: bool = True) -> int:
     """Return the free bytes that restoring a database of this size needs. No I/O."""
-    overlap = min(db_size_bytes, _MAX_OVERLAP_BYTES) if can_free_blocks else db_size_bytes
-    return db_size_bytes + overlap + _FIXED_BYTES
+    return _need_to_restore(db_size_bytes, can_free_blocks=can_free_blocks).total_bytes
 
 
 def compute_salvage_space(data_bytes: int) -> int:
@@ -43,15 +44,19 @@ def compute_salvage_space(data_bytes: int) -> int:
 
 def describe_space_shortage(member: str, *, free_bytes: int, backup_bytes: int, live_bytes: int) -> str:
     """Describe a volume that is too small for a restore or its pre-restore backup, or return "". No I/O."""
-    to_restore = compute_restore_space(backup_bytes)
+    to_restore = find_shortage(_need_to_restore(backup_bytes), free_bytes)
     # The pre-restore backup reads the replaced database in place, so only its page check needs space.
-    to_undo = backup_bytes + live_bytes // _PAGE_CHECK_DIVISOR + _FIXED_BYTES
-    if free_bytes >= max(to_restore, to_undo):
+    undo_bytes = backup_bytes + live_bytes // _PAGE_CHECK_DIVISOR
+    to_undo = find_shortage(
+        SpaceNeed(purpose="verify the pre-restore backup", written_bytes=undo_bytes, reserve_bytes=_FIXED_BYTES),
+        free_bytes,
+    )
+    if to_restore is None and to_undo is None:
         return ""
-    growth_gib = _compute_growth_gib(max(to_restore, to_undo) - free_bytes)
+    growth_gib = _compute_growth_gib(max(shortage.missing_bytes for shortage in (to_restore, to_undo) if shortage))
     outcome = (
         "the restore will be refused"
-        if free_bytes < to_restore
+        if to_restore
         else "the restore fits, but there may be no space to verify the pre-restore backup"
     )
     return f"{member} has {format_size(free_bytes)} free: {outcome}; grow its volume by {growth_gib} GiB"
@@ -63,19 +68,16 @@ def require_restore_space(directory: Path, db_size_bytes: int, *, unpacked_bytes
     `unpacked_bytes` is the part of the snapshot that is already on the disk.
     """
     with tempfile.TemporaryFile(dir=directory) as probe:
-        needed = compute_restore_space(db_size_bytes, can_free_blocks=free_blocks(probe, 1 << 20)) - unpacked_bytes
+        need = _need_to_restore(db_size_bytes, can_free_blocks=free_blocks(probe, 1 << 20))
     usage = shutil.disk_usage(directory)
-    if usage.free < needed:
-        volume_gib = math.ceil(usage.total / _DATA_SHARE / (1 << 30)) + _compute_growth_gib(needed - usage.free)
+    if shortage := find_shortage(replace(need, written_bytes=need.written_bytes - unpacked_bytes), usage.free):
+        volume_gib = math.ceil(usage.total / _DATA_SHARE / (1 << 30)) + _compute_growth_gib(shortage.missing_bytes)
         raise RefusedError(
-            (
-                f"not enough disk space to restore a database of {db_size_bytes >> 20} MiB: "
-                f"{directory.parent} has {usage.free >> 20} MiB free, but {needed >> 20} MiB are needed"
-            ),
-            code="S10-disk-room",
+            shortage.describe(directory.parent),
+            code=need.code,
             hint=(
                 f"grow the volume to at least {volume_gib} GiB, "
-                f"or free {math.ceil((needed - usage.free) / (1 << 20))} MiB on it"
+                f"or free {math.ceil(shortage.missing_bytes / (1 << 20))} MiB on it"
             ),
         )
 
@@ -87,6 +89,15 @@ def free_blocks(file: IO[bytes], length: int) -> bool:
     if (fallocate := getattr(ctypes.CDLL(None), "fallocate", None)) is None:  # Only Linux has this call.
         return False
     return bool(fallocate(file.fileno(), _PUNCH_HOLE, ctypes.c_int64(0), ctypes.c_int64(length)) == 0)
+
+
+def _need_to_restore(db_size_bytes: int, *, can_free_blocks: bool = True) -> SpaceNeed:
+    overlap = min(db_size_bytes, _MAX_OVERLAP_BYTES) if can_free_blocks else db_size_bytes
+    return SpaceNeed(
+        purpose=f"restore a database of {db_size_bytes >> 20} MiB",
+        written_bytes=db_size_bytes + overlap,
+        reserve_bytes=_FIXED_BYTES,
+    )
 
 
 def _compute_growth_gib(missing_bytes: int) -> int:

@@ -31,6 +31,7 @@ from agents.host.atomic import sync_directory
 from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
 from agents.values.versions import Version
+from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.snapshot import TRAILER_BYTES
 from etcdmanager.peering.messages import BinariesReport, OperationProgress, PreparedRestore
 from etcdmanager.stored.backups.formats.bolt import DatabaseSummary, read_summary
@@ -60,8 +61,12 @@ log = logging.getLogger(__name__)
 #: Interval for polling the size of the database while the restore tool writes it. The tool copies up to 2 GB/s, so
 #: it gets about 40 MB ahead of the blocks that are freed.
 _POLL_SECONDS = 0.02
-#: The restore tool is stopped if less space than this is free, because the live etcd shares the volume.
-_MIN_FREE_BYTES = 32 << 20
+#: The restore tool is stopped before it takes the space of the live etcd, which shares the volume.
+_NEED_TO_CONTINUE = SpaceNeed(
+    purpose="continue the restore, because the volume filled up",
+    written_bytes=0,
+    hint="grow the volume, or free space on it",
+)
 #: ETCDCTL_API stops etcdctl 3.4 from using the v2 API, and is harmless for other versions. GOGC is raised because the
 #: tool has a small heap and would otherwise spend a quarter of its time on garbage collection.
 _ENVIRONMENT = {"ETCDCTL_API": "3", "GOGC": "400"}
@@ -301,12 +306,7 @@ async def _free_copied_blocks(
             report_copied(copied)
             await asyncio.to_thread(free_blocks, file, copied)
             freed = copied
-            if shutil.disk_usage(snapshot.parent).free < _MIN_FREE_BYTES:
-                raise RefusedError(
-                    f"not enough disk space: the volume of {database} filled up during the restore",
-                    code="S10-disk-room",
-                    hint="grow the volume, or free space on it",
-                )
+            require_space(snapshot.parent, _NEED_TO_CONTINUE)
 
 
 async def _flush_while_copying(database: Path, size_bytes: int, running: asyncio.Task[ProcessResult]) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import queue
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol
 
 from agents.errors import TransientError
@@ -15,6 +16,7 @@ from etcdmanager.stored.backups.formats.compression import create_deflater
 from etcdmanager.stored.backups.formats.encryption import encrypt_stream
 from etcdmanager.stored.backups.formats.encryption_keys import BackupKeys
 from etcdmanager.stored.backups.storage.store import BackupStore, HashingStream
+from etcdmanager.stored.backups.taking._shared_disk import leave_space_for_etcd
 from etcdmanager.stored.backups.verifying.page_check import PageCheck
 
 #: Maximum number of queued chunks of 1 MiB. This absorbs a brief stall of the store while using little memory.
@@ -51,12 +53,13 @@ class UploadedSnapshot:
     encryption_key: str
 
 
-async def upload_snapshot(
+async def upload_snapshot(  # noqa: PLR0913 - the source, the target and the callbacks are independent inputs
     etcd: SnapshotSource,
     backups: BackupStore,
     name: str,
     *,
     pages: PageCheck,
+    scratch: Path,
     on_progress: Callable[[int], None],
     on_read: Callable[[], None],
 ) -> UploadedSnapshot:
@@ -71,7 +74,9 @@ async def upload_snapshot(
     # taken.
     keys = await asyncio.to_thread(backups.keys)
     pipe, check = _ChunkPipe(), SnapshotVerifier()
-    stored = HashingStream(_compress_and_encrypt(pipe, check, pages, keys))
+    stored = HashingStream(
+        leave_space_for_etcd(_compress_and_encrypt(pipe, check, pages, keys), backups.url, scratch=scratch)
+    )
     upload = asyncio.create_task(asyncio.to_thread(backups.write_snapshot, name, stored))
     upload.add_done_callback(lambda _: pipe.abandon())
     done = 0

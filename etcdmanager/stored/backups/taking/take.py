@@ -189,6 +189,7 @@ class BackupTaker:
             backups,
             name,
             pages=pages,
+            scratch=self._scratch,
             on_progress=lambda done: report_progress(
                 OperationProgress(stage="snapshot", done_bytes=done, total_bytes=max(total, done))
             ),

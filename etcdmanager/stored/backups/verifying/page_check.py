@@ -29,6 +29,7 @@ from typing import IO
 
 from agents.errors import VerificationError
 from agents.host.atomic import write_all
+from etcdmanager.etcd._disk_space import WAL_FILE_BYTES, SpaceNeed, find_shortage
 from etcdmanager.stored.backups.formats.bolt import DatabaseContents, read_page_size, scan_contents
 from etcdmanager.stored.backups.formats.bolt_leaves import (
     BRANCH_FLAG,
@@ -40,8 +41,6 @@ from etcdmanager.stored.backups.formats.bolt_leaves import (
 
 log = logging.getLogger(__name__)
 
-#: The size of one file of etcd's write-ahead log.
-_WAL_FILE_BYTES = 64 << 20
 _META_PAGES = 2
 
 
@@ -127,8 +126,13 @@ class PageCheck:
         kept, summarized = self._reducer.reduce(chunk)
         with self._give_up_on_disk_error():
             stats = os.fstatvfs(database)
-            if (free := stats.f_bavail * stats.f_frsize) < self._reserve_bytes + len(chunk):
-                raise OSError(errno.ENOSPC, f"the last {free >> 20} MiB are left for etcd", str(self._directory))
+            need = SpaceNeed(
+                purpose="check the pages with some left for etcd",
+                written_bytes=len(chunk),
+                reserve_bytes=self._reserve_bytes,
+            )
+            if shortage := find_shortage(need, stats.f_bavail * stats.f_frsize):
+                raise OSError(errno.ENOSPC, shortage.describe(self._directory))
             for offset, content in kept:
                 os.lseek(database, offset, os.SEEK_SET)
                 write_all(database, content)
@@ -183,4 +187,4 @@ def open_page_check(directory: Path, db_size_bytes: int) -> closing[PageCheck]:
     The database grows during a backup, because etcd cannot reuse the pages that the snapshot still refers to. The check
     leaves room for that and for the next file of the write-ahead log.
     """
-    return closing(PageCheck(directory, reserve_bytes=_WAL_FILE_BYTES + db_size_bytes // 16))
+    return closing(PageCheck(directory, reserve_bytes=WAL_FILE_BYTES + db_size_bytes // 16))

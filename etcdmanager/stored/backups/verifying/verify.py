@@ -8,7 +8,6 @@ that it finds. Only the manifest is modified. `verify_deep` additionally starts 
 from __future__ import annotations
 
 import logging
-import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -17,8 +16,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO
 
-from agents.errors import AccessError, NotFoundError, RefusedError, TransientError, VerificationError
+from agents.errors import AccessError, NotFoundError, TransientError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from etcdmanager.etcd._disk_space import SCRATCH_HINT, SpaceNeed, require_space
 from etcdmanager.etcd.snapshot import TRAILER_BYTES, SnapshotDigest, SnapshotVerifier
 from etcdmanager.peering.messages import OperationProgress
 from etcdmanager.stored.backups.formats.bolt import DatabaseContents, read_summary, scan_contents
@@ -36,7 +36,6 @@ log = logging.getLogger(__name__)
 
 #: gzip rarely shrinks a database by more than this factor. Used to estimate the size if there is no manifest.
 _USUAL_COMPRESSION = 6
-_FREE_SPACE_MARGIN_BYTES = 64 << 20
 _CHOOSE_ANOTHER_HINT = "choose another backup; to find the good ones, run `etcd-manager verify-backup --all`"
 
 
@@ -288,16 +287,7 @@ def _contents_from_manifest(manifest: BackupManifest) -> DatabaseContents:
 
 def require_free_space(directory: Path, needed_bytes: int) -> None:
     """Raise RefusedError (rule S10) unless `directory` has `needed_bytes` free, plus a safety margin."""
-    free = shutil.disk_usage(directory).free
-    if free < needed_bytes + _FREE_SPACE_MARGIN_BYTES:
-        raise RefusedError(
-            (
-                f"not enough disk space: {directory} has {free >> 20} MiB free, "
-                f"but {(needed_bytes + _FREE_SPACE_MARGIN_BYTES) >> 20} MiB are needed"
-            ),
-            code="S10-disk-room",
-            hint="free some space, or point TMPDIR or --scratch at a larger file system",
-        )
+    require_space(directory, SpaceNeed(purpose="copy the data", written_bytes=needed_bytes, hint=SCRATCH_HINT))
 
 
 def estimate_db_size(listed: ListedBackup, manifest: BackupManifest | None) -> int:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from agents.errors import RefusedError
+from agents.errors import RefusedError, TransientError
 from etcdmanager.stored.backups.importing import salvage
 from etcdmanager.stored.backups.restoring import disk_space as restore_space
+from etcdmanager.stored.backups.taking._shared_disk import leave_space_for_etcd
 from etcdmanager.stored.backups.verifying import verify
 
 
@@ -25,6 +27,20 @@ def test_copy_is_refused_if_disk_space_is_insufficient(
     with pytest.raises(RefusedError) as error:
         require_room(tmp_path, 1 << 60)
     assert error.value.code == "S10-disk-room"
+
+
+def test_backup_stops_before_it_fills_the_disk_that_it_shares_with_etcd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usage = shutil.disk_usage(tmp_path)._replace(free=(64 << 20) + 4)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: usage)
+    pieces = [b"fits", b"does not fit"]
+    assert list(leave_space_for_etcd(pieces, "s3://bucket", scratch=tmp_path)) == pieces
+    guarded = leave_space_for_etcd(pieces, f"file://{tmp_path}", scratch=tmp_path)
+    assert next(guarded) == b"fits"
+    with pytest.raises(TransientError) as error:
+        next(guarded)
+    assert error.value.code == "store-full"
 
 
 @pytest.mark.parametrize(
