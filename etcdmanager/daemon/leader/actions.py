@@ -472,6 +472,9 @@ class AnswerMemberRequest:
     request: MemberRequest
     text: str
     code: str = ""
+    hint: str = ""
+    #: True if the request was started, so that it may have had an effect despite the `code`.
+    failed: bool = False
 
 
 #: The actions that advance a restore. `RestoreEnd` lists the actions that end a restore command without recording a new

@@ -15,7 +15,16 @@ from datetime import timedelta
 from typing import TypeVar, assert_never
 
 from agents.retry import compute_delay
-from etcdmanager.daemon.leader.actions import Action, Notice, Rest, RuleResult, TakeBackup, Wait, describe_action
+from etcdmanager.daemon.leader.actions import (
+    Action,
+    Defragment,
+    Notice,
+    Rest,
+    RuleResult,
+    TakeBackup,
+    Wait,
+    describe_action,
+)
 from etcdmanager.daemon.leader.rules import (
     _restore_keep,
     backups,
@@ -40,6 +49,7 @@ from etcdmanager.daemon.leader.rules.paused import (
     is_allowed_while_paused,
     without_unclaimed_restores,
 )
+from etcdmanager.daemon.leader.state.maintenance import _FIRST_DEFRAGMENT_BACKOFF, _MAX_DEFRAGMENT_BACKOFF
 from etcdmanager.daemon.leader.state.view import (
     ClusterView,
     NoCluster,
@@ -292,13 +302,19 @@ def compute_retry_backoff(trouble: RepeatedFailure) -> timedelta:
     return compute_delay(trouble.count, first=timedelta(seconds=1), cap=MAX_RETRY_BACKOFF)
 
 
+def _choose_backoff(failure: RepeatedFailure, action: Action) -> timedelta:
+    if isinstance(action, Defragment) and not action.request and failure.action is Defragment:
+        return compute_delay(failure.count, first=_FIRST_DEFRAGMENT_BACKOFF, cap=_MAX_DEFRAGMENT_BACKOFF)
+    return compute_retry_backoff(failure)
+
+
 def _check_action_delay(view: ClusterView, action: Action, rule: str) -> Wait | None:
     """Return a `Wait` if the action must be delayed, or None if it may run now.
 
     An action is delayed during its retry backoff, and while a conflicting operation is running on a member.
     """
     failure = view.get_failure(rule)
-    if failure is not None and view.now - failure.last < compute_retry_backoff(failure):
+    if failure is not None and view.now - failure.last < _choose_backoff(failure, action):
         reason = f"{failure.message} (failed {failure.count} times since {failure.since:%H:%M:%S}Z; retrying)"
         return Wait(code=failure.code, reason=reason, hint=failure.hint)
     return wait_for_conflicting_operation(view, action) if rule not in FINISHING_RULES else None

@@ -3,8 +3,9 @@
 This module owns the timing, the retries and the published loop status. Observation, rules and execution are in other
 modules. While another manager is the leader, the loop only waits.
 
-A failed action is recorded against its rule, which then backs off. An error before a decision is recorded as a failed
-observation. Only a bug terminates the loop.
+A failed action is recorded against its rule, which then backs off. If an operator requested the action, the request
+ends with the error instead. An error before a decision is recorded as a failed observation. Only a bug terminates the
+loop.
 """
 
 from __future__ import annotations
@@ -29,9 +30,11 @@ from etcdmanager.daemon.leader.authority import LockAuthority, QuorumLeaseAuthor
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action, is_cluster_idle
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
 from etcdmanager.daemon.leader.endpoints import EndpointBroadcaster
+from etcdmanager.daemon.leader.execution._failed_requests import FailureResponder
 from etcdmanager.daemon.leader.execution.executor import ActionExecutor
 from etcdmanager.daemon.leader.execution.member_calls import ActionContext
 from etcdmanager.daemon.leader.reporting.recorder import LeaderListener
+from etcdmanager.daemon.leader.rules._failed_requests import find_failed_requests
 from etcdmanager.daemon.leader.state.health import build_health_record
 from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.observe import ClusterObserver
@@ -143,6 +146,7 @@ class LeaderLoop:
         self._lock = lock
         self._observer = observer
         self._executor = executor
+        self._responder = FailureResponder(around.control)
         self._dns_suffix = dns_suffix
         self._now = now
         #: Start time of the current reconcile pass, by the wall clock and by the monotonic boot clock.
@@ -198,6 +202,7 @@ class LeaderLoop:
     async def reconcile_once(self) -> timedelta:
         """Run one reconcile pass and return the delay before the next one."""
         self._reap_finished_backup()
+        await self._responder.send()
         lease = self._lock.lease
         if lease is None and self._term is not None and self._lock.orphaned_epoch == self._term.lease.epoch:
             return await self._reconcile_without_store(self._term)
@@ -299,7 +304,7 @@ class LeaderLoop:
                 self._dependencies, self._lock, epoch=lease.epoch, token=token, elapsed=self._elapsed
             ),
             endpoints=EndpointBroadcaster(self._dependencies.group, self._dns_suffix),
-            memory=LeaderMemory(former=lease.former),
+            memory=LeaderMemory(former=lease.former, answered=set(self._responder.unsent_ids)),
         )
 
     async def _decide_and_execute(  # noqa: PLR0911 - each outcome has its own delay
@@ -382,6 +387,8 @@ class LeaderLoop:
         except AgentError as error:
             for listener in self._listeners:
                 listener.failed(decision.rule, decision.action, error)
+            if await self._end_failed_requests(decision, order, error):
+                return WAITING_INTERVAL
             trouble = term.memory.record_failure(decision.rule, error, self._current_time(), decision.action)
             log.warning(
                 "the action of reconcile rule %s failed (%s, attempt %d): %s",
@@ -397,6 +404,19 @@ class LeaderLoop:
         if a.is_operator_requested(decision.action):
             term.operator_request_at = order.view.now
         return DELAY_AFTER_RESTORE_STEP if decision.phase == "restoring" else DELAY_AFTER_ACTION
+
+    async def _end_failed_requests(self, decision: LeaderDecision, order: ActionContext, error: AgentError) -> bool:
+        """Respond to the operator requests that failed. Return True if no reason is left to retry the action."""
+        action = decision.action
+        requests = find_failed_requests(order.view, decision.rule, action, error)
+        if not requests:
+            return False
+        for request in requests:
+            log.warning("request %s of %s failed (%s): %s", request.id, request.requested_by, error.code, error)
+            order.memory.answered.add(request.id)
+            self._responder.add(request, error, self._current_time())
+        await self._responder.send()
+        return not isinstance(action, a.TakeBackup) or len(requests) >= len(action.requests)
 
     def _should_step_down(self, view: ClusterView, decision: LeaderDecision) -> bool:
         """Return True if this leader should step down in favor of a better connected manager.

@@ -32,6 +32,7 @@ def request_member_change(
 
     Raises:
         RefusedError: If a safety rule forbids the change.
+        AgentError: If the change failed.
         DeadlineError: If the leader does not respond within `timeout`.
     """
     now = target.now()
@@ -64,8 +65,15 @@ def request_member_change(
             code="request-timeout",
             hint=f"to see what the leader is waiting for, run: etcd-manager status {target.etcd} {target.options}",
         )
+    if response.failed:
+        raise AgentError(
+            f"{verb.value} {name} failed and is not retried: {response.text}",
+            code=response.code,
+            hint=response.hint or f"to check the members, run: etcd-manager status {target.etcd} {target.options}",
+        )
     if response.code:
-        raise RefusedError(f"refused, nothing was changed: {response.code}: {response.text}", code=response.code)
+        message = f"refused, nothing was changed: {response.code}: {response.text}"
+        raise RefusedError(message, code=response.code, hint=response.hint)
     return response
 
 

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from agents.errors import AgentError, DeadlineError, TransientError, none_on_error
 from agents.values.durations import format_go_duration
+from etcdmanager.daemon.status.advice import hint_for_error
 from etcdmanager.daemon.status.model import RunningBackupStatus
 from etcdmanager.daemon.status.read import ClusterReport, ReportedProblem, read_report
 from etcdmanager.operations.target.target import Target
@@ -181,5 +182,6 @@ def request_backup_and_wait(
         raise AgentError(
             f"the backup{f' of {request.member}' if request.member else ''} failed: {response.error}",
             code=response.code or None,
+            hint=hint_for_error(response.code, response.hint),
         )
     return response.backup

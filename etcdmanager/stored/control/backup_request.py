@@ -50,6 +50,8 @@ class BackupResponse:
     error: str = ""
     #: A warning that describes which of the requested data the backup may be missing.
     doubt: str = ""
+    #: The next step for the operator after an error.
+    hint: str = ""
 
 
 def latest_pin_expiry(requests: Collection[BackupRequest]) -> datetime | None:

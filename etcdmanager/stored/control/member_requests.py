@@ -8,14 +8,14 @@ They are stored as `control/_member_requests/<id>.json` and `<id>.done.json`. Up
     replace-member NAME   remove NAME, and add an empty peer with a different name in its place
 
 The leader executes the requests one at a time under its own safety rules. If a rule forbids a request, the response
-contains the refusal.
+contains the refusal. If a request fails, the response contains the error, and no leader retries it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import Enum
 
@@ -50,6 +50,8 @@ class MemberRequest:
     #: The time after which no leader starts the request. None in requests of the first release, for which the
     #: leader chooses a deadline.
     not_after: datetime | None = None
+    #: The epoch of the leader that started a defragmentation for this request, or 0 if none has started.
+    started_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,13 +59,16 @@ class MemberResponse:
     """The result of a member request.
 
     `text` describes the outcome. `code` is empty on success, and otherwise identifies the rule that refused the
-    request.
+    request, or the error with which it failed.
     """
 
     id: str
     answered_at: datetime
     text: str
     code: str = ""
+    hint: str = ""
+    #: True if the request was started and failed, so that it may have had an effect. False if it was refused.
+    failed: bool = False
 
 
 class MemberRequestStore:
@@ -76,6 +81,11 @@ class MemberRequestStore:
         """Store a new request. Raise ConflictError if a request with its ID is open."""
         self._store.create(f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request.id)}.json", render_protojson(request))
         ring_doorbell(self._store)
+
+    def _record_start(self, request: MemberRequest, epoch: int) -> None:
+        """Record that the leader of `epoch` starts a request, so that a later leader does not repeat it."""
+        key = f"{MEMBER_REQUESTS_DIR}/{require_valid_name(request.id)}.json"
+        self._store.write(key, render_protojson(replace(request, started_epoch=epoch)))
 
     def write_response(self, answer: MemberResponse) -> None:
         """Store the response to a request, and delete the request so that losing the response cannot reopen it."""

@@ -299,6 +299,33 @@ def test_member_commands_wait_for_response_and_map_refusal_to_exit_code(
     ]
 
 
+def test_defrag_is_refused_with_figures_if_the_copy_does_not_fit(run: Run, store: LocalStore) -> None:
+    full = make_member_row("etcd-c", dbSizeBytes=90 << 20, dbInUseBytes=40 << 20, freeBytes=20 << 20)
+    store.write("control/_status.json", build_status_document(*HEALTHY_MEMBERS[:2], full, told_at=datetime.now(UTC)))
+    for consent in ((), ("--yes", "--cluster", "prod.example.com")):
+        code, output, errors = run("defrag", *consent)
+        assert code == ExitCode.REFUSED
+        assert "etcd-c has 20 MiB free, but 56 MiB are needed" in output + errors
+        assert "grow the volume" in output + errors
+    assert ControlStore(store).observe().member_requests == ()
+
+
+def test_defrag_reports_a_failure_and_the_members_before_it(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def respond(requests: MemberRequestStore, request: MemberRequest) -> None:
+        done = MemberResponse(id=request.id, answered_at=NOW, text=f"{request.member} was defragmented")
+        failed = MemberResponse(
+            id=request.id, answered_at=NOW, text="etcd crashed", code="etcd-unavailable", failed=True
+        )
+        requests.write_response(failed if request.member == "etcd-c" else done)
+
+    monkeypatch.setattr(MemberRequestStore, "submit", respond)
+    code, _, errors = run("defrag", "--yes", "--cluster", "prod.example.com")
+    assert code not in {ExitCode.OK, ExitCode.REFUSED}
+    assert "etcd-b was defragmented" in errors
+    assert "etcd-c failed and is not retried: etcd crashed" in errors
+    assert "nothing was changed" not in errors
+
+
 @pytest.mark.parametrize("is_away", [False, True], ids=["canceled", "store is unavailable"])
 def test_member_request_is_withdrawn_on_ctrl_c(
     run: Run, store: LocalStore, monkeypatch: pytest.MonkeyPatch, is_away: bool

@@ -34,6 +34,7 @@ from etcdmanager.daemon.leader.execution.member_calls import (
 )
 from etcdmanager.daemon.leader.execution.restore import RestoreExecutor
 from etcdmanager.daemon.leader.state.view import ObservedPeer
+from etcdmanager.etcd._disk_space import find_shortage, need_to_join
 from etcdmanager.etcd.responses import Member
 from etcdmanager.peering import messages as m
 from etcdmanager.stored.control.backup_request import BackupResponse
@@ -71,6 +72,7 @@ class ActionExecutor:
         order.authority.require_valid()
         action, control = order.action, self._dependencies.control
         if isinstance(action, a.MaintenanceAction):
+            await self._record_request_start(order, action)
             await self._maintenance.execute(order, action)
             return
         if isinstance(action, a.MembershipAction | a.RequestedAction):
@@ -130,11 +132,20 @@ class ActionExecutor:
             case a.MoveRaftLeader(peer=peer):
                 await self._move_raft_leader(order, peer)
             case a.AnswerMemberRequest(request=request, text=text, code=code):
-                answer = MemberResponse(id=request.id, answered_at=self._now(), text=text, code=code)
+                answer = MemberResponse(
+                    id=request.id, answered_at=self._now(), text=text, code=code, hint=action.hint, failed=action.failed
+                )
                 await asyncio.to_thread(self._dependencies.control.member_requests.write_response, answer)
                 order.memory.answered.add(request.id)
             case _:
                 assert_never(action)
+
+    async def _record_request_start(self, order: ActionContext, action: a.MaintenanceAction) -> None:
+        """Mark a requested defragmentation as started. A new leader can observe the result of every other request."""
+        for request in order.view.member_requests:
+            if isinstance(action, a.Defragment) and request.id == action.request:
+                requests = self._dependencies.control.member_requests
+                await asyncio.to_thread(requests._record_start, request, order.view.epoch)  # noqa: SLF001
 
     async def _write_created_marker(self) -> None:
         await asyncio.to_thread(self._dependencies.control.write_created_marker, self._now())
@@ -285,6 +296,9 @@ class ActionExecutor:
         If this is interrupted after the member list changed, the `join_learner` rule resumes the join.
         """
         serving, peer = order.select_serving_peer(), order.get_peer(name)
+        size_bytes = serving.etcd.db_size_bytes if serving.etcd is not None else 0
+        if list_first and (shortage := find_shortage(need_to_join(size_bytes), peer.disk_free_bytes)):
+            raise shortage.to_error(name)
         # Build the new member's initial cluster from etcd's member list, because etcd exits if the two differ. The list
         # of peers would be wrong: it may include a removed member, or lack a member that is unreachable.
         listed = tuple(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import assert_never
@@ -99,12 +100,11 @@ class MaintenanceExecutor:
             await client.defragment(deadline=DEFRAGMENT_TIMEOUT)
         else:
             await self._calls.get_connection(name).defragment(order.authority.header, deadline=DEFRAGMENT_TIMEOUT)
-        after = await client.status(deadline=SHORT_TIMEOUT)
-        sizes = (
-            f"from {format_size(before.db_size_bytes if before is not None else 0)} to "
-            f"{format_size(after.db_size_bytes)}"
-        )
-        log.info("defragmented %s %s in %.1f s", name, sizes, (self._now() - started).total_seconds())
+        log.info("defragmented %s in %.1f s", name, (self._now() - started).total_seconds())
+        with suppress(AgentError):  # The defragmentation has succeeded even if the new size cannot be read.
+            after = await client.status(deadline=SHORT_TIMEOUT)
+            old_size = format_size(before.db_size_bytes if before is not None else 0)
+            log.info("the database of %s went from %s to %s", name, old_size, format_size(after.db_size_bytes))
 
     async def _compact(self, order: ActionContext, revision: int) -> None:
         client = self._calls.get_etcd_client(order.select_serving_peer())

@@ -50,7 +50,7 @@ def format_audit_entry(action: a.Action, view: ClusterView) -> tuple[str, str] |
         case a.MoveRaftLeader(peer=peer):
             return "move-leader", f"moved the raft leadership to {peer}"
         case a.AnswerMemberRequest(request=asked, text=text, code=code):
-            return asked.verb.value, f"{'refused: ' if code else ''}{text}"
+            return asked.verb.value, f"{'failed' if action.failed else 'refused'}: {text}" if code else text
         case a.ChangeVersion(peer=peer, to=to):
             before = next((p.etcd_version for p in view.peers if p.id == peer), "")
             return "upgrade", f"switched {peer} to etcd {to}{f' from {before}' if before and before != to else ''}"

@@ -4,6 +4,7 @@ Requests are subject to the same safety rules as the leader's own changes.
 
     requested --a safety rule refuses--> response with that rule's code
               --act, observe again--> act ... --desired state reached--> success response
+              --an action fails--> response with the error (`_failed_requests`)
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from etcdmanager.daemon.leader.rules.quarantine import is_raft_leader
 from etcdmanager.daemon.leader.rules.restore_refusals import STALE_AFTER
 from etcdmanager.daemon.leader.rules.space import plan_defragmentation
 from etcdmanager.daemon.leader.state.view import Running
+from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT, find_shortage, need_to_join
 from etcdmanager.stored.control.member_requests import MemberOperation, MemberRequest
 
 
@@ -117,12 +119,20 @@ def _plan_replace(view: Running, request: MemberRequest) -> RuleResult:
             "no other peer replaced it"
         )
         return AnswerMemberRequest(request=request, text=text)
-    if not find_spare_peers(view) and not is_member_lost(view, member):
-        text = f"no peer with an empty disk is available to replace {request.member}"
-        return AnswerMemberRequest(request=request, code="no-peer-to-add", text=text)
+    obstacle = None if is_member_lost(view, member) else _check_spare_peers(view, request.member)
     return _bind_result_to_request(
-        request, plan_member_removal(view, member, why=f"replacement requested by {request.requested_by}")
+        request, obstacle or plan_member_removal(view, member, why=f"replacement requested by {request.requested_by}")
     )
+
+
+def _check_spare_peers(view: Running, member: str) -> Notice | None:
+    """Return the reason why no peer can take the place of `member`, or None if one can."""
+    spares = find_spare_peers(view)
+    if not spares:
+        return Notice(code="no-peer-to-add", reason=f"no peer with an empty disk is available to replace {member}")
+    need = need_to_join(max((p.etcd.db_size_bytes for p in view.healthy_peers if p.etcd is not None), default=0))
+    reasons = [shortage.describe(p.id) for p in spares if (shortage := find_shortage(need, p.disk_free_bytes))]
+    return Notice(code=need.code, reason="; ".join(reasons), hint=need.hint) if len(reasons) == len(spares) else None
 
 
 def _plan_defragment(view: Running, request: MemberRequest) -> RuleResult:
@@ -132,17 +142,22 @@ def _plan_defragment(view: Running, request: MemberRequest) -> RuleResult:
         return AnswerMemberRequest(
             request=request, text=f"{request.member} was defragmented; its database file is now {format_size(size)}"
         )
+    if request.started_epoch not in {0, view.seen.epoch}:
+        text = f"the leader changed after it had started to defragment {request.member}, so the result is unknown"
+        return AnswerMemberRequest(request=request, code="request-interrupted", text=text, failed=True)
     if peer is None:
         return AnswerMemberRequest(
             request=request,
             code="member-does-not-serve",
             text=f"{request.member} is not serving, so it was not defragmented",
         )
-    return plan_defragmentation(view, (peer,), request=request.id)
+    result = plan_defragmentation(view, (peer,), request=request.id)
+    is_refused = isinstance(result, Notice) and result.code == NO_ROOM_TO_DEFRAGMENT
+    return _bind_result_to_request(request, result) if is_refused else result
 
 
 def _bind_result_to_request(request: MemberRequest, result: RuleResult) -> RuleResult:
     """Convert a notice into an error response to the request, or tag a removal with the request's ID."""
     if isinstance(result, Notice):
-        return AnswerMemberRequest(request=request, code=result.code, text=result.reason)
+        return AnswerMemberRequest(request=request, code=result.code, text=result.reason, hint=result.hint)
     return replace(result, request=request.id) if isinstance(result, RemoveMember) else result

@@ -12,9 +12,9 @@ from datetime import datetime, timedelta
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from etcdmanager.daemon.election.lock_record import LockRecord
-from etcdmanager.daemon.leader.actions import Action, ClaimRestore
+from etcdmanager.daemon.leader.actions import Action, ClaimRestore, Defragment
 from etcdmanager.daemon.leader.state.health import compute_inherited_downtime, compute_unhealthy_since
-from etcdmanager.daemon.leader.state.maintenance import MaintenanceState, shift_time
+from etcdmanager.daemon.leader.state.maintenance import _MAX_DEFRAGMENT_BACKOFF, MaintenanceState, shift_time
 from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.daemon.leader.state.view import AbsentPeer, ClusterView, ObservedBackup, RepeatedFailure
 from etcdmanager.stored.control.unhealthy import UnhealthyMembers
@@ -151,9 +151,13 @@ class LeaderMemory:
         self.troubles = clear_failures_after_success(self.troubles, rule, action)
 
     def expire_stale_failures(self, rule: str, now: datetime) -> None:
-        """Drop the failures of other rules that have not recurred for five minutes and are presumed resolved."""
+        """Drop the failures of other rules that have not recurred for five minutes and are presumed resolved.
+
+        A failed defragmentation is kept for longer than its backoff.
+        """
         for name, failure in list(self.troubles.items()):
-            if name != rule and now - failure.last > timedelta(minutes=5):
+            lifetime = 2 * _MAX_DEFRAGMENT_BACKOFF if failure.action is Defragment else timedelta(minutes=5)
+            if name != rule and now - failure.last > lifetime:
                 del self.troubles[name]
 
     def record_failed_observation(self, now: datetime) -> None:
