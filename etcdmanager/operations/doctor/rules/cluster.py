@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from agents.diagnostics.diagnosis import DiagnosedProblem, critical_problem, warning_problem
 from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import ReportedProblem
-from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT
+from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT, VOLUME_HINT
 from etcdmanager.operations.doctor.view import DoctorView
 
 #: Fraction of the quota above which etcd's documentation recommends planning for more space or defragmentation.
@@ -170,7 +170,7 @@ def _check_room_to_defragment(view: DoctorView) -> Iterator[DiagnosedProblem]:
         yield (critical_problem if view.cluster.alarms else warning_problem)(
             "the leader cannot defragment a database, because its disk is too full",
             evidence=problem.reason,
-            fix=problem.hint,
+            fix=problem.hint or VOLUME_HINT,
         )
 
 
