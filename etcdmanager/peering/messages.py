@@ -15,6 +15,7 @@ from enum import Enum
 
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.peering._latency import RecentLatency
+from etcdmanager.peering._progress import ReadProgress
 from etcdmanager.peering.work import RunningWork
 
 #: Capability that every manager of this project announces in `PeerInfo`. Upstream announces no capabilities.
@@ -254,6 +255,8 @@ class LiveStatus:
     downgrade_target: str = ""
     #: The database size at which the cluster rejects writes, or 0 if it is unknown.
     quota_bytes: int = 0
+    #: None if the manager does not measure it: upstream's, or one of 0.5.0 or earlier.
+    progress: ReadProgress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

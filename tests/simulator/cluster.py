@@ -354,7 +354,7 @@ class SimulatedCluster:
         return found
 
     def _elect(self, etcd: EtcdGeneration) -> tuple[SimulatedMachine | None, frozenset[str]]:
-        running = [one for one in self.machines.values() if one.etcd is etcd]
+        running = [one for one in self.machines.values() if one.etcd is etcd and one.disk_fault != "hung"]
         voters = [one for one in running if not etcd.rows[one.disk.member_id].is_learner]
         needed = quorum_size(sum(1 for row in etcd.rows.values() if not row.is_learner))
         for one in sorted(voters, key=lambda v: (-v.disk.revision, v.id != etcd.raft_leader, v.id)):
@@ -591,7 +591,10 @@ class SimulatedCluster:
         before, since = self._seen.get(name, (None, started))
         since = since if before == seen else started
         self._seen[name] = seen, since
+        previous_view = loop.news.view
         pause = (await loop.reconcile_once()).total_seconds()
+        if loop.news.view is not None and loop.news.view is not previous_view:
+            self.invariants.check_view(loop.news.view, observed_at=started)
         pause = _IDLE_SECONDS * hurry if pause >= 1 and hurry > 1 else pause
         await asyncio.sleep(pause)
         until = started + min(max(_PASS_INTERVAL_BOUNDS[0], started - since), _PASS_INTERVAL_BOUNDS[1])

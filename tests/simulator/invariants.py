@@ -9,7 +9,7 @@ so actions in that window do not count as violations.
 For example, a scenario fails in these cases:
 
 - An acknowledged write is lost without an operator's consent, or two clusters accept writes.
-- A manager causes a loss of quorum, or disrupts one member while another is down.
+- A manager causes a loss of quorum, or disrupts one member while another is down or makes no progress.
 - A partly applied restore is reported as completed or aborted, or an incomplete pre-restore backup has no warning.
 - One of the three newest verified backups is deleted, or members or versions change without a recent backup.
 - Clients get data whose objects are partly kept (see `kept_objects`).
@@ -28,11 +28,14 @@ from etcdmanager.stored.control.claim import RestoreClaim
 from tests.simulator.simulated_store import MAX_STALENESS, CachingBackupStore
 
 if TYPE_CHECKING:
+    from etcdmanager.daemon.leader.state.view import ClusterView
     from tests.simulator.cluster import SimulatedCluster
     from tests.simulator.machines import EtcdGeneration, MemberEntry, PreparedData, SimulatedMachine
 
 #: Seconds after a fault during which the leader cannot be expected to have noticed it.
 _DETECTION_DELAY = 8.0
+#: Seconds for which a member without progress still counts as healthy.
+_STALL_DELAY = 10.0
 #: Allowed delay, in seconds, between a decision and the moment at which its effect is checked.
 _SLACK = 60.0
 #: Seconds for which two clusters may serve at once. A member that returns during a restore's commit serves the old data
@@ -110,7 +113,10 @@ class InvariantChecker:
 
         A delayed request can outlast the fault that delayed it.
         """
-        return self._now - max(self._world.fault_at, self._late_at) > _DETECTION_DELAY and not self._world.noisy
+        stalls = (one.disk_fault_at + _STALL_DELAY for one in self._world.machines.values() if not one.applies_entries)
+        return (
+            self._now - max(self._world.fault_at, self._late_at, *stalls) > _DETECTION_DELAY and not self._world.noisy
+        )
 
     def record_delayed_request(self, *, by: float) -> None:
         """Record that a request or its response is delayed by `by` more seconds."""
@@ -144,6 +150,14 @@ class InvariantChecker:
         return serving
 
     # Leader invariants
+
+    def check_view(self, view: ClusterView, *, observed_at: float) -> None:
+        """Check that a leader does not count a member as serving long after it stopped applying the raft log."""
+        for peer in view.serving_peers:
+            machine = self._world.machines[peer.id]
+            limit = _STALL_DELAY + _DETECTION_DELAY
+            if not machine.applies_entries and observed_at - machine.disk_fault_at > limit:
+                self.record_violation(f"a member without progress counts as serving: {peer.id}")
 
     def check_action_start(self, me: str, action: a.Action) -> None:
         """Check that a manager acts only while it leads, and starts no new operation during a pause."""
@@ -208,6 +222,10 @@ class InvariantChecker:
         )
         if len(etcd.rows) > wanted or row.name in world.given_up:
             return
+        machine = world.machines.get(row.name)
+        is_running = machine is not None and machine.etcd is etcd and machine.disk.member_id == row.id
+        if is_running and machine.disk_fault and world.can_reach(me, row.name) and self._is_state_observable():
+            self.record_violation(f"a member was removed because its disk stalled: {row.name}")
         away = self._now - self._followed.get(row.id, 0.0)
         # A member appears to be unavailable while its responses are being lost.
         if away < _MIN_DOWNTIME_BEFORE_REMOVAL and self._now - self._noisy_at > _MIN_DOWNTIME_BEFORE_REMOVAL:
@@ -273,7 +291,8 @@ class InvariantChecker:
         if etcd is None or why == "quarantine" or not self._is_state_observable():
             return
         _, group = self._world.get_raft_group(etcd)
-        away = [row.name for row in etcd.rows.values() if row.name not in group and row.name != machine.id]
+        working = {name for name in group if self._world.machines[name].applies_entries}
+        away = [row.name for row in etcd.rows.values() if row.name not in working and row.name != machine.id]
         if away:
             self.record_violation(
                 f"a member was restarted while another was down: {machine.id} ({why}), {', '.join(away)}"

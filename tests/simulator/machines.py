@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from agents.errors import (
     BusyError,
     ConflictError,
+    DeadlineError,
     NotFoundError,
     RefusedError,
     TransientError,
@@ -35,7 +36,10 @@ from etcdmanager.daemon.member.work import MemberWorkTracker
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import HashKV, KeyValue, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
 from etcdmanager.peering import messages as m
+from etcdmanager.peering._health import STALLED_AFTER
 from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering._probe import _ABSENT_KEY
+from etcdmanager.peering._progress import ReadProgress
 from etcdmanager.peering.errors import UNIMPLEMENTED
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.work import WorkKind
@@ -55,6 +59,8 @@ _T = TypeVar("_T")
 NAME = "etcd"
 #: Seconds that an etcd needs to start.
 STARTS_IN = 1.0
+#: Seconds that a write or a linearizable read takes on a slow disk.
+SLOW_WRITE_TAKES = 1.5
 
 
 @cache
@@ -172,6 +178,11 @@ class SimulatedMachine:
         self.lies = False
         #: True if each attempt to keep objects fails after its first batches.
         self.fails_keeping = False
+        #: "hung" if the disk completes no write, "stuck" if only the database's writes hang, "slow", or "".
+        self.disk_fault = ""
+        #: The time at which the fault began, and the raft leader that etcd knew then.
+        self.disk_fault_at = 0.0
+        self.last_known_leader = 0
         self.stands_still_until = float("-inf")
         self.ready_at = 0.0
         #: Cache of (change counter, revision, description).
@@ -230,6 +241,28 @@ class SimulatedMachine:
         return self.id in self.world.elections.released
 
     @property
+    def applies_entries(self) -> bool:
+        """False while the disk keeps etcd from applying the raft log."""
+        return self.disk_fault not in {"hung", "stuck"}
+
+    def break_disk(self, fault: str) -> None:
+        """Start or end a disk fault."""
+        if self.applies_entries:
+            self.disk_fault_at = self.world.loop.time()
+        etcd = self.etcd
+        self.last_known_leader = self.status(etcd).leader_id if etcd is not None else 0
+        self.disk_fault = fault
+        self.world.record_change()
+        self.world.loop.call_later(STALLED_AFTER.total_seconds(), self.world.record_change)
+
+    async def wait_for_disk(self) -> None:
+        """Wait as a write to the disk does."""
+        while self.disk_fault == "hung":  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(5)
+        if self.disk_fault == "slow":
+            await asyncio.sleep(SLOW_WRITE_TAKES)
+
+    @property
     def is_awake(self) -> bool:
         """False while the machine is suspended."""
         return self.stands_still_until <= self.world.loop.time()
@@ -239,6 +272,8 @@ class SimulatedMachine:
         """The cluster that this machine's etcd currently runs in, or None if etcd is not running."""
         found = self.world.etcds.get(self.disk.token)
         runs = self.up and not self.ends and not self.damaged and self.world.loop.time() >= self.ready_at
+        # An etcd that starts on such a disk never gets as far as listening.
+        runs = runs and (self.applies_entries or self.ready_at <= self.disk_fault_at)
         return found if found is not None and runs and self.disk.member_id in found.rows else None
 
     # Request handlers
@@ -284,7 +319,7 @@ class SimulatedMachine:
             self._described = (
                 changes,
                 revision,
-                replace(cached, etcd=to_live_status(self.status(etcd)) if etcd else None, now=self.clock.now()),
+                replace(cached, etcd=self._live_status(etcd) if etcd else None, now=self.clock.now()),
             )
         return self._described[2]
 
@@ -332,7 +367,7 @@ class SimulatedMachine:
                 if is_removed
                 else "",
             ),
-            etcd=to_live_status(self.status(etcd)) if etcd is not None else None,
+            etcd=self._live_status(etcd) if etcd is not None else None,
             binaries=tuple(m.BinariesReport(version=v, directory="/opt") for v in self.world.versions),
             restore=report,
             hold=m.MemberBlockingReason(code="EM-M0-state-damaged", reason=self.damaged) if self.damaged else None,
@@ -340,15 +375,24 @@ class SimulatedMachine:
             work=self.work.list_running() if self.busy_since else (),
         )
 
+    def _live_status(self, etcd: EtcdGeneration) -> m.LiveStatus:
+        """Return what the manager reports. For a released manager, the leader's real probe has to fill the gap."""
+        status = to_live_status(self.status(etcd))
+        if self.is_released:
+            return status
+        stalled_for = 0.0 if self.applies_entries else self.world.loop.time() - self.disk_fault_at + 0.001
+        return replace(status, progress=ReadProgress(is_confirmed=True, age=timedelta(seconds=stalled_for)))
+
     def status(self, etcd: EtcdGeneration) -> MemberStatus:
+        """Return etcd's status, which stops changing if the disk hangs (see etcd's server/etcdserver/raft.go)."""
         leader, group = self.world.get_raft_group(etcd)
-        follows = leader is not None and self.id in group
+        leader_id = leader.disk.member_id if leader is not None and self.id in group else 0
         return MemberStatus(
             cluster_id=etcd.id,
             member_id=self.disk.member_id,
             version=self.disk.version,
             revision=self.disk.revision,
-            leader_id=leader.disk.member_id if leader is not None and follows else 0,
+            leader_id=self.last_known_leader if self.disk_fault == "hung" else leader_id,
             raft_term=1,
             raft_index=self.disk.revision,
             raft_applied_index=self.disk.revision,
@@ -444,6 +488,7 @@ class SimulatedMachine:
                 keys = life.keys - (life.revision - revision)
             if self.is_full:
                 raise RefusedError("there is no room for a copy", code="S10-no-room")
+            await self.wait_for_disk()
             took = timedelta(seconds=self.world.backup_takes)
             minutes, seconds = divmod(took.total_seconds(), 60)
             for minute in range(int(minutes)):
@@ -508,6 +553,7 @@ class SimulatedMachine:
                 lies=self.lies,
             )
             try:
+                await self.wait_for_disk()
                 # Each disk has a different speed.
                 await asyncio.sleep(self.world.restore_takes * (0.6 + 0.2 * (ord(self.id[-1]) % 5)))
                 if disk.prepared is not prepared:
@@ -527,6 +573,7 @@ class SimulatedMachine:
             raise NotFoundError(f"no restore is prepared for cluster {token}", code="restore-not-prepared")
         if not prepared.is_ready:
             raise RefusedError("the restore is being prepared", code="restore-not-prepared")
+        await self.wait_for_disk()
         # Stopping etcd takes a random amount of time.
         await asyncio.sleep(self.world.random.random())
         if self.disk.prepared is not prepared:
@@ -726,7 +773,13 @@ class SimulatedEtcdClient:
     async def _send_quorum_request(
         self, act: Callable[[EtcdGeneration, frozenset[str]], _T], deadline: timedelta
     ) -> _T:
-        """Run a request that needs a quorum."""
+        """Run a request that needs a quorum, and a member that applies the raft log."""
+        member = self._world.machines[self._peer]
+        if member.disk_fault and member.etcd is not None:
+            takes = SLOW_WRITE_TAKES if member.applies_entries else float("inf")
+            await asyncio.sleep(min(takes, deadline.total_seconds()))
+            if takes > deadline.total_seconds():
+                raise DeadlineError(f"etcd of {self._peer} timed out", code="etcd-deadline")
 
         def ask(one: SimulatedMachine, etcd: EtcdGeneration) -> _T:
             leader, group = self._world.get_raft_group(etcd)
@@ -814,13 +867,19 @@ class SimulatedEtcdClient:
         await self._change_membership(remove, deadline)
 
     async def move_leader(self, member_id: int, *, deadline: timedelta) -> None:
-        def move(etcd: EtcdGeneration, group: frozenset[str]) -> None:
+        """Transfer the leadership, which needs only the leader's raft loop."""
+
+        def move(one: SimulatedMachine, etcd: EtcdGeneration) -> None:
+            leader, group = self._world.get_raft_group(etcd)
+            if leader is not one:
+                raise ConflictError("etcdserver: not leader", code="etcd-not-leader")
             row = etcd.rows.get(member_id)
             if row is None or row.name not in group or row.is_learner:
                 raise TransientError("etcdserver: bad leader transferee", code="etcd-bad-transferee")
             etcd.raft_leader = row.name
+            self._world.record_change()
 
-        await self._change_membership(move, deadline)
+        await self._send_request(move, deadline)
 
     async def hash_kv(self, *, revision: int = 0, deadline: timedelta = timedelta(seconds=30)) -> HashKV:
         def read(one: SimulatedMachine, etcd: EtcdGeneration) -> HashKV:
@@ -860,7 +919,10 @@ class SimulatedEtcdClient:
         await self._write([make_key_value(key, value, 0)], [], deadline)
 
     async def delete(self, key: bytes, *, deadline: timedelta) -> None:
-        await self._write([], [key], deadline)
+        if key == _ABSENT_KEY:
+            await self._send_quorum_request(lambda _etcd, _group: None, deadline)
+        else:
+            await self._write([], [key], deadline)
 
     async def write_transaction(
         self, puts: Sequence[KeyValue], deletes: Sequence[bytes], *, deadline: timedelta

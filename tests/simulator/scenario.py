@@ -6,7 +6,7 @@ invariant is shrunk until no event can be removed, and is then printed.
 
 Scenarios are generated from these events:
 
-- Machines crash, lose disks, lose power together, or are duplicated.
+- Machines crash, lose disks, lose power together, or are duplicated. Disks hang or become slow.
 - Requests are lost, repeated or delayed, and operations keep running after the leader that started them is gone.
 - The store fails, is slow, fills up, is emptied, or returns data that is ten seconds old. Clocks jump.
 - Operators run and interrupt commands, often during the leader's operations.
@@ -51,7 +51,7 @@ class ScenarioEvent:
 
     def __str__(self) -> str:
         cut = f" (interrupted after {self.cut} requests)" if self.cut else ""
-        descriptions = EVENT_DESCRIPTIONS | PERMANENT_FAULTS | _OVERLOADS | _KEEPING_FAULTS
+        descriptions = EVENT_DESCRIPTIONS | PERMANENT_FAULTS | _OVERLOADS | _KEEPING_FAULTS | _DISK_FAULTS
         soon = f"during leader action {self.begun}, or " if self.begun else ""
         return f"{soon}{self.after:5.1f} s later  {descriptions[self.what].format(self.whom)}{cut}"
 
@@ -157,6 +157,16 @@ _OVERLOADS = {
     "store-overloaded": "each store request takes up to ten seconds",
     "store-far": "each store request of {} takes up to ten seconds",
 }
+#: Disk faults, which are added to one scenario in three.
+_DISK_FAULTS = {
+    "disk-hung": "{}'s disk stops completing writes",
+    "disk-stuck": "{}'s etcd still writes its log, but can no longer apply it",
+    "disk-slow": "each write to {}'s disk takes 1.5 s",
+    "disk-well": "{}'s disk recovers",
+    "disk-stall": "{}'s disk stops completing writes for 30 s",
+}
+#: What makes a member's false health dangerous: operations that take another member away.
+_AFTER_DISK_FAULT = ("upgrade", "upgrade", "defragment", "members", "remove", "replace", "wipe", "disk-well", "write")
 #: Faults of the restores that keep objects. They are never repaired.
 _KEEPING_FAULTS = {
     "keep-fails": "{}'s attempts to keep objects fail after two batches",
@@ -282,7 +292,26 @@ def generate_scenario(seed: int) -> FaultScenario:
         store=lasting.choice(("unconditional", "immutable")) if election < 0.15 and not go else "",
         released=lasting.choice(machines) if election > 0.9 else "",
     )
-    return _vary_keeping(story, Random(f"keeping {seed}"))
+    return _add_disk_fault(_vary_keeping(story, Random(f"keeping {seed}")), Random(f"disk {seed}"))
+
+
+def _add_disk_fault(story: FaultScenario, random: Random) -> FaultScenario:
+    """Insert a disk fault into every third scenario, followed by an event that must respect it."""
+    if random.random() >= 1 / 3:
+        return story
+
+    def choose_machine() -> str:
+        return random.choice((LEADER, f"etcd-{random.choice(story.machines)}"))
+
+    what = random.choice(("disk-hung", "disk-hung", "disk-stuck", "disk-slow", "disk-stall"))
+    fault = ScenarioEvent(random.choice((0.0, 2.0, 13.0)), what, choose_machine())
+    then = random.choice(_AFTER_DISK_FAULT)
+    whom = {"upgrade": "3.5.17", "members": "1", "write": "", "disk-well": fault.whom}.get(then, choose_machine())
+    sequel = ScenarioEvent(random.choice((1.0, 13.0, 40.0, 90.0, 400.0)), then, whom)
+    at = random.randint(0, len(story.events))
+    if any(event.what == "returns" for event in story.events[:at]):
+        at = 0
+    return replace(story, events=(*story.events[:at], fault, sequel, *story.events[at:]))
 
 
 def _vary_keeping(story: FaultScenario, random: Random) -> FaultScenario:
@@ -486,6 +515,13 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
             machine.clock.ahead += timedelta(hours=3 if event.what == "ahead" else -3)
         case "full" if machine is not None:
             machine.is_full = True
+        case "disk-hung" | "disk-stuck" | "disk-slow" if machine is not None:
+            machine.break_disk(event.what.removeprefix("disk-"))
+        case "disk-well" if machine is not None:
+            machine.break_disk("")
+        case "disk-stall" if machine is not None:
+            machine.break_disk("hung")
+            world.loop.call_later(30, apply_event, world, ScenarioEvent(0.0, "disk-well", machine.id))
         case "lies" if machine is not None:
             machine.lies = True
         case "tear" if machine is not None:
@@ -516,7 +552,7 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
             world.backup_takes = world.restore_takes = 120.0
         case "write":
             world.write()
-        case what if what in (*_MACHINE_EVENTS, *_KEEPING_FAULTS, "refuses") and machine is None:
+        case what if what in (*_MACHINE_EVENTS, *_KEEPING_FAULTS, *_DISK_FAULTS, "refuses") and machine is None:
             return  # The event targets the leader, but there is none.
         case _:
             if event.what == "gone" and machine is not None:
@@ -594,6 +630,7 @@ def _end_faults(world: SimulatedCluster) -> None:
             world.fault_at = world.loop.time()  # The duplicate's prepared data disappears with it.
         machine.clock.ahead, machine.twin = timedelta(), None
         machine.stands_still_until = 0.0
+        machine.disk_fault = ""
         if name in world.gone:
             continue  # This machine is never repaired.
         was_damaged = bool(machine.damaged)

@@ -18,6 +18,7 @@ from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.daemon.election.lock_record import TTL, LockRecord
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
 from etcdmanager.daemon.leader.state.backup_stats import BackupStats, LatestBackups
 from etcdmanager.daemon.leader.state.health import build_health_record
@@ -477,7 +478,7 @@ class ClusterModel:
                 yield from self._membership_effects(action)
             case a.StopRemoved(peer=peer):
                 yield lambda: self._stop(self._reach_peer(peer, action))
-            case a.MoveRaftLeader(peer=peer):
+            case a.MoveRaftLeader(peer=peer) | MoveRaftLeaderAway(peer=peer):
                 yield lambda: setattr(self, "raft_leader", peer)
             case a.AnswerMemberRequest(request=request, code=code):
                 yield lambda: self._answer_member_request(request, code)

@@ -35,6 +35,7 @@ from etcdmanager.daemon.status.read import ClusterReport
 from etcdmanager.daemon.status.recorder import is_recording, list_recording_problems
 from etcdmanager.operations.monitoring.cluster_reports import collect_cluster_reports
 from etcdmanager.operations.target.target import STATUS_REQUEST_TIMEOUT
+from etcdmanager.peering._health import STALL_DESCRIPTION
 
 _HEADERS = (
     *("CLUSTER", "HEALTH", "MEMBERS", "LEADER", "VERSION", "DB / QUOTA", "REVISION"),
@@ -218,7 +219,7 @@ def _format_problems(reports: tuple[ClusterReport, ...]) -> list[str]:
         lines += [
             f"! {report.etcd}: {member.name}: {member.problem}"
             for member in report.members
-            if member.problem and member.answers
+            if member.problem and member.answers and member.problem != STALL_DESCRIPTION  # Among the problems above.
         ]
     if any(report.upstream for report in reports):
         lines.append(_UPSTREAM_NOTE)

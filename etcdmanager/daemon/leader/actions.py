@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.etcd.responses import RaisedAlarm
 from etcdmanager.stored.control.backup_request import REASON_PRE_RESTORE, REASON_REQUEST, BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
@@ -510,6 +511,7 @@ Action = (
     | MembershipAction
     | MaintenanceAction
     | LiftQuarantine
+    | MoveRaftLeaderAway
     | BackupAction
     | RequestedAction
 )
@@ -548,7 +550,7 @@ def describe_action(action: Action) -> str:
             description += f" of {action.peer}"
         case LiftQuarantine() | AddLearner() | JoinLearner() | SwapInLate():
             description += f" of {action.peer}"
-        case MoveRaftLeader():
+        case MoveRaftLeader() | MoveRaftLeaderAway():
             description += f" to {action.peer}"
         case PromoteLearner() | RemoveMember():
             description += f" {action.name or 'unnamed'} ({action.member_id:x})"

@@ -27,6 +27,7 @@ from etcdmanager.daemon.leader.actions import (
 )
 from etcdmanager.daemon.leader.rules import (
     _restore_keep,
+    _stalls,
     backups,
     hashes,
     lifecycle,
@@ -124,6 +125,7 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     membership.report_strangers,
     membership.report_damaged,
     membership.report_absent,
+    _stalls.report_stalled_members,
     membership.report_failing_learner,
     membership.report_missing_spec,
     versions.report_missing_binaries,
@@ -142,6 +144,7 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     backups.backup_of_member,
     versions.revert_failed_member,
     membership.wait_without_quorum,
+    _stalls.move_leadership_off_stalled_member,
     lifecycle.write_missing_marker,
     lifecycle.note_incarnation,
     peer_urls.finish_peer_urls,
@@ -175,7 +178,9 @@ RUNNING_RULES: tuple[Callable[[Running], RuleResult], ...] = (
 STORE_AWAY_RULES: tuple[Callable[[Running], RuleResult], ...] = (
     membership.report_twins,
     membership.report_absent,
+    _stalls.report_stalled_members,
     membership.wait_without_quorum,
+    _stalls.move_leadership_off_stalled_member,
     membership.wait_while_cut_off,
     membership.promote_learner,
     membership.join_learner,

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from etcdmanager.etcd.quorum import MAX_RAFT_LAG, quorum_size
+from etcdmanager.peering._health import is_healthy
 from etcdmanager.peering.messages import LiveStatus
 from etcdmanager.peering.work import WorkKind, find_exclusion
 
@@ -60,6 +61,7 @@ def find_quorum_obstacle(own: LiveStatus, others: Sequence[OtherMember]) -> str:
 def _keeps_up(status: LiveStatus | None, own: LiveStatus) -> bool:
     return (
         status is not None
+        and is_healthy(status)
         and (status.cluster_id, status.leader_id) == (own.cluster_id, own.leader_id)
         and own.raft_index - status.raft_applied_index <= MAX_RAFT_LAG
     )

@@ -28,7 +28,6 @@ from etcdmanager.daemon.member.step import NothingToDo, next_step
 from etcdmanager.etcd.client import ClientTls
 from etcdmanager.etcd.responses import Member
 from etcdmanager.peering.client import PeerClient
-from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.work import WorkKind, find_exclusion
 
 log = logging.getLogger(__name__)
@@ -137,12 +136,14 @@ class SettingsRestarter:
         except AgentError as error:
             log.debug("cannot read the state of %s: %s", member.name, error)
             return unknown
-        if described is None:
-            # An upstream manager reports nothing about its etcd.
+        status = described.etcd if described is not None else None
+        if described is None or (status is not None and status.progress is None):
+            # An upstream manager reports nothing about its etcd, and earlier releases do not report its progress.
             status = await read_member_status(member, self._tls())
-            return OtherMember(name=member.name, status=None if status is None else to_live_status(status))
+        if described is None:
+            return OtherMember(name=member.name, status=status)
         return OtherMember(
             name=member.name,
-            status=None if described.process.failures else described.etcd,
+            status=None if described.process.failures else status,
             work=tuple(work.kind for work in described.work),
         )

@@ -23,6 +23,7 @@ from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering import messages as m
 from etcdmanager.peering._kept import KEEPS_LATEST
 from etcdmanager.peering._latency import RecentLatency
+from etcdmanager.peering._probe import ProgressMonitor
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.restoring.restore_tool import build_binaries_report
 
@@ -59,6 +60,8 @@ class MemberDescriber:
         self._binaries_listed_at: float | None = None
         #: Cache of the running etcd's PID and the quota that it was started with.
         self._pid_and_quota = 0, 0
+        #: The progress of the running etcd, by its PID.
+        self._progress: dict[int, ProgressMonitor] = {}
         #: The most recent description sent to any caller, or None before the first request.
         self.latest: TimedDescription | None = None
         #: Kept current by `DiskMonitor`.
@@ -131,8 +134,16 @@ class MemberDescriber:
 
     async def read_live_status(self) -> m.LiveStatus | None:
         """Return the status of the local etcd, or None if it is not running or does not respond."""
+        record = self._member.process.record
         address = await self.find_client_address()
-        status = await self._etcd.status(address) if address is not None else None
+        if record is None or address is None:
+            return None
+        if record.pid not in self._progress:
+            self._progress = {record.pid: ProgressMonitor()}
+        # A restore compares the ends of the quarantined members' raft logs, so nothing may be added to them.
+        status = await self._etcd._status_with_progress(  # noqa: SLF001 - not part of the released class
+            address, self._progress[record.pid], may_write=not record.quarantined
+        )
         if status is None or status.quota_bytes:
             return status
         return replace(status, quota_bytes=await self._read_running_quota())

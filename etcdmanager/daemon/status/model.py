@@ -176,6 +176,8 @@ class ClusterStatus:
     verified_backup_at: datetime | None = None
     #: None if no backup is running, or if it has only just started.
     running_backup: RunningBackupStatus | None = None
+    #: The member that the leader is restarting or defragmenting, or "". Its entry in `members` is from before that.
+    interrupted_member: str = field(default="", metadata={"omitempty": True})
 
     @property
     def serving_members(self) -> tuple[MemberStatus, ...]:

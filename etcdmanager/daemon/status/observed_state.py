@@ -14,6 +14,7 @@ from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.leader.loop import LeaderLoopStatus
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
+from etcdmanager.peering._health import is_healthy
 from etcdmanager.peering.gossip import PeerHealth
 from etcdmanager.peering.messages import MemberDescription
 from etcdmanager.stored.control.drills import DrillResult
@@ -92,8 +93,8 @@ def last_known_spec(before: ClusterSpec | None, view: ClusterView | None, *, ano
 
 
 def is_member_ready(picture: ObservedState) -> bool:
-    """Return whether the local etcd responds, has a raft leader and is not quarantined."""
+    """Return whether the local etcd is healthy and is not quarantined."""
     member = picture.member
-    if member is None or member.etcd is None or member.info.state is None:
+    if member is None or member.info.state is None:
         return False
-    return member.etcd.leader_id != 0 and not member.info.state.quarantined
+    return is_healthy(member.etcd) and not member.info.state.quarantined

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from agents.service.status import AgentStatus, WaitingEntry, build_status_document
 from agents.values.timestamps import format_timestamp
-from etcdmanager.daemon.leader.actions import describe_action
+from etcdmanager.daemon.leader.actions import ChangePeerUrls, ChangeVersion, Defragment, describe_action
 from etcdmanager.daemon.leader.rules.restore_refusals import find_runnable_versions
 from etcdmanager.daemon.leader.rules.versions import find_common_versions
 from etcdmanager.daemon.leader.state.view import (
@@ -27,6 +27,7 @@ from etcdmanager.daemon.status.advice import insert_cluster_name, strip_kops_hin
 from etcdmanager.daemon.status.observed_state import ObservedState, is_member_ready
 from etcdmanager.daemon.status.waiting import collect_wait_reasons
 from etcdmanager.etcd.responses import Member, parse_alarms
+from etcdmanager.peering._health import STALL_DESCRIPTION, is_stalled
 from etcdmanager.peering.messages import MemberDescription
 from etcdmanager.stored.control.leader_report import LeaderReport
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
@@ -198,7 +199,7 @@ def build_cluster_status(view: ClusterView, picture: ObservedState) -> m.Cluster
         if spec
         else None,
         has_quorum=running is not None and running.etcd_has_quorum,
-        raft_leader=next((p.id for p in view.peers if p.etcd is not None and p.etcd.leader_id == p.etcd.member_id), ""),
+        raft_leader=_find_raft_leader(view),
         voters=running.voter_count if running else 0,
         healthy_voters=len(running.healthy_peers) if running else 0,
         members=(
@@ -231,7 +232,20 @@ def build_cluster_status(view: ClusterView, picture: ObservedState) -> m.Cluster
         else None,
         verified_backup_at=view.maintenance.verified_backup_at,
         running_backup=_build_running_backup_status(view),
+        interrupted_member=_find_interrupted_member(picture),
     )
+
+
+def _find_interrupted_member(picture: ObservedState) -> str:
+    """Return the member that the leader is taking out of service, or "". The view shows it as it was before."""
+    action = picture.news.decision.action if picture.news.decision is not None else None
+    return action.peer if isinstance(action, Defragment | ChangeVersion | ChangePeerUrls) else ""
+
+
+def _find_raft_leader(view: ClusterView) -> str:
+    """Return the raft leader that the serving members follow, or "". A hung member may still claim to lead."""
+    followed = {peer.etcd.leader_id for peer in view.serving_peers if peer.etcd is not None}
+    return next((peer.id for peer in view.peers if peer.etcd is not None and peer.etcd.member_id in followed), "")
 
 
 def _build_running_backup_status(view: ClusterView) -> m.RunningBackupStatus | None:
@@ -268,7 +282,7 @@ def build_member_status(peer: ObservedPeer, listed: Member | None) -> m.MemberSt
         quarantined=peer.quarantined,
         version=peer.etcd_version,
         client_urls=peer.node.client_urls,
-        problem=peer.problem or _describe_not_serving(peer),
+        problem=STALL_DESCRIPTION if is_stalled(peer.etcd) else peer.problem or _describe_not_serving(peer),
         asked_version=peer.etcd_version,
         disk_free_bytes=peer.disk_free_bytes or 0,
         peer_urls=peer.state_peer_urls,

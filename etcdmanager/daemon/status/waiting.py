@@ -14,6 +14,8 @@ from etcdmanager.daemon.leader.actions import Notice, Wait
 from etcdmanager.daemon.status._slow_disk import slow_disk_wait_reasons
 from etcdmanager.daemon.status.advice import hint_for_error
 from etcdmanager.daemon.status.observed_state import ObservedState
+from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED
+from etcdmanager.peering._health import STALL_CODE, STALL_DESCRIPTION, STALL_HINT, is_stalled
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
 from etcdmanager.stored.replication.secondary_store import SecondaryStoreStatus
 from etcdmanager.stored.replication.spool import SpoolStatus
@@ -34,6 +36,8 @@ _DELTAS_HINT = "until this is resolved, only full backups can be restored"
 #: Time for which copying to the secondary store may fail before that is reported. After a brief outage, the next round
 #: of copying catches up.
 _COPY_FAILURE_GRACE = timedelta(minutes=5)
+#: A reconcile pass takes seconds, and under a minute even if each request to the store takes ten seconds.
+_VIEW_OUTDATED_AFTER = timedelta(minutes=1)
 
 
 def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
@@ -49,6 +53,7 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     if not picture.leads:
         return (
             *local_reasons,
+            *_stall_wait_reasons(picture),
             *_election_wait_reasons(picture),
             *_isolation_wait_reasons(picture),
             *slow_disk_wait_reasons(picture),
@@ -80,10 +85,29 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
             )
             for notice in notices
         ),
+        *_observation_wait_reasons(picture),
         *delta_wait_reasons(picture.deltas, now),
         *secondary_store_wait_reasons(picture.copies, now),
         *slow_disk_wait_reasons(picture),
     )
+
+
+def _stall_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
+    """Report that the local member makes no progress. The leader's rules report that for all members."""
+    if picture.member is None or not is_stalled(picture.member.etcd):
+        return ()
+    reason = f"{STALL_CODE}: {picture.member.peer_id}: {STALL_DESCRIPTION}"
+    return (WaitingEntry(reason=reason, since=picture.now, hint=STALL_HINT),)
+
+
+def _observation_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
+    """Report that the members' health is unknown, because a long action or an error keeps the leader from observing."""
+    view = picture.cluster
+    if view is None or view.queue or picture.now - view.now < _VIEW_OUTDATED_AFTER:
+        return ()
+    reason = f"{_MEMBERS_NOT_OBSERVED}: the leader last observed the members at {view.now:%H:%M:%S}Z"
+    hint = "to query the members directly, run this on a control-plane node: etcd-manager watch"
+    return (WaitingEntry(reason=reason, since=view.now, hint=hint),)
 
 
 def _restart_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:

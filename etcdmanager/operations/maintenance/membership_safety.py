@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError
 from agents.values.durations import format_age
 from etcdmanager.daemon.status.model import MemberStatus
-from etcdmanager.daemon.status.read import QUERIED_DIRECTLY, ClusterReport
+from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED, QUERIED_DIRECTLY, ClusterReport
 from etcdmanager.etcd.quorum import quorum_size
 
 #: Maximum age of a report that counts as current. The leader reports at least every 70 s, and within seconds of any
@@ -121,6 +121,21 @@ def check_report_is_usable(report: ClusterReport, now: datetime) -> SafetyAdvice
     return None
 
 
+def _check_members_are_observed(report: ClusterReport, name: str) -> SafetyAdvice | None:
+    """Return the reason why a current report may not show the current health of the members other than `name`."""
+    if outdated := _find_outdated_view(report):
+        return SafetyAdvice(code="nobody-told-lately", passing=True, reason=outdated)
+    interrupted = report.cluster.interrupted_member
+    if interrupted and interrupted != name:
+        reason = f"the leader is restarting or defragmenting {interrupted}; wait and retry"
+        return SafetyAdvice(code="cluster-changing", passing=True, reason=reason)
+    return None
+
+
+def _find_outdated_view(report: ClusterReport) -> str:
+    return next((problem.reason for problem in report.problems if problem.reason.startswith(_MEMBERS_NOT_OBSERVED)), "")
+
+
 def check_safe_to_stop(report: ClusterReport, name: str, now: datetime, *, leaves: bool = False) -> SafetyAdvice:
     """Check that quorum survives without member `name` and that no other membership change is in progress.
 
@@ -128,7 +143,7 @@ def check_safe_to_stop(report: ClusterReport, name: str, now: datetime, *, leave
     """
     row = find_member_status(report, name)
     name = row.name
-    report_problem = check_report_is_usable(report, now)
+    report_problem = check_report_is_usable(report, now) or _check_members_are_observed(report, name)
     if report_problem is not None:
         return report_problem
     voters, serving = report.cluster.voters, report.cluster.healthy_voters
@@ -144,6 +159,9 @@ def check_safe_to_stop(report: ClusterReport, name: str, now: datetime, *, leave
             f"only {remaining} of {voters_after} voters would be serving without {name}, "
             f"but quorum requires {quorum_size(voters_after)}"
         )
+        for other in report.members:
+            if other.name != name and other.role == "voter" and not other.serves and other.problem:
+                reason += f"; {other.name}: {other.problem}"
         return SafetyAdvice(code="S4-stop-costs-quorum", reason=reason)
     changing = [
         other.name for other in report.members if other.name != name and (other.role == "learner" or other.quarantined)
@@ -226,7 +244,7 @@ def check_safe_to_stop_combined(
     """
     if asked is None:
         return check_safe_to_stop(told, name, now) if told is not None and told.members else NO_REPORT_ADVICE
-    if told is None or is_report_outdated(told, now) or not _has_member(told, name):
+    if told is None or is_report_outdated(told, now) or _find_outdated_view(told) or not _has_member(told, name):
         return check_safe_to_stop(asked, name, now)
     by_leader = check_safe_to_stop(told, name, now)
     if by_leader.passing or not _has_member(asked, name):

@@ -9,10 +9,11 @@ from datetime import UTC, datetime, timedelta
 from agents.errors import AgentError, none_on_error
 from etcdmanager.daemon.status._slow_disk import list_slow_disks
 from etcdmanager.daemon.status.liveness import read_live_report
-from etcdmanager.daemon.status.read import STALE_AFTER, ReportedProblem
+from etcdmanager.daemon.status.read import STALE_AFTER, ClusterReport, ReportedProblem
 from etcdmanager.daemon.status.store_damage import find_store_damage
 from etcdmanager.daemon.status.versions import build_reported_versions
 from etcdmanager.operations.target.target import Target
+from etcdmanager.peering._health import STALL_CODE
 from etcdmanager.stored.backups.storage.freshness import (
     CheckLevel,
     FreshnessResult,
@@ -34,8 +35,13 @@ def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResul
     observed = read_freshness_info(backups, listed, versions)
     stale_after = timedelta.min if report.leader_lost else STALE_AFTER
     result = check_freshness(observed, told_at=report.told_at, now=now, max_age=max_age, stale_after=stale_after)
-    slow_disks = () if report.is_stale(datetime.now(UTC)) else list_slow_disks(report)
-    return add_problems(result, [find_store_damage(backups, report), *slow_disks]), len(listed)
+    etcd_problems = () if report.is_stale(datetime.now(UTC)) else (*_list_stalls(report), *list_slow_disks(report))
+    return add_problems(result, [find_store_damage(backups, report), *etcd_problems]), len(listed)
+
+
+def _list_stalls(report: ClusterReport) -> list[ReportedProblem]:
+    """Return the leader's reports that a member, or the whole cluster, makes no progress."""
+    return [problem for problem in report.problems if problem.reason.startswith((f"{STALL_CODE}:", "no-quorum:"))]
 
 
 def add_problems(result: FreshnessResult, problems: Iterable[ReportedProblem | None]) -> FreshnessResult:

@@ -27,6 +27,9 @@ from etcdmanager.etcd.blocking import create_blocking_client
 from etcdmanager.etcd.client import ClientTls, EtcdClient
 from etcdmanager.etcd.responses import Member, parse_alarms
 from etcdmanager.etcd.responses import MemberStatus as EtcdStatus
+from etcdmanager.peering._health import STALL_DESCRIPTION, is_healthy
+from etcdmanager.peering._probe import probe_once
+from etcdmanager.peering.live import to_live_status
 
 if TYPE_CHECKING:
     from etcd3 import Etcd3Client
@@ -142,20 +145,20 @@ def read_etcd_pod_hosts(proc: Path) -> dict[str, str]:
 
 
 async def query_live_members(
-    etcds: AnyEtcdClientFactory, *, etcd: str, now: datetime, leader: str = ""
+    etcds: AnyEtcdClientFactory, *, etcd: str, now: datetime, leader: str = "", _writes: bool = False
 ) -> tuple[ClusterReport, Mapping[str, timedelta]]:
     """Query every member directly, and return a cluster report and each member's response time.
 
-    `leader` is the name of the leading manager.
+    `leader` is the name of the leading manager. With `_writes`, a member serves only if it stores a raft entry now.
 
     Raises:
         AgentError: If this node's etcd does not return the member list.
     """
     async with etcds.local_client() as client:
         members = (await client.members(deadline=_STATUS_TIMEOUT)).members
-    responses = await asyncio.gather(*(_query_member(etcds, member) for member in members))
+    responses = await asyncio.gather(*(_query_member(etcds, member, writes=_writes) for member in members))
     names = {member.id: member.name for member in members}
-    raft_leader = next((status.leader_id for _, status, _ in responses if status is not None and status.leader_id), 0)
+    raft_leader = next((status.leader_id for row, status, _ in responses if status is not None and row.serves), 0)
     alarms = parse_alarms(error for _, status, _ in responses if status is not None for error in status.errors)
     report = build_report_from_members(
         etcd,
@@ -171,7 +174,7 @@ async def query_live_members(
 
 
 async def _query_member(
-    etcds: AnyEtcdClientFactory, member: Member
+    etcds: AnyEtcdClientFactory, member: Member, *, writes: bool
 ) -> tuple[MemberStatus, EtcdStatus | None, timedelta]:
     """Return a member's status, etcd's raw status response (None if etcd is unreachable) and the response time."""
     base_status = MemberStatus(name=member.name or f"{member.id:x}", role="learner" if member.is_learner else "voter")
@@ -183,6 +186,10 @@ async def _query_member(
                 # Time the second request, because the first one includes the connection handshakes.
                 started = time.monotonic()
                 status = await client.status(deadline=_STATUS_TIMEOUT)
+                latency = timedelta(seconds=time.monotonic() - started)
+                live = to_live_status(status)
+                if status.has_leader and not status.is_learner:
+                    live = replace(live, progress=await probe_once(client, writes=writes, deadline=_STATUS_TIMEOUT))
         except AgentError as error:
             problem = str(error)
             continue
@@ -192,16 +199,18 @@ async def _query_member(
         member_status = replace(
             base_status,
             answers=True,
-            serves=status.leader_id != 0,
+            serves=is_healthy(live),
             version=status.version,
             raft_term=status.raft_term,
             raft_index=status.raft_index,
             revision=status.revision,
             db_size_bytes=status.db_size_bytes,
             db_in_use_bytes=status.db_in_use_bytes,
-            problem="" if status.leader_id else "the member has no raft leader",
         )
-        return member_status, status, timedelta(seconds=time.monotonic() - started)
+        if not member_status.serves:
+            problem = STALL_DESCRIPTION if status.has_leader else "the member has no raft leader"
+            member_status = replace(member_status, problem=problem)
+        return member_status, status, latency
     return replace(base_status, problem=problem), None, timedelta()
 
 

@@ -23,6 +23,7 @@ from typing import assert_never
 from agents.errors import AgentError, NotFoundError, TransientError
 from etcdmanager.config.spec import EtcdNode
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
 from etcdmanager.daemon.leader.execution.maintenance import MaintenanceExecutor
 from etcdmanager.daemon.leader.execution.member_calls import (
@@ -100,6 +101,8 @@ class ActionExecutor:
                 await asyncio.to_thread(control.record_cluster_token, token)
             case a.LiftQuarantine(peer=peer):
                 await self._calls.lift_quarantine(order, peer)
+            case MoveRaftLeaderAway():
+                await self._move_raft_leader_away(order, action)
             case a.TakeBackup():
                 await self._take_backup(order, action)
             case a.RefuseBackup(request=request, code=code, reason=reason):
@@ -234,6 +237,11 @@ class ActionExecutor:
         # The request must go to the raft leader. `select_serving_peer` returns the raft leader if it is known.
         await self._calls.get_etcd_client(order.select_serving_peer()).move_leader(
             target.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
+        )
+
+    async def _move_raft_leader_away(self, order: ActionContext, action: MoveRaftLeaderAway) -> None:
+        await self._calls.get_etcd_client(order.get_peer(action.stalled)).move_leader(
+            action.member_id, deadline=order.authority.limit_deadline(SHORT_TIMEOUT)
         )
 
     async def _remove_member(self, order: ActionContext, action: a.RemoveMember) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import RestoreExactly
+from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.state.view import ClusterView
 from etcdmanager.stored.control.backup_request import REASON_REQUEST
 
@@ -49,6 +50,8 @@ def format_audit_entry(action: a.Action, view: ClusterView) -> tuple[str, str] |
             return "membership", f"stopped etcd on {peer}, which is no longer a member"
         case a.MoveRaftLeader(peer=peer):
             return "move-leader", f"moved the raft leadership to {peer}"
+        case MoveRaftLeaderAway(stalled=stalled, peer=peer):
+            return "move-leader", f"moved the raft leadership to {peer}, because {stalled} made no progress"
         case a.AnswerMemberRequest(request=asked, text=text, code=code):
             return asked.verb.value, f"{'failed' if action.failed else 'refused'}: {text}" if code else text
         case a.ChangeVersion(peer=peer, to=to):

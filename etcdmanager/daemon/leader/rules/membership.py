@@ -18,6 +18,7 @@ from etcdmanager.daemon.leader.rules.backups import select_healthy_backup_source
 from etcdmanager.daemon.leader.state.view import DataDirState, ObservedPeer, Running
 from etcdmanager.etcd.quorum import has_quorum_for_removal, quorum_size
 from etcdmanager.etcd.responses import Member
+from etcdmanager.peering._health import STALL_DESCRIPTION, is_stalled
 
 #: Time for which a member that lost its data must be down before it is removed. Same as upstream's
 #: removeUnhealthyDeadline. With a shorter value, a reboot would get a member removed.
@@ -162,7 +163,13 @@ def wait_without_quorum(view: Running) -> a.RuleResult:
     failing = [p for p in view.peers if p.etcd is None and p.problem]
     responding = [p for p in view.peers if p.etcd is not None]
     damaged = [p.id for p in view.seen.peers if p.holds is DataDirState.DAMAGED]
-    if damaged and len(damaged) + len(failing) + len(responding) >= quorum_size(view.voter_count):
+    stalled = [p.id for p in view.peers if is_stalled(p.etcd)]
+    if stalled and len(responding) >= quorum_size(view.voter_count):
+        hint = (
+            f"do not restore a backup: no data is lost; check the etcd volume of {' and '.join(stalled)}, and reboot "
+            "the machine if the volume does not respond"
+        )
+    elif damaged and len(damaged) + len(failing) + len(responding) >= quorum_size(view.voter_count):
         hint = (
             f"do not restore a backup yet: copy the file `state.previous` over `state` on {' and '.join(damaged)}; "
             "the data there may be intact"
@@ -228,8 +235,13 @@ def _describe_unavailable_peers(view: Running) -> str:
     """Return a list of the peers that do not serve or do not respond, with their problems, as text."""
     serving = {p.id for p in view.healthy_peers}
     cluster_peers = (p for p in view.seen.peers if p in view.peers or p.holds is DataDirState.DAMAGED)
-    unavailable = [f"{p.id}{': ' + p.problem if p.problem else ''}" for p in cluster_peers if p.id not in serving]
+    unavailable = [_describe_unavailable_peer(p) for p in cluster_peers if p.id not in serving]
     return "; ".join([*unavailable, *(absent.id for absent in view.seen.absent)]) or "unknown"
+
+
+def _describe_unavailable_peer(peer: ObservedPeer) -> str:
+    problem = STALL_DESCRIPTION if is_stalled(peer.etcd) else peer.problem
+    return f"{peer.id}: {problem}" if problem else peer.id
 
 
 def promote_learner(view: Running) -> a.RuleResult:

@@ -40,6 +40,7 @@ from etcdmanager.daemon.leader.state.view import (
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
 from etcdmanager.peering._kept import KEEPS_LATEST
+from etcdmanager.peering._probe import ProgressMonitor
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.messages import WORK, EtcdCluster, EtcdState, MemberDescription, MemberInfo, RestorePhase
 from etcdmanager.stored.backups.formats.restorable import DataVersion
@@ -94,6 +95,8 @@ class ClusterObserver:
         #: Unreachable peers that are no longer part of the cluster. The set is kept across elections, because it cannot
         #: be recomputed without a quorum.
         self._departed: frozenset[str] = frozenset()
+        #: The progress of the members whose managers do not measure it, by peer ID, with the start time of that etcd.
+        self._progress: dict[str, tuple[datetime | None, ProgressMonitor]] = {}
 
     async def observe(
         self, memory: LeaderMemory, *, epoch: int, now: datetime, store_away: bool = False
@@ -314,12 +317,30 @@ class ClusterObserver:
         try:
             description = await connection.describe(deadline=DESCRIBE_TIMEOUT)
             if description is None:
-                return await self._add_etcd_status(
+                peer = await self._add_etcd_status(
                     peer_from_info(peer_id, await connection.info(deadline=DESCRIBE_TIMEOUT))
                 )
+            else:
+                peer = peer_from_description(description)
         except AgentError as error:
             return str(error)
-        return peer_from_description(description)
+        return await self._add_progress(peer)
+
+    async def _add_progress(self, peer: ObservedPeer) -> ObservedPeer:
+        """Measure the progress of a peer's etcd if its manager is upstream's or an earlier release."""
+        if peer.etcd is None or peer.etcd.progress is not None:
+            self._progress.pop(peer.id, None)
+            return peer
+        if peer.id not in self._progress or self._progress[peer.id][0] != peer.started_at:
+            self._progress[peer.id] = (peer.started_at, ProgressMonitor())
+        _, monitor = self._progress[peer.id]
+        try:
+            client = self._dependencies.etcds.get_client(peer.node, quarantined=peer.quarantined)
+        except AgentError as error:
+            log.debug("cannot measure the progress of %s: %s", peer.id, error)
+            return peer
+        progress = await monitor.measure(client, peer.etcd, may_write=not peer.quarantined)
+        return replace(peer, etcd=replace(peer.etcd, progress=progress))
 
     async def _add_etcd_status(self, peer: ObservedPeer) -> ObservedPeer:
         """Add the etcd status to a peer that runs upstream's manager, which does not report that status itself."""

@@ -27,6 +27,7 @@ from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.etcd.features import get_major_minor, satisfies_version
 from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import Member, RaisedAlarm, parse_alarms
+from etcdmanager.peering._health import is_healthy
 from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
@@ -117,8 +118,8 @@ class ObservedPeer:
 
     @property
     def is_serving(self) -> bool:
-        """True if the peer's etcd is a voting member that knows a raft leader."""
-        return self.etcd is not None and self.etcd.leader_id != 0 and not self.etcd.is_learner
+        """True if the peer's etcd is a voting member that has recently made progress."""
+        return self.etcd is not None and is_healthy(self.etcd) and not self.etcd.is_learner
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -466,7 +467,7 @@ class Running:
 
     @cached_property
     def healthy_peers(self) -> tuple[ObservedPeer, ...]:
-        """The peers whose etcd is a listed voting member and knows a raft leader."""
+        """The peers whose etcd is a listed voting member and is serving."""
         listed = None if self.seen.members is None else {m.id for m in self.seen.members}
         return tuple(
             p
@@ -483,8 +484,7 @@ class Running:
     def etcd_has_quorum(self) -> bool:
         """True if the cluster accepts writes, regardless of how many of its managers are reachable.
 
-        One voter that knows a raft leader is sufficient evidence. Without quorum, the raft leader steps down and its
-        followers forget it within an election timeout (raft's CheckQuorum, which etcd always enables).
+        One serving voter is sufficient evidence, because its linearizable reads need a quorum.
         """
         return bool(self.healthy_peers)
 

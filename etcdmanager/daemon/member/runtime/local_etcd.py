@@ -12,6 +12,7 @@ from agents.errors import AgentError
 from agents.values.addresses import try_parse_ip
 from etcdmanager.config.spec import bracket_ipv6
 from etcdmanager.etcd.client import ClientTls, EtcdClient
+from etcdmanager.peering._probe import ProgressMonitor
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.messages import LiveStatus
 
@@ -58,6 +59,16 @@ class LocalEtcd:
         except AgentError:
             return None
         return to_live_status(status)
+
+    async def _status_with_progress(
+        self, address: LocalEtcdAddress, monitor: ProgressMonitor, *, may_write: bool
+    ) -> LiveStatus | None:
+        """Return etcd's status and the evidence of its progress, or None if it does not respond."""
+        status = await self.status(address)
+        if status is None:
+            return None
+        progress = await monitor.measure(await self._get_client(address), status, may_write=may_write)
+        return replace(status, progress=progress)
 
     @asynccontextmanager
     async def connection(self, address: LocalEtcdAddress) -> AsyncIterator[EtcdClient]:

@@ -9,6 +9,7 @@ from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import ReportedProblem
 from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT, VOLUME_HINT
 from etcdmanager.operations.doctor.view import DoctorView
+from etcdmanager.peering._health import STALL_DESCRIPTION, STALL_HINT
 
 #: Fraction of the quota above which etcd's documentation recommends planning for more space or defragmentation.
 _QUOTA_WARNING_RATIO = 0.8
@@ -114,6 +115,8 @@ def check_member_availability(view: DoctorView) -> Iterator[DiagnosedProblem]:
                     "kops: also protokube status)"
                 ),
             )
+        elif member.problem == STALL_DESCRIPTION:
+            yield critical_problem(f"etcd on {member.name} is not serving", evidence=member.problem, fix=STALL_HINT)
         elif member.role in {"voter", "learner"} or member.problem:
             yield (critical_problem if member.role == "voter" and not member.serves else warning_problem)(
                 f"etcd on {member.name} {'reports a problem' if member.serves else 'is not serving'}",

@@ -1,0 +1,42 @@
+"""The one definition of a healthy etcd member. No I/O.
+
+The status commands, the metrics, `members --safe-to-stop`, a rollout's checks and the leader's rules all use it.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from etcdmanager.peering.messages import LiveStatus
+
+#: Members are probed every five seconds, so one slow probe or one raft election does not make a member unhealthy.
+STALLED_AFTER = timedelta(seconds=10)
+
+STALL_CODE = "member-stalled"
+#: The text has no duration, because a status that changes is written to the store again.
+STALL_DESCRIPTION = "etcd responds but makes no progress"
+STALL_HINT = (
+    "check that machine's etcd volume and load, and stop no other member meanwhile; no data is lost, and the member "
+    "catches up by itself once its disk responds; if it does not, reboot the machine"
+)
+
+
+def is_healthy(status: LiveStatus | None) -> bool:
+    """Return True if a member responds, has a raft leader and has recently made progress.
+
+    A learner cannot be probed. The leader probes the members whose managers do not, so `progress` is missing only if
+    it has no address for one.
+    """
+    if status is None or status.leader_id == 0:
+        return False
+    progress = status.progress
+    if progress is None or status.is_learner:
+        return True
+    return progress.is_confirmed and progress.age < STALLED_AFTER
+
+
+def is_stalled(status: LiveStatus | None) -> bool:
+    """Return True if a member looks well by its own status, but has made no progress for `STALLED_AFTER`."""
+    if status is None or status.leader_id == 0 or status.progress is None:
+        return False
+    return not is_healthy(status) and status.progress.age >= STALLED_AFTER
