@@ -61,6 +61,7 @@ _SIGNATURES = {
 #: Every wheel with machine code, and the signatures that its binaries match. Before you add a wheel, read its build
 #: files, and add a signature for each library that it links statically and that its own SBOMs omit.
 _REVIEWED_WHEELS: Mapping[str, set[str]] = {
+    "cbor2": {"rust"},
     "cffi": {"libffi"},
     "charset_normalizer": set(),
     "cryptography": {"openssl", "rust"},
@@ -72,6 +73,8 @@ _REVIEWED_WHEELS: Mapping[str, set[str]] = {
     "pyyaml": {"libyaml"},
 }
 
+#: Rust embeds the path of each source file that can panic. A crate without such code leaves no trace.
+_CRATE_PATH = re.compile(rb"/index\.crates\.io-[0-9a-f]+/([\w-]+?)-(\d+\.\d+\.\d+[\w.+-]*)/")
 _ELF_MAGIC = b"\x7fELF"
 _SBOM_PATH = re.compile(r"[^/]+\.dist-info/sboms/.*[^/]")
 
@@ -92,6 +95,8 @@ def list_embedded_libraries(wheel: Path) -> tuple[EmbeddedLibrary, ...]:
     detected = [library for name in binaries for library in _detect_libraries(name, binaries[name], own_version)]
     _check_against_review(wheel.name, binaries, {library.name for library in detected})
     declared = [library for name in files if _SBOM_PATH.fullmatch(name) for library in _parse_sbom(name, files[name])]
+    if not declared:
+        detected += [crate for name in binaries for crate in _detect_crates(name, binaries[name])]
     # A wheel's own description of a library replaces the detected one.
     libraries = {(library.name, library.version): library for library in (*detected, *declared)}
     return tuple(library for _, library in sorted(libraries.items()))
@@ -110,6 +115,17 @@ def _detect_libraries(path: str, binary: bytes, own_version: str) -> Iterator[Em
                 package_url=f"pkg:generic/{name}@{version}".removesuffix("@"),
                 evidence=f"Detected from strings in {path}.",
             )
+
+
+def _detect_crates(path: str, binary: bytes) -> Iterator[EmbeddedLibrary]:
+    for name, version in set(_CRATE_PATH.findall(binary)):
+        yield EmbeddedLibrary(
+            name=name.decode(),
+            version=version.decode(),
+            licence="",
+            package_url=f"pkg:cargo/{name.decode()}@{version.decode()}",
+            evidence=f"Detected from strings in {path}.",
+        )
 
 
 def _check_against_review(wheel: str, binaries: Mapping[str, bytes], detected: set[str]) -> None:

@@ -94,6 +94,7 @@ ALLOWED_IMPORTERS = {
         "agents/stores/s3*.py",
         "nodeup/bootstrap/aws_sts.py",
     ),
+    "cbor2": ("etcdmanager/stored/backups/contents/_cbor.py",),
     "cryptography": (
         "agents/pki/*.py",
         "nodeup/bootstrap/*.py",
@@ -151,6 +152,7 @@ ADAPTER_ENTRY_POINTS = {
 LAZY_LIBRARIES = (
     "boto3",
     "botocore",
+    "cbor2",
     "cryptography",
     "grpc",
     "obstore",

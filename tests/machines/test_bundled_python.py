@@ -29,7 +29,7 @@ for package in ("agents", "nodeup", "protokube", "etcdmanager"):
                 importlib.import_module(".".join(parts))
             except ModuleNotFoundError as error:
                 print(error.name)
-import boto3, grpc, isal.isal_zlib, obstore, systemd.journal
+import boto3, cbor2, grpc, isal.isal_zlib, obstore, systemd.journal
 """
 GET_WITH_EVERY_CLIENT = """
 import sys

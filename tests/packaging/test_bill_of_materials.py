@@ -81,6 +81,12 @@ def test_build_fails_if_a_wheel_has_unknown_contents(name: str, files: dict, mes
         unpack_wheels((write_wheel(tmp_path, name, files),), tmp_path / "site")
 
 
+def test_crates_are_detected_in_a_wheel_that_has_no_sbom(tmp_path: Path) -> None:
+    paths = b"/rustc/" + b"0" * 40 + b"/library\0/src/index.crates.io-1949cf8c6b5b557f/num-bigint-0.4.8/src/lib.rs"
+    libraries = list_embedded_libraries(write_wheel(tmp_path, "cbor2", {"cbor2/_cbor2.so": ELF + paths}))
+    assert [each.package_url for each in libraries] == ["pkg:cargo/num-bigint@0.4.8", "pkg:generic/rust"]
+
+
 def test_pure_python_wheel_needs_no_review(tmp_path: Path) -> None:
     assert list_embedded_libraries(write_wheel(tmp_path, "newcomer", {"newcomer.py": b""})) == ()
 
@@ -115,6 +121,7 @@ def test_document_of_locked_files_is_valid_spdx_and_lists_every_tls_stack(archit
     assert "upstream=openssl" in list_contents(document, "nodeup")["libssl3t64"]["externalRefs"][0]["referenceLocator"]
     assert {"openssl", "openssl-sys"} <= set(list_contents(document, "cryptography"))
     assert {"rustls", "aws-lc"} <= set(list_contents(document, "obstore"))
+    assert {"pyo3", "rust"} <= set(list_contents(document, "cbor2"))
     in_grpc = list_contents(document, "grpcio")
     assert "boringssl" in in_grpc
     assert all(in_grpc[name].get("versionInfo") for name in ("abseil-cpp", "c-ares", "zlib"))

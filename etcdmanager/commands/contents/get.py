@@ -33,6 +33,7 @@ from etcdmanager.operations.backup_queries.backup_or_key import split_positional
 from etcdmanager.operations.backup_queries.data_source import choose_source, is_snapshot_file
 from etcdmanager.operations.backup_queries.key_selection import require_key, require_objects, resolve_selection
 from etcdmanager.operations.backup_queries.open_backup import require_keys_with_prefix
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.contents.kubernetes_value import ValueEncoding, describe_value
 from etcdmanager.stored.backups.formats.keyspace import StoredValue, format_key
 
@@ -155,8 +156,8 @@ def _format_value(stored: StoredValue, *, keys_only: bool) -> list[str]:
     if keys_only:
         return [format_key(stored.key)]
     described = describe_value(stored.value)
-    if described.encoding in {ValueEncoding.TEXT, ValueEncoding.JSON, ValueEncoding.EMPTY}:
-        return [format_key(stored.key), stored.value.decode()]
+    if described.encoding in {ValueEncoding.TEXT, ValueEncoding.JSON, ValueEncoding.CBOR, ValueEncoding.EMPTY}:
+        return [format_key(stored.key), convert_to_json(stored.value).decode()]
     return [format_key(stored.key), f"<{described}, {len(stored.value)} bytes; use --print-value-only to print them>"]
 
 

@@ -22,6 +22,7 @@ from agents.kube.api import Document, KubeApi
 from etcdmanager.object_history.apiserver._encryption import KMS_HINT
 from etcdmanager.object_history.apiserver.locate import ENCRYPTION_HINT, ApiServerSetup
 from etcdmanager.object_history.objects.names import ObjectKey, parse_object_key
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value, is_encrypted, is_protobuf
 from etcdmanager.stored.backups.formats.keyspace import StoredValue, format_key
 from etcdmanager.stored.backups.scratch_directory import scratch_directory
@@ -134,7 +135,7 @@ def _parse_plain_json(stored: StoredValue) -> Document | None:
     """Return a value that is stored as it is served, or None if only kube-apiserver can decode the value."""
     if is_protobuf(stored.value) or is_encrypted(stored.value):
         return None
-    document = none_on_error(ValueError, lambda: parse_json(stored.value))
+    document = none_on_error(ValueError, lambda: parse_json(convert_to_json(stored.value)))
     if not isinstance(document, dict) or not isinstance(document.get("metadata"), dict):
         raise _make_not_an_object_error(stored)
     return None if document.get("apiVersion") in _CONVERTED_JSON_VERSIONS else document

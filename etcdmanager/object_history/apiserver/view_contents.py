@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from agents.codec.documents import parse_json
 from etcdmanager.object_history.objects.names import CRD_PREFIX
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 
 if TYPE_CHECKING:
     from etcdmanager.object_history.timeline.model import KeyState
@@ -55,10 +56,10 @@ def find_service_cidrs(state: KeyState) -> list[str]:
 
 
 def _iter_specs(state: KeyState, prefix: bytes) -> Iterator[tuple[bytes, dict[str, Any]]]:
-    """Yield the key and spec of each object that is stored as JSON. Encrypted objects are skipped."""
+    """Yield the key and spec of each object that is stored as JSON or CBOR. Encrypted objects are skipped."""
     for key in state.keys(prefix):
         try:
-            document = parse_json(state.get(key).value)
+            document = parse_json(convert_to_json(state.get(key).value))
         except ValueError:
             continue
         if isinstance(document, dict) and isinstance(document.get("spec"), dict):

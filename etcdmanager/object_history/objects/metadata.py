@@ -1,7 +1,7 @@
 """Read the metadata of a stored Kubernetes object without the schema of its type. No I/O.
 
 Built-in objects are stored as protobuf, and every one of them has its ObjectMeta in field 1. Custom resources are
-stored as JSON. Protobuf field numbers never change, because stored objects must stay readable.
+stored as JSON or CBOR. Protobuf field numbers never change, because stored objects must stay readable.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.contents._message_classes import build_message_classes
 
 _ENVELOPE = b"k8s\0"
@@ -77,7 +78,8 @@ def read_metadata(value: bytes) -> ObjectMetadata | None:
     try:
         if value.startswith(_ENVELOPE):
             return _from_protobuf(value[len(_ENVELOPE) :])
-        return _from_json(json.loads(value)) if value.startswith(b"{") else None
+        text = convert_to_json(value)
+        return _from_json(json.loads(text)) if text.startswith(b"{") else None
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, OSError, RecursionError):
         return None
 

@@ -18,6 +18,7 @@ from etcdmanager.object_history.undelete._incidents import DeletedObjects, count
 from etcdmanager.object_history.undelete.model import Document
 from etcdmanager.object_history.undelete.scope import Scope
 from etcdmanager.object_history.undelete.suggestion import IncidentSummary, describe_incidents
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.contents.kubernetes_value import (
     is_encrypted,
     is_protobuf,
@@ -92,7 +93,7 @@ def _decode_metadata(stored: StoredValue) -> Document:
     if (found := read_metadata(stored.value)) is None:
         return {}
     if not is_protobuf(stored.value):
-        return {"metadata": json.loads(stored.value)["metadata"]}
+        return {"metadata": json.loads(convert_to_json(stored.value))["metadata"]}
     message = read_object_field(stored.value, 1, default=b"")
     maps = {name: dict(map(_decode_entry, list_protobuf_fields(message, at))) for name, at in _MAP_FIELDS.items()}
     owners = [{"uid": each.uid} for each in found.owner_references]

@@ -17,6 +17,7 @@ from etcdmanager.object_history.objects.names import (
     resolve_selector,
 )
 from etcdmanager.operations.backup_queries.key_escapes import parse_key
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.formats.keyspace import format_key
 
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ def _has_objects(selector: ObjectSelector, states: Sequence[KeyState]) -> bool:
 def _parse_definitions(values: Iterable[bytes]) -> Iterator[dict[str, Any]]:
     for value in values:
         try:
-            definition = parse_json(value)
+            definition = parse_json(convert_to_json(value))
         except ValueError:  # The definition is encrypted. Its objects can still be named by their plural.
             continue
         if isinstance(definition, dict):

@@ -17,6 +17,7 @@ from etcdmanager.stored.backups._facts import kinds
 from etcdmanager.stored.backups._facts.edits import EDITED_KINDS
 from etcdmanager.stored.backups._facts.objects import Cipher
 from etcdmanager.stored.backups._facts.schema import _MESSAGES
+from etcdmanager.stored.backups.contents._cbor import convert_to_json
 from etcdmanager.stored.backups.contents._message_classes import build_message_classes
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted, is_protobuf
 from etcdmanager.stored.backups.formats.keyspace import StoredValue, format_key
@@ -160,7 +161,7 @@ def summarize_stored(kind: Kind, values: Iterable[StoredValue], cipher: Cipher) 
         try:
             found[name] = _summarize(kind, name, stored.mod_revision, _decode(kind, stored, cipher))
         except UnreadableObjectError:
-            # A custom resource may be stored as CBOR, and the name of a NodeClaim identifies its machine.
+            # The name of a NodeClaim is enough to identify its machine.
             if kind is not Kind.NODE_CLAIM:
                 raise
             found[name] = Summary(name=name)
@@ -204,7 +205,7 @@ def _decode(kind: Kind, stored: StoredValue, cipher: Cipher) -> Any:
     try:
         if is_protobuf(plain):
             return classes[kind.message].FromString(classes["Envelope"].FromString(plain[4:]).raw)
-        return _parse_document(kind, {**json.loads(plain)})
+        return _parse_document(kind, {**json.loads(convert_to_json(plain))})
     except (DecodeError, ParseError, ValueError, TypeError) as error:
         raise UnreadableObjectError(f"{format_key(stored.key)} is corrupt") from error
 

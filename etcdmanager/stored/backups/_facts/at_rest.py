@@ -19,6 +19,7 @@ from functools import cached_property
 
 from agents.errors import NotFoundError
 from agents.kube.encryption_config import EncryptionConfig
+from etcdmanager.stored.backups.contents._cbor import CBOR_PREFIX
 from etcdmanager.stored.backups.contents.kubernetes_value import describe_value
 from etcdmanager.stored.backups.formats.keyspace import format_key
 
@@ -27,7 +28,7 @@ _GCM = "aesgcm"
 _BLOCK_BYTES = 16
 _NONCE_BYTES = 12
 #: aescbc does not authenticate, so a wrong key is recognized by a result that is not protobuf, JSON or CBOR.
-_OBJECT_PREFIXES = (b"k8s\0", b'{"', b"\xd9\xd9\xf7")
+_OBJECT_PREFIXES = (b"k8s\0", b'{"', CBOR_PREFIX)
 
 
 class AtRestCipher:

@@ -10,11 +10,10 @@ from typing import Any, Protocol, Self
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.schema import load_message_classes
+from etcdmanager.stored.backups.contents._cbor import convert_to_json, encode_like, is_cbor
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted, is_protobuf
 
 _PROTOBUF_PREFIX = b"k8s\0"
-#: The self-described CBOR tag of RFC 8949, with which the API server starts a CBOR value.
-_CBOR_PREFIX = b"\xd9\xd9\xf7"
 
 
 class Cipher(Protocol):
@@ -89,13 +88,13 @@ def decode_object(kind: Kind, key: bytes, value: bytes, cipher: Cipher) -> KubeO
 
     name = kind.get_name(key)
     plain = cipher.decrypt(key, value) if is_encrypted(value) else value
-    # A built-in object that is stored as JSON could be read, but not edited.
-    if plain is None or plain.startswith(_CBOR_PREFIX) or (plain.startswith(b"{") and not kind.is_custom):
+    # A built-in object that is stored as JSON or CBOR could be read, but not edited.
+    if plain is None or ((plain.startswith(b"{") or is_cbor(plain)) and not kind.is_custom):
         return make_opaque(kind, name, value)
     classes = load_message_classes()
     try:
         if not is_protobuf(plain):
-            return replace(parse_document(kind, json.loads(plain)), name=name, value=value)
+            return replace(parse_document(kind, json.loads(convert_to_json(plain))), name=name, value=value)
         envelope = classes["Envelope"].FromString(plain.removeprefix(_PROTOBUF_PREFIX))
         body = classes[kind.message].FromString(envelope.raw)
     except (DecodeError, ValueError, RecursionError):
@@ -128,7 +127,7 @@ def encode_object(kind: Kind, one: KubeObject, cipher: Cipher) -> bytes:
         return one.value
     key = kind.get_key(one.name)
     decrypted = cipher.decrypt(key, one.value) if is_encrypted(one.value) else None
-    encode = _encode_json if kind.is_custom else _encode_protobuf
+    encode = _encode_custom_resource if kind.is_custom else _encode_protobuf
     plain = encode(one.body, decrypted or one.value)
     return cipher.encrypt_like(key, plain, one.value) if decrypted else plain
 
@@ -139,13 +138,13 @@ def _encode_protobuf(body: Any, original: bytes) -> bytes:
     return _PROTOBUF_PREFIX + bytes(envelope.SerializeToString())
 
 
-def _encode_json(body: Any, original: bytes) -> bytes:
+def _encode_custom_resource(body: Any, original: bytes) -> bytes:
     """Apply the only edits of a custom resource: a canceled deletion, and the UIDs of its owners."""
-    document = json.loads(original)
+    document = json.loads(convert_to_json(original))
     metadata = document["metadata"]
     if not body.metadata.HasField("deletionTimestamp"):
         metadata.pop("deletionTimestamp", None)
         metadata.pop("deletionGracePeriodSeconds", None)
     for stored, owner in zip(metadata.get("ownerReferences") or (), body.metadata.ownerReferences, strict=True):
         stored["uid"] = owner.uid
-    return json.dumps(document, separators=(",", ":")).encode()
+    return encode_like(document, original)

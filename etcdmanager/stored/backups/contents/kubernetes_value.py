@@ -1,4 +1,4 @@
-"""Classify a stored etcd value for display as Kubernetes protobuf, encrypted data, JSON or text. No I/O.
+"""Classify a stored etcd value for display as Kubernetes protobuf, encrypted data, JSON, CBOR or text. No I/O.
 
     "k8s", a zero byte, runtime.Unknown    field 1: TypeMeta (1: apiVersion, 2: kind), field 2: the object
     "k8s:enc:<provider>:<version>:<key>:" + ciphertext
@@ -17,6 +17,7 @@ from enum import Enum
 from typing import Any, TypeVar
 
 from agents.codec.documents import parse_json
+from etcdmanager.stored.backups.contents._cbor import convert_to_json, is_cbor
 
 _ENVELOPE = b"k8s\0"
 _ENCRYPTED = b"k8s:enc:"
@@ -32,6 +33,7 @@ class ValueEncoding(Enum):
     JSON = "json"
     TEXT = "text"
     BINARY = "binary"
+    CBOR = "cbor"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,16 +73,16 @@ def describe_value(value: bytes) -> ValueDescription:
             encoding=ValueEncoding.ENCRYPTED, what=f"{_decode_truncated(provider)} key {_decode_truncated(key)}"
         )
     try:
-        text = value.decode()
-    except UnicodeDecodeError:
+        text = convert_to_json(value).decode()
+    except ValueError:
         return ValueDescription(encoding=ValueEncoding.BINARY, what="")
     document = _try_parse_json(text)
     if isinstance(document, dict):
         named = [str(document[name]) for name in ("apiVersion", "kind") if name in document]
-        return ValueDescription(encoding=ValueEncoding.JSON, what=" ".join(named))
-    return ValueDescription(
-        encoding=ValueEncoding.TEXT if text.isprintable() or "\n" in text else ValueEncoding.BINARY, what=""
-    )
+        encoding = ValueEncoding.CBOR if is_cbor(value) else ValueEncoding.JSON
+        return ValueDescription(encoding=encoding, what=" ".join(named))
+    is_text = not is_cbor(value) and (text.isprintable() or "\n" in text)
+    return ValueDescription(encoding=ValueEncoding.TEXT if is_text else ValueEncoding.BINARY, what="")
 
 
 def read_kubelet_version(node: bytes) -> str:

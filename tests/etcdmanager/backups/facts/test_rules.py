@@ -1,6 +1,7 @@
 """Apply the table to objects that a real API server stored, and read the result through that server.
 
 A revision of etcd stands in for the backup. Nodes are encrypted with aescbc, and Pods with aesgcm.
+Custom resources are stored as CBOR.
 """
 
 from __future__ import annotations
@@ -99,6 +100,7 @@ def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("server")
     config = write_encryption_config(directory / "encryption.json", PROVIDERS)
     flags = [*API_SERVER_FLAGS, f"--encryption-provider-config={config}", "--watch-cache=false"]
+    flags.append("--feature-gates=CBORServingAndStorage=true")
     with (
         running_etcd(directory) as etcd,
         running_api_server_on(directory, etcd.url, flags) as kubeconfig,
