@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import re
+import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from datetime import UTC, datetime
@@ -56,6 +58,7 @@ if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
 _MAX_LISTED = 8
+_HELM_ROLLBACK = re.compile(r"helm rollback \S+ \d+ --namespace [\w-]+")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -117,7 +120,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Find the deletion, show the plan, and execute it after confirmation."""
     selection, options = format_selection(arguments), format_undelete_options(arguments)
 
+    helm_options = {"--kubeconfig": arguments.kubeconfig, "--kube-context": arguments.context}
+    helm_selection = "".join(f" {name} {shlex.quote(str(value))}" for name, value in helm_options.items() if value)
+
     def complete(line: str) -> str:
+        line = _HELM_ROLLBACK.sub(lambda command: command[0] + helm_selection, line)
         return insert_selection(line, options if "etcd-manager undelete" in line else selection)
 
     with completing_commands(lambda text: "\n".join(map(complete, text.split("\n")))):
@@ -273,15 +280,18 @@ def _format_period(proposal: Proposal, *, is_done: bool = False) -> str:
 
 
 def _build_command_plan(target: Target, proposal: Proposal, *, will_finish: bool) -> CommandPlan:
+    refused = proposal.refused
+    refusal = refused and {"code": refused.code, "message": str(refused), "hint": refused.hint}
     return CommandPlan(
         kind="UndeletePlan",
-        document=_build_document(target, proposal),
+        document=_build_document(target, proposal) | {"refused": refusal},
         text=report.format_plan(proposal.found, proposal.plan)
         + _format_period(proposal)
         + report.format_stuck_deletions(proposal.stuck, will_finish=will_finish)
-        + report.format_rescue_plan(proposal.volumes, proposal.survivors),
-        refused=proposal.refused,
-        is_empty=not proposal.plan.steps and proposal.refused is None,
+        + report.format_rescue_plan(proposal.volumes, proposal.survivors)
+        + (f"\n\nThis plan is refused: {refused}\nhint: {refused.hint}" if refused else ""),
+        refused=refused,
+        is_empty=not proposal.plan.steps and refused is None,
         confirm_options=proposal.found.pinned_options,
     )
 

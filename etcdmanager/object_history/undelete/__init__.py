@@ -10,5 +10,5 @@ dependents, and `_terminating` finishes it.
 
 These modules know no kinds. They call the interface in `_handler`, which each special kind implements in `_kinds`.
 `_differences` compares live objects with recorded ones, `_field_managers` keeps the user's deployment tools working,
-`_helm` recognizes releases, and `_verdict` checks the whole plan.
+`_helm` recognizes releases, and `_helm_revisions` and `_verdict` check the whole plan.
 """

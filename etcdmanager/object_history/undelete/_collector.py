@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
-from agents.errors import AgentError
+from agents.errors import AgentError, SpecError, none_on_error
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.objects.names import REGISTRY, ObjectKey, parse_object_key
 from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, KeyState, TimelinePoint
@@ -21,12 +21,20 @@ from etcdmanager.object_history.undelete._deletions import (
     list_latest_deletions,
 )
 from etcdmanager.object_history.undelete._dependents import DependentIndex
+from etcdmanager.object_history.undelete._helm import (
+    Records,
+    Release,
+    find_release,
+    list_record_prefixes,
+    parse_record_key,
+)
 from etcdmanager.object_history.undelete._history import HistoryReader, scan_deletions
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete._snapshot import Snapshot, build_scope
 from etcdmanager.object_history.undelete._versions import LaterVersions
 from etcdmanager.object_history.undelete.model import (
     Candidate,
+    Document,
     Role,
     format_time,
     get_uid,
@@ -74,6 +82,8 @@ class SearchResult:
     incidents: Sequence[IncidentSummary] = ()
     #: Objects that controllers deleted in the given period, and that therefore stay deleted.
     routine: Sequence[ObjectKey] = ()
+    #: The records that the candidates' Helm releases had at the latest of the `points`. Read only for --replace.
+    releases: dict[Release, Records] = field(default_factory=dict)
 
 
 class CandidateCollector:
@@ -144,6 +154,8 @@ class CandidateCollector:
                     obstacle=self._check_until(candidate, is_state_chosen=not command),
                     notes=(f"was deleted separately, at {format_time(first_times[key])}",) if is_earlier else (),
                 )
+        if self._reader.reads_releases:
+            result.releases |= _read_releases(state, snapshot, candidates)
         result.deletions += command
         result.points.append(point)
         self._beginnings.append(began or (command[0].time if command else point.time))
@@ -197,6 +209,23 @@ def read_stored_cluster_uid(state: KeyState) -> str:
     """Return the UID of `CLUSTER_IDENTITY`, or "" if that object is missing or encrypted."""
     key = CLUSTER_IDENTITY.etcd_key
     return identity.uid if key in state and (identity := read_metadata(state.get(key).value)) else ""
+
+
+def _read_releases(state: KeyState, snapshot: Snapshot, candidates: Sequence[Candidate]) -> dict[Release, Records]:
+    """Return the records of the candidates' releases. Without the encryption keys, only their names are known."""
+    keys = {
+        key: release
+        for release in {find_release(each.key, each.document) for each in candidates}
+        if all(release)
+        for prefix in list_record_prefixes(release)
+        for key in map(parse_object_key, state.keys(prefix))
+        if key and parse_record_key(key) == release[1]
+    }
+    documents = none_on_error(SpecError, lambda: snapshot.read(keys)[0]) or {}
+    releases: dict[Release, dict[ObjectKey, Document | None]] = {}
+    for key, release in keys.items():
+        releases.setdefault(release, {})[key] = documents.get(key)
+    return dict(releases)
 
 
 def _widen_scope(is_in_scope: Callable[[bytes], bool]) -> Callable[[bytes], bool]:

@@ -91,6 +91,10 @@ class Handler:
     is_often_encrypted = False
     #: Helm can store its release records in such objects.
     may_record_release = False
+    #: The value of HELM_DRIVER with which Helm reads such records, or "" if it does so by default.
+    helm_driver = ""
+    #: The values in `data` are encoded in base64.
+    has_encoded_data = False
     #: The search fills in `Candidate.later`.
     needs_later_versions = False
     #: The search decodes such objects early, in order to call `list_numbered_dependents`.

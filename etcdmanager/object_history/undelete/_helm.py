@@ -15,8 +15,13 @@ from datetime import datetime
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.timeline.model import ChangeKind, TimedChange, TimelinePoint
 from etcdmanager.object_history.undelete._deletions import SAME_COMMAND, Deletion, Deletions
-from etcdmanager.object_history.undelete._kinds import handler_for
+from etcdmanager.object_history.undelete._kinds import handler_for, load_handlers
 from etcdmanager.object_history.undelete.model import Candidate, Document, Role, get_field, get_uid
+
+#: The namespace and the name of a release.
+Release = tuple[str, str]
+#: The records of one release. A record is None if it is unreadable.
+Records = Mapping[ObjectKey, Document | None]
 
 RELEASE_ANNOTATION = "meta.helm.sh/release-name"
 _RECORD_NAME = re.compile(r"sh\.helm\.release\.v1\.(.+)\.v\d+")
@@ -28,7 +33,31 @@ def parse_record_key(key: ObjectKey) -> str:
     return match[1] if match else ""
 
 
-def find_release(key: ObjectKey, document: Document) -> tuple[str, str]:
+def parse_record_number(key: ObjectKey) -> int:
+    """Return the number of the revision that a record describes."""
+    return int(key.name.rpartition(".v")[2])
+
+
+def list_record_prefixes(release: Release) -> list[bytes]:
+    """Return the prefixes of a release's records in etcd. They also match releases whose names continue with `.v`."""
+    namespace, name = release
+    resources = (resource for resource, handler in load_handlers().items() if handler.may_record_release)
+    return [ObjectKey(resource, "", namespace, f"sh.helm.release.v1.{name}.v").etcd_key for resource in resources]
+
+
+def format_rollback_command(record: ObjectKey) -> str:
+    """Return the command that deploys a record's revision again."""
+    arguments = f"{parse_record_key(record)} {parse_record_number(record)} --namespace {record.namespace}"
+    driver = handler_for(record).helm_driver
+    return f"HELM_DRIVER={driver} helm rollback {arguments}" if driver else f"helm rollback {arguments}"
+
+
+def get_status(record: Document | None) -> object:
+    """Return a record's status, such as "deployed", or None if it has none."""
+    return get_field(record, "metadata", "labels", "status")
+
+
+def find_release(key: ObjectKey, document: Document) -> Release:
     """Return the namespace and the name of an object's release. Both are "" if it has none."""
     if name := parse_record_key(key):
         return key.namespace, name
@@ -38,24 +67,23 @@ def find_release(key: ObjectKey, document: Document) -> tuple[str, str]:
 
 def is_uninstalled(key: ObjectKey, document: Document) -> bool:
     """Return True for a record that `helm uninstall` has marked."""
-    return bool(parse_record_key(key)) and _get_status(document) in {"uninstalling", "uninstalled"}
+    return bool(parse_record_key(key)) and get_status(document) in {"uninstalling", "uninstalled"}
 
 
 def is_pending(key: ObjectKey, document: Document) -> bool:
     """Return True for the record of an operation in progress, during which Helm refuses to upgrade."""
-    return bool(parse_record_key(key)) and str(_get_status(document)).startswith("pending-")
+    return bool(parse_record_key(key)) and str(get_status(document)).startswith("pending-")
 
 
 def find_record_obstacle(candidate: Candidate, current: Document) -> str:
     """Return the reason why a live record must keep its content, or "". Only Helm can make an old revision current."""
-    key, status, is_named = candidate.key, _get_status(candidate.document), candidate.role is Role.NAMED
+    key, status, is_named = candidate.key, get_status(candidate.document), candidate.role is Role.NAMED
     # The command that undoes a replacement names the record, and asks for exactly the state that it had.
     if is_pending(key, candidate.document) or (is_uninstalled(key, candidate.document) and not is_named):
         return f"its old state {status} would block Helm"
-    if (release := parse_record_key(key)) and _get_status(current) == "superseded" != status:
-        command = f"helm rollback {release} {key.name.rpartition('.v')[2]} --namespace {key.namespace}"
+    if parse_record_key(key) and get_status(current) == "superseded" != status:
         if get_uid(current) == candidate.uid:
-            return f"the release has a newer revision; to return to this one, run: {command}"
+            return f"the release has a newer revision; to return to this one, run: {format_rollback_command(key)}"
         return "" if is_named else "the release has a newer revision; see helm history, and use helm rollback"
     return ""
 
@@ -81,9 +109,9 @@ def find_uninstalls(
             if change.value and key in found:
                 found[key] = replace(found[key], is_recreated=True)
         elif key in marked:
-            if _get_status(document) == "uninstalled":
+            if get_status(document) == "uninstalled":
                 found[key] = replace(found[key], end_time=found[key].end_time or change.time)
-        elif _get_status(document) == "uninstalling" and not is_later(
+        elif get_status(document) == "uninstalling" and not is_later(
             TimelinePoint(revision=change.revision, time=change.time, chain=change.chain)
         ):
             marked.add(key)
@@ -107,7 +135,7 @@ def mark_pruned_records(deletions: Deletions, writes: Sequence[tuple[ObjectKey, 
     created: defaultdict[tuple[str, str], list[tuple[int, datetime]]] = defaultdict(list)
     marked = dict(deletions)
     for key, change in reversed(writes):
-        later, version = created[key.namespace, parse_record_key(key)], int(key.name.rpartition(".v")[2])
+        later, version = created[key.namespace, parse_record_key(key)], parse_record_number(key)
         if change.kind is ChangeKind.CREATED:
             later.append((version, change.time))
         elif key in marked and later and later[-1][0] > version and later[-1][1] - change.time <= SAME_COMMAND:
@@ -115,7 +143,3 @@ def mark_pruned_records(deletions: Deletions, writes: Sequence[tuple[ObjectKey, 
                 replace(each, is_pruned=True) if each.revision == change.revision else each for each in marked[key]
             ]
     return marked
-
-
-def _get_status(record: Document) -> object:
-    return get_field(record, "metadata", "labels", "status")

@@ -57,6 +57,8 @@ class HistoryReader:
         self.undated: dict[int, HistoryGap] = {}
         #: The end of the period in which deletions must have begun. Later changes are still read.
         self.until: Bound = None
+        #: True if the records of the candidates' Helm releases are needed, even if they are not candidates.
+        self.reads_releases = False
         self._gap_starts: set[int] = set()
         self._values: dict[Deletion, StoredValue | None] = {}
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from urllib.parse import quote
 
 from agents.errors import NotFoundError, TransientError, none_on_error
 from agents.kube.api import ApiServerUnreachableError
 from agents.kube.resources import ApiDiscovery
 from etcdmanager.object_history.objects.names import ObjectKey
+from etcdmanager.object_history.undelete._helm import Records, Release, parse_record_key
+from etcdmanager.object_history.undelete._helm_revisions import ReleaseHistory
 from etcdmanager.object_history.undelete._kinds import handler_for
 from etcdmanager.object_history.undelete.client import ParallelClient, object_path
 from etcdmanager.object_history.undelete.model import (
@@ -50,6 +53,21 @@ def read_live_objects(client: ParallelClient, candidates: Sequence[Candidate]) -
             client, {each.key.namespace for each in candidates if handler_for(each.key).needs_live_pods(each)}
         ),
     )
+
+
+def read_release_histories(client: ParallelClient, recorded: Mapping[Release, Records]) -> list[ReleaseHistory]:
+    """Add the live records to the recorded ones. A release is left out if Helm no longer knows it."""
+
+    def read(release: Release) -> ReleaseHistory:
+        example = next(iter(recorded[release]))
+        # Helm finds the records by these labels.
+        labels = f"owner=helm,name={release[1]}"
+        items = client.call(lambda api: list(api.iter_objects(object_path(example, collection=True), labels=labels)))
+        records = {replace(example, name=each["metadata"]["name"]): each for each in items if not is_terminating(each)}
+        live = {key: each for key, each in records.items() if parse_record_key(key) == release[1]}
+        return ReleaseHistory(release=release, recorded=recorded[release], live=live)
+
+    return [each for each in client.map(read, sorted(recorded)) if each.live]
 
 
 def is_present(client: ParallelClient, key: ObjectKey) -> bool:

@@ -61,10 +61,12 @@ class HistorySearch:
         scratch: Path,
         excluded: Sequence[ObjectSelector] = (),
         report_progress: Callable[[str], None] = lambda _: None,
+        reads_releases: bool = False,
     ) -> None:
         self._report_progress = report_progress
         self._timeline, self._scratch, self._decoded = timeline, scratch, DecodedValues(decode)
         self._reader = HistoryReader(timeline, self._decoded, scratch=scratch, excluded=excluded)
+        self._reader.reads_releases = reads_releases
 
     def find(
         self, scope: Scope, *, at: TimelinePoint | None, since: Bound, now: datetime, until: Bound = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from agents.errors import RefusedError
@@ -12,7 +12,8 @@ from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete import report
 from etcdmanager.object_history.undelete._endangered import find_endangered_volumes, retain_volumes
 from etcdmanager.object_history.undelete._executor import Executor, Outcome
-from etcdmanager.object_history.undelete._live import read_live_objects
+from etcdmanager.object_history.undelete._helm_revisions import find_rollback_refusal, omit_rolled_back_records
+from etcdmanager.object_history.undelete._live import read_live_objects, read_release_histories
 from etcdmanager.object_history.undelete._plan import build_plan
 from etcdmanager.object_history.undelete._search import SearchResult
 from etcdmanager.object_history.undelete._survey import Survey, inspect_obstacles, take_survey, wait_for_deletions
@@ -94,6 +95,9 @@ class Undelete:
         found = self._history.search(self._request, self._client)
         self._history.require_same_cluster(self._client, found)
         found = omit_present(found, self._client)
+        if self._request.at:
+            histories = read_release_histories(self._client, found.releases)
+            found = replace(found, candidates=omit_rolled_back_records(histories, found.candidates))
         survey = take_survey(self._client, list_candidates(self._request, found))
         if not survey.endangered:
             survey = self._await_deletions(survey)
@@ -174,6 +178,9 @@ class Undelete:
         refused = find_refusal(found, survey.plan, () if will_finish or tolerates_stuck else stuck)
         if will_finish and not refused:
             refused = find_collateral_removal(found, stuck, self._request.excluded)
+        if not refused:
+            histories = read_release_histories(self._client, found.releases)
+            refused = find_rollback_refusal(histories, survey.candidates, survey.plan)
         if not refused and self._history.no_deltas is not None and any(step.replaces for step in survey.plan.steps):
             refused = self._build_unrecorded_error(
                 "upstream etcd-manager records no changes; omit --replace, or use etcd-manager extract and kubectl"

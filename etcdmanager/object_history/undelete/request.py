@@ -73,7 +73,7 @@ class RecordedHistory:
             # The latest deletions may not be in the store yet. Heartbeats are stored later, so a timeout is normal.
             self.await_revision(client, read_revision(client))
         now = self.now()
-        with self._open_search(request.excluded) as search:
+        with self._open_search(request) as search:
             point = self.timeline.resolve(request.at, now=now) if request.at else None
             if point is not None:
                 return self._find_at(search, request, point, is_time_given=is_time_given)
@@ -123,14 +123,15 @@ class RecordedHistory:
             )
 
     @contextmanager
-    def _open_search(self, excluded: Sequence[ObjectSelector]) -> Iterator[HistorySearch]:
+    def _open_search(self, request: Request) -> Iterator[HistorySearch]:
         with self.open_decoder() as decoder:
             yield HistorySearch(
                 self.timeline,
                 decoder.decode,
                 scratch=self.scratch,
-                excluded=excluded,
+                excluded=request.excluded,
                 report_progress=self.report_progress,
+                reads_releases=request.may_replace,
             )
 
 

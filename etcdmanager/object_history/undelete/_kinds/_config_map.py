@@ -12,6 +12,7 @@ from etcdmanager.object_history.undelete.model import Candidate, Document
 class ConfigMap(Handler):
     resources = ("configmaps",)
     may_record_release = True
+    helm_driver = "configmap"
 
     def is_recreated_by_controller(self, candidate: Candidate, candidates: Mapping[ObjectKey, Candidate]) -> bool:
         return candidate.key.name == "kube-root-ca.crt"

@@ -31,7 +31,7 @@ _ACCOUNT_UID = "kubernetes.io/service-account.uid"
 
 class Secret(Handler):
     resources = ("secrets",)
-    holds_state = is_often_encrypted = may_record_release = True
+    holds_state = is_often_encrypted = may_record_release = has_encoded_data = True
 
     def find_reference(self, candidate: Candidate) -> ObjectKey | None:
         """Return the service account of a token."""

@@ -11,7 +11,11 @@ one command, because each command starts a scratch API server.
 from __future__ import annotations
 
 import os
+import re
+import shlex
+import shutil
 import subprocess
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -59,23 +63,31 @@ class Application:
             *self.extras,
         ]
 
-    def run(self, *words: str | Path) -> None:
-        environment = {
+    @property
+    def environment(self) -> dict[str, str]:
+        return {
             "HOME": str(self.cluster.recorded.kubeconfig.parent),
             "KUBECONFIG": str(self.cluster.recorded.kubeconfig),
             "PATH": f"{Path(kubectl_program()).parent}:{os.defpath}",
         }
-        done = subprocess.run(words, env=environment, capture_output=True, text=True, check=False, timeout=300)
+
+    def run(self, *words: str | Path) -> None:
+        done = subprocess.run(words, env=self.environment, capture_output=True, text=True, check=False, timeout=300)
         assert done.returncode == 0, f"{self.name}: {done.stderr}"
 
     def helm(self, verb: str, *words: str | Path) -> None:
         self.run(helm_program(HELM_VERSIONS[self.tool]), verb, self.name, *words, "--namespace", self.namespace)
 
-    def deploy(self, settings: dict[str, str], *options: str) -> None:
-        (templates := self.directory / "templates").mkdir(parents=True, exist_ok=True)
+    def write_chart(self, settings: dict[str, str]) -> Path:
+        shutil.rmtree(templates := self.directory / "templates", ignore_errors=True)
+        templates.mkdir(parents=True)
         (self.directory / "Chart.yaml").write_text("apiVersion: v2\nname: shop\nversion: 1.0.0\n")
         for document in self.render(settings):
             (templates / f"{document['kind']}.yaml").write_text(format_yaml(document))
+        return templates
+
+    def deploy(self, settings: dict[str, str], *options: str) -> None:
+        templates = self.write_chart(settings)
         if self.tool in HELM_VERSIONS:
             self.helm("upgrade", self.directory, "--install", *options)
         else:
@@ -116,6 +128,18 @@ def define_applications(cluster: Cluster, directory: Path, namespace: str) -> li
     return [Application(cluster, directory / tool, namespace, tool, tool) for tool in tools]
 
 
+def follow_hint(application: Application, output: str) -> list[str]:
+    """Run the commands that a refusal suggests, and return them without their options."""
+    commands = re.findall(r"(?:run|then): ([^;]+);", output.rpartition("hint: ")[2])
+    for program, *words in map(shlex.split, commands):
+        if program == "helm":
+            tool = next((each for each in HELM_VERSIONS if each == words[1]), application.tool)
+            application.run(helm_program(HELM_VERSIONS[tool]), *words)
+        else:
+            application.cluster.undelete(*words[1:], *CONFIRM)
+    return [each.partition(" --namespace")[0] for each in commands]
+
+
 def test_tools_manage_recreated_objects(cluster: Cluster, tmp_path: Path) -> None:
     applications = define_applications(cluster, tmp_path, "recreated")
     migrated = Application(cluster, tmp_path / "migrated", "recreated", "migrated", "helm3")
@@ -153,15 +177,111 @@ def test_tools_manage_replaced_objects(cluster: Cluster, tmp_path: Path) -> None
         cluster.delete(config := each.render(BAD)[0])
         cluster.create(config)
 
-    output = cluster.undelete("-n", "replaced", "--at", str(before), "--replace", *CONFIRM, code=2)
+    words = ("-n", "replaced", "--at", str(before), "--replace", *CONFIRM)
+
+    refusal = cluster.undelete(*words, code=4)
+
+    for each in applications:
+        each.assert_settings(BAD)
+    assert follow_hint(applications[1], refusal) == ["helm rollback helm3 1", "helm rollback helm4 1"]
+
+    output = cluster.undelete(*words, code=2)
 
     assert cluster.get(twice)["data"] == GOOD
     assert "pod/bare in replaced: it differs in spec.containers," in output
-    assert "pending-upgrade would block Helm" in output
-    assert "helm rollback helm3 1 --namespace replaced" in output
-    assert "Changes to secret/sh.helm" not in output
+    assert "sh.helm" not in output
     for each in (*applications, migrated):
         each.assert_manageable()
+
+
+def upgrade(application: Application, *options: str) -> None:
+    application.extras = [manifest("ServiceAccount", "added", application.namespace)]
+    application.deploy(BAD, *options)
+    application.extras = []
+
+
+def fail_upgrade(application: Application) -> None:
+    invalid = manifest("LimitRange", "invalid", application.namespace, spec={"limits": [{"type": "unknown"}]})
+    application.extras = [invalid]
+    with pytest.raises(AssertionError, match="UPGRADE FAILED"):
+        application.deploy(BAD)
+    application.extras = []
+
+
+def interrupt_upgrade(application: Application) -> None:
+    """Kill Helm while it waits for a hook. No kubelet runs, so the hook never finishes."""
+    hook = samples.job("hook", application.namespace)
+    hook["metadata"]["annotations"] = {"helm.sh/hook": "post-upgrade"}
+    application.extras = [hook]
+    application.write_chart(BAD)
+    application.extras = []
+    words = ("upgrade", application.name, application.directory, "--namespace", application.namespace)
+    program = helm_program(HELM_VERSIONS[application.tool])
+    with subprocess.Popen([program, *words], env=application.environment) as process:
+        try:
+            wait_until(lambda: application.cluster.find(hook))
+        finally:
+            process.kill()
+
+
+def prune_history(application: Application) -> None:
+    for _ in range(2):
+        upgrade(application, "--history-max", "2")
+
+
+def keep_history(application: Application) -> None:
+    upgrade(application)
+    application.uninstall("--keep-history")
+
+
+def reinstall(application: Application) -> None:
+    application.uninstall()
+    application.deploy(BAD)
+
+
+def reinstall_and_upgrade(application: Application) -> None:
+    reinstall(application)
+    upgrade(application)
+
+
+RELEASE = ("--release", "shop")
+ROLLBACK = "helm rollback shop 1"
+RECORD = "etcd-manager undelete secret/sh.helm.release.v1.shop.v1"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tool", HELM_VERSIONS)
+@pytest.mark.parametrize(
+    ("change", "selection", "expected"),
+    [
+        (upgrade, RELEASE, [ROLLBACK]),
+        (upgrade, ("widget/shop",), [ROLLBACK]),
+        (fail_upgrade, RELEASE, [ROLLBACK]),
+        (interrupt_upgrade, (), [ROLLBACK]),
+        (prune_history, RELEASE, [RECORD, ROLLBACK]),
+        (keep_history, RELEASE, [ROLLBACK]),
+        (reinstall, ("configmap/shop",), ["etcd-manager undelete --release shop"]),
+        (reinstall_and_upgrade, RELEASE, [RECORD, ROLLBACK]),
+    ],
+)
+def test_helm_upgrade_is_left_to_the_commands_in_the_hint(
+    cluster: Cluster, tmp_path: Path, tool: str, change: Callable, selection: tuple[str, ...], expected: list[str]
+) -> None:
+    namespace = f"upgraded-{cluster.recorded.sync()}"
+    cluster.create(manifest("Namespace", namespace))
+    application = Application(cluster, tmp_path, namespace, "shop", tool)
+    application.deploy(GOOD)
+    words = (*selection, "-n", namespace, "--at", str(cluster.recorded.sync()), "--replace")
+    change(application)
+    before = [cluster.find(each) for each in application.render(GOOD)[:3]]
+
+    refusal = cluster.undelete(*words, *CONFIRM if selection else (), code=4)
+
+    assert [cluster.find(each) for each in application.render(GOOD)[:3]] == before
+    assert follow_hint(application, refusal) == expected
+    assert not cluster.find(manifest("ServiceAccount", "added", namespace))
+    cluster.undelete(*words, *CONFIRM)
+    application.assert_manageable()
 
 
 @pytest.mark.slow
