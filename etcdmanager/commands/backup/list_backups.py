@@ -22,6 +22,7 @@ from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import require_cluster
 from etcdmanager.daemon.status.store_damage import find_store_damage, read_report_if_any
 from etcdmanager.daemon.status.versions import read_cluster_versions
+from etcdmanager.operations.backup_queries.checked_timeline import _read_writer_report
 from etcdmanager.operations.backup_queries.restorable_windows import exclude_refused_bases
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.deleted import (
@@ -32,7 +33,8 @@ from etcdmanager.stored.backups.storage.deleted import (
 from etcdmanager.stored.backups.storage.details import BackupDetails, read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.recorder import is_recorder_store
-from etcdmanager.stored.deltas.point_in_time import RestorableWindow, RestorePointFinder
+from etcdmanager.stored.deltas._read_periods import read_periods
+from etcdmanager.stored.deltas.point_in_time import RestorableWindow, _list_windows
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
 _WIDE_COLUMNS = ("LEASES", "DB", "TOOK", "LABEL", "SHA256")
@@ -78,7 +80,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         selected = tuple(backup for backup in listed if backup.taken_at >= oldest)
     versions = read_cluster_versions(target.store, target.etcd)
     rows = read_backup_details(backups, selected, versions)
-    windows = RestorePointFinder(backups).list_windows()
+    report = read_report_if_any(backups)
+    windows = _list_windows(read_periods(backups, _read_writer_report(report)))
     # A window can start before --since.
     earlier = tuple(backup for backup in listed if windows and backup not in selected)
     windows = exclude_refused_bases(windows, [*rows, *read_backup_details(backups, earlier, versions)])
@@ -105,7 +108,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         text += f"\n! {len(refusals)} of {len(rows)} backups cannot be restored: {format_error_with_hint(refusals[0])}"
     command = _choose_restore_command(target) if windows else ""
     text += "".join(f"\n{_format_restore_window(window, command, now)}" for window in windows)
-    damage = find_store_damage(backups, read_report_if_any(backups))
+    damage = find_store_damage(backups, report)
     text += f"\n! {damage.reason}" if damage else ""
     items, points = [_build_document(row) for row in rows], [_build_window_document(window) for window in windows]
     options = get_common_options(arguments)
@@ -153,7 +156,7 @@ def _format_restore_window(window: RestorableWindow, command: str, now: datetime
     until = format_timestamp(window.until)
     return (
         f"restorable to any point from {first} to {until} ({format_age(now - window.until)} ago), {revisions}: "
-        f"{command} --at TIME"
+        f"{command} --at TIME{'' if window.is_checked else ' (older deltas were not checked for gaps)'}"
     )
 
 
@@ -165,6 +168,7 @@ def _build_window_document(window: RestorableWindow) -> dict[str, object]:
         "problem": window.problem,
         "firstRevision": window.first.revision,
         "lastRevision": window.last_revision,
+        "checked": window.is_checked,
     }
 
 

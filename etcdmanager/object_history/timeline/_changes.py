@@ -3,29 +3,45 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from dataclasses import replace
+from datetime import datetime
 
 from agents.errors import AccessError
-from etcdmanager.object_history.timeline._chain_reader import ChainPosition, ChainReader, UnreadableDelta
 from etcdmanager.object_history.timeline._change_kind import ChangeClassifier
 from etcdmanager.object_history.timeline._dating import DeltaTimes
 from etcdmanager.object_history.timeline.extent import HistoryExtent
-from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap, TimedChange
+from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap, TimedChange, _convert_gap
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.backups.storage.upstream import select_upstream_backups
+from etcdmanager.stored.deltas._chain_reader import ChainPosition, ChainReader, UnreadableDelta
+from etcdmanager.stored.deltas._periods import (
+    CHAIN_START,
+    NO_REPORT,
+    SNAPSHOT_START_DELAY,
+    Cause,
+    Evidence,
+    Gap,
+    WriterReport,
+    find_periods,
+)
 from etcdmanager.stored.deltas.base_backups import iter_base_backups
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import DeltaSegment, KeyFilter
 from etcdmanager.stored.deltas.store import DeltaStore
 
-#: A full backup may be this much newer than the last delta while the collector works, because it buffers heartbeats.
-_MAX_DELTA_DELAY = timedelta(minutes=2)
-
 
 def iter_changes(
-    backups: BackupStore, *, since: Bound, until: Bound, select: KeyFilter, chain: DeltaChainId | None
+    backups: BackupStore,
+    *,
+    since: Bound,
+    until: Bound,
+    select: KeyFilter,
+    chain: DeltaChainId | None,
+    report: WriterReport | None = None,
 ) -> Iterator[TimedChange | HistoryGap]:
-    """Yield the selected changes and the gaps in a range, oldest first. See `Timeline.changes`."""
+    """Yield the selected changes and the gaps in a range, oldest first. See `Timeline.changes`.
+
+    If `report` is None, the caller has not read the writer's report, so no time is reported as pending.
+    """
     deltas = DeltaStore(backups.store, backups.keys)
     everything = [ChainReader(deltas, chain_id, spans) for chain_id, spans in deltas.list().items()]
     readers = _choose_chains([reader for reader in everything if chain in {None, reader.chain}], since, until)
@@ -33,22 +49,27 @@ def iter_changes(
         reason = f"{backups.url} has no deltas for this period"
         yield HistoryGap(kind=GapKind.BEFORE_HISTORY, reason=reason, start=_as_time(since), end=_as_time(until))
         return
-    last_time: datetime | None = None
+    chains = [reader.chain for reader in everything]
     for reader in readers:
         is_first, is_last = reader is readers[0], reader is readers[-1]
-        if not is_first:
-            yield _describe_new_chain(reader.chain, last_time)
+        evidence = Evidence(chain=reader.chain, revisions=reader.revisions, chains=chains, report=report or NO_REPORT)
         # A revision refers to one chain only, but a time applies to all chains.
-        scan = _ChainScan(reader, since if is_first else _as_time(since), until if is_last else _as_time(until))
+        first = since if is_first else _as_time(since)
+        scan = _ChainScan(backups, reader, evidence, first, until if is_last else _as_time(until))
         yield from scan.run(select, is_continuation=not is_first)
-        last_time = scan.position.time
-    if scan.is_finished:
-        return
-    following = everything[everything.index(readers[-1]) + 1 :]
-    if not following:
-        yield from _find_unrecorded_end(backups, readers[-1], scan.position)
-    elif until is not None:
-        yield _describe_new_chain(following[0].chain, last_time)
+        if scan.is_finished and is_last:
+            return
+        for gap in scan.find_last_gaps():
+            if gap.cause is Cause.NEW_CHAIN:
+                is_reported = not is_last or (until is not None and scan.has_gap(gap))
+            elif gap.cause is Cause.PENDING:
+                # Every range without an end extends to the pending time, which is not worth a warning.
+                limit = _as_time(since if until is None else until)
+                is_reported = report is not None and limit is not None and gap.overlaps(limit, limit)
+            else:
+                is_reported = scan.has_gap(gap)
+            if is_reported:
+                yield _convert_gap(gap)
 
 
 def _choose_chains(readers: Sequence[ChainReader], since: Bound, until: Bound) -> Sequence[ChainReader]:
@@ -71,7 +92,14 @@ def _find_chain_of_revision(readers: Sequence[ChainReader], revision: int, *, de
 class _ChainScan:
     """One pass over a range of one delta chain."""
 
-    def __init__(self, reader: ChainReader, since: Bound, until: Bound) -> None:
+    def __init__(
+        self, backups: BackupStore, reader: ChainReader, evidence: Evidence, since: Bound, until: Bound
+    ) -> None:
+        self._backups = backups
+        self._evidence = evidence
+        self._is_continuation = False
+        #: The unreadable deltas after `position`.
+        self._unreadable: list[UnreadableDelta] = []
         self._reader = reader
         self._since = since
         self._until = until
@@ -86,67 +114,63 @@ class _ChainScan:
         Raises:
             AccessError: If access to every delta is denied, as it is without the encryption key.
         """
+        self._is_continuation = is_continuation
         if not is_continuation:
             self.position = self._reader.seek(self._since)
         last_revision = self._until if isinstance(self._until, int) else None
-        unreadable: list[UnreadableDelta] = []
         for item in self._reader.read(after=self.position.revision, until=last_revision, select=select):
             if isinstance(item, UnreadableDelta):
-                unreadable.append(item)
+                self._unreadable.append(item)
                 continue
-            yield from self._check_start(item, is_continuation=is_continuation)
-            if item.first > self.position.revision + 1:
-                yield self._describe_gap(item.first - 1, item.moments[0].at if item.moments else None, unreadable)
-            unreadable.clear()
             yield from self._scan_segment(item)
+            self._unreadable.clear()
             if self.is_finished:
                 return
-        yield from self._check_end(unreadable)
-
-    def _check_end(self, unreadable: Sequence[UnreadableDelta]) -> Iterator[HistoryGap]:
-        """Yield a gap if the range extends into unreadable deltas at the end of the chain."""
-        if isinstance(self._until, int) and self.position.revision >= self._until:
+        if last_revision is not None and self.position.revision >= last_revision:
             self.is_finished = True
-        elif unreadable:
-            if self.position.time is None and isinstance(unreadable[-1].error, AccessError):
-                raise unreadable[-1].error
-            yield self._describe_gap(self._reader.last_revision, None, unreadable)
+        elif self._unreadable and self.position.time is None and isinstance(self._unreadable[-1].error, AccessError):
+            raise self._unreadable[-1].error
 
-    def _check_start(self, segment: DeltaSegment, *, is_continuation: bool) -> Iterator[HistoryGap]:
-        """Yield a gap if the range starts before the chain's oldest delta."""
-        if not self.position.revision < segment.first == self._reader.first_revision or not segment.moments:
-            return
-        oldest = segment.moments[0].at
-        # A chain's first delta is written when the chain starts, so a later one means that deltas have expired.
-        skew = max((abs(fault.offset_seconds) for fault in segment.clock_faults), default=0)
-        has_expired = (oldest - self._reader.chain.started_at).total_seconds() > 1 + skew
-        if is_continuation:
-            is_before = has_expired
-        elif isinstance(self._since, datetime):
-            is_before = self._since < oldest
-        else:
-            is_before = self._since is not None and self._since < segment.first
-        if is_before:
-            yield HistoryGap(
-                kind=GapKind.BEFORE_HISTORY,
-                reason="older deltas have expired" if has_expired else "the oldest delta chain starts at that time",
-                end=oldest,
-                last_revision=segment.first - 1,
-                precedes_recording=not has_expired,
-            )
+    def find_last_gaps(self) -> Sequence[Gap]:
+        """Return the gaps between the last readable delta and the next chain. Call it after `run`."""
+        if self.is_finished:  # The chain has changes that are dated after the start of the next one.
+            end = ChainPosition(revision=self._reader.last_revision, time=self.position.time)
+            return find_periods(self._evidence, (), after=end).gaps
+        evidence = replace(self._read_backups(), listed=self._backups.list())
+        return find_periods(evidence, self._unreadable, after=self._start).gaps
 
-    def _describe_gap(self, last: int, end: datetime | None, unreadable: Sequence[UnreadableDelta]) -> HistoryGap:
-        first = self.position.revision + 1
-        error = next((delta.error for delta in unreadable if delta.span.last >= first), None)
-        self._classifier = ChangeClassifier()
-        return HistoryGap(
-            kind=GapKind.UNREADABLE if error else GapKind.MISSING,
-            reason=f"revisions {first} to {last} " + (f"cannot be read: {error}" if error else "are not in any delta"),
-            start=self.position.time,
-            end=end,
-            first_revision=first,
-            last_revision=last,
-        )
+    def has_gap(self, gap: Gap) -> bool:
+        """Return whether a gap is in the range."""
+        since = self._since
+        is_from_start = since is None or (isinstance(since, int) and since > gap.last_revision)
+        if gap.cause is Cause.BEFORE_HISTORY and is_from_start and not self._is_continuation:
+            return False
+        is_before = isinstance(since, int) and 0 < gap.last_revision < since
+        is_after = isinstance(self._until, int) and gap.first_revision > self._until
+        return not is_before and not is_after and gap.overlaps(_as_time(since), _as_time(self._until))
+
+    @property
+    def _start(self) -> ChainPosition:
+        return CHAIN_START if self.position.revision < self._reader.first_revision else self.position
+
+    def _read_backups(self) -> Evidence:
+        """Return the evidence with the full backups after `position`."""
+        since = self.position.time - SNAPSHOT_START_DELAY if self.position.time else self._reader.chain.started_at
+        return replace(self._evidence, backups=list(iter_base_backups(self._backups, since=since)))
+
+    def _find_gaps(self, segment: DeltaSegment, shown: range) -> list[HistoryGap]:
+        """Return the gaps in the range up to the end of a delta, of which the revisions `shown` are yielded."""
+
+        def is_reported(gap: Gap) -> bool:
+            is_shown = gap.first_revision < shown.stop and shown.start <= gap.last_revision and bool(shown)
+            return self.has_gap(gap) or (gap.cause is Cause.UNDATED and is_shown)
+
+        deltas: list[UnreadableDelta | DeltaSegment] = [*self._unreadable, segment]
+        gaps = find_periods(self._evidence, deltas, after=self._start, is_end=False).gaps
+        # Full backups can only shorten a gap, so most ranges are read without them.
+        if any(map(is_reported, gaps)):
+            gaps = find_periods(self._read_backups(), deltas, after=self._start, is_end=False).gaps
+        return [_convert_gap(gap) for gap in gaps if is_reported(gap)]
 
     def _scan_segment(self, segment: DeltaSegment) -> Iterator[TimedChange | HistoryGap]:
         """Yield the part of a delta that is in the range and was not yet read, and advance the position."""
@@ -154,16 +178,10 @@ class _ChainScan:
         times = DeltaTimes(segment, self.position.time, chain.started_at)
         first, last = times.find_range(self._since, self._until)
         unread = self.position.revision + 1
-        # If the first revision after the end time is undated, it may have been written before that time.
-        last_undated = last + isinstance(self._until, datetime)
-        gaps = [
-            gap
-            for gap in reversed(times.undated)
-            if gap.last_revision >= max(first, unread) and gap.first_revision <= last_undated
-        ]
-        for fault in segment.clock_faults:
-            if fault.is_step and (_as_time(self._since) or fault.end) <= fault.end:
-                yield HistoryGap(kind=GapKind.UNDATED, reason=str(fault), start=fault.start, end=fault.end)
+        if segment.first > unread:
+            self._classifier = ChangeClassifier()
+        found = self._find_gaps(segment, range(max(first, unread), last + 1))
+        gaps = sorted(found, key=lambda gap: gap.first_revision)[::-1]
         for change in segment.changes:
             revision = change.revision
             if not unread <= revision <= last:
@@ -179,28 +197,6 @@ class _ChainScan:
         yield from reversed(gaps)
         self.is_finished = last < segment.last
         self.position = ChainPosition(revision=segment.last, time=times.find_time(segment.last))
-
-
-def _find_unrecorded_end(backups: BackupStore, reader: ChainReader, end: ChainPosition) -> Iterator[HistoryGap]:
-    """Yield a gap if the newest full backup shows that the cluster kept changing long after the last delta."""
-    if end.time is None or end.revision < reader.last_revision:
-        return
-    full = next(iter_base_backups(backups, since=end.time + _MAX_DELTA_DELAY), None)
-    if full is not None and (full.cluster_id != reader.chain.cluster_id or full.revision > end.revision):
-        yield HistoryGap(
-            kind=GapKind.MISSING,
-            reason=f"the deltas end at revision {end.revision}, but full backup {full.name} has later changes",
-            start=end.time,
-            first_revision=end.revision + 1,
-        )
-    elif select_upstream_backups(backups.list(), led_until=end.time) is not None:
-        reason = "upstream etcd-manager has taken backups since then, and it records no changes"
-        yield HistoryGap(kind=GapKind.MISSING, reason=reason, start=end.time, first_revision=end.revision + 1)
-
-
-def _describe_new_chain(chain: DeltaChainId, start: datetime | None) -> HistoryGap:
-    reason = f"delta chain {chain} started, because the cluster was restored or changes were not recorded in time"
-    return HistoryGap(kind=GapKind.NEW_CHAIN, reason=reason, start=start, end=chain.started_at)
 
 
 def _as_time(bound: Bound) -> datetime | None:

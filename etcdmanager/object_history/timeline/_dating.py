@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from datetime import datetime
 
-from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap
+from etcdmanager.object_history.timeline.model import Bound
 from etcdmanager.stored.deltas.segment import DeltaSegment
 
 
@@ -18,18 +18,7 @@ class DeltaTimes:
         # The extra entry dates revisions after the last moment. The collector writes no such revisions.
         self._times = [moment.at for moment in segment.moments]
         self._times.append(self._times[-1] if self._times else previous or chain_start)
-        #: One gap for each range of revisions that were recorded late, oldest first.
-        self.undated = [
-            HistoryGap(
-                kind=GapKind.UNDATED,
-                reason=f"revisions {first} to {last} were written while recording was stopped or delayed",
-                start=self.find_time(first - 1) if first > segment.first else previous,
-                end=self.find_time(last),
-                first_revision=first,
-                last_revision=last,
-            )
-            for first, last in sorted(segment.undated)
-        ]
+        self._previous = previous
 
     def find_time(self, revision: int) -> datetime:
         """Return the time at which a revision was recorded."""
@@ -37,9 +26,10 @@ class DeltaTimes:
 
     def find_earliest_time(self, revision: int) -> datetime:
         """Return the earliest known time at which a revision may have been written."""
-        for gap in self.undated:
-            if gap.start is not None and gap.first_revision <= revision <= gap.last_revision:
-                return gap.start
+        for first, last in self._segment.undated:
+            if first <= revision <= last:
+                before = self.find_time(first - 1) if first > self._segment.first else self._previous
+                return before or self.find_time(revision)
         return self.find_time(revision)
 
     def find_range(self, since: Bound, until: Bound) -> tuple[int, int]:

@@ -12,6 +12,7 @@ from etcdmanager.stored.backups.storage._lost_changes import describe_newer_corr
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX
 from etcdmanager.stored.control.restore_command import BackupPosition
+from etcdmanager.stored.deltas._periods import WriterReport
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePoint, RestorePointFinder
 from etcdmanager.stored.deltas.store import DeltaStore
@@ -20,15 +21,16 @@ from etcdmanager.stored.deltas.store import DeltaStore
 _LATEST_MARGIN = timedelta(days=1)
 
 
-def find_point_by_time(backups: BackupStore, at: datetime) -> TimelinePoint:
+def find_point_by_time(backups: BackupStore, at: datetime, report: WriterReport | None = None) -> TimelinePoint:
     """Return the last recorded state at or before `at`, with a gap if later changes up to `at` may be missing.
 
     Raises:
         NotFoundError: If every backup is newer than `at`.
     """
-    found = _find_in_deltas(backups, at)
+    found = _find_in_deltas(backups, at, report)
     point = _convert_restore_point(found) if found else None
-    if point and found and found.is_complete:
+    # A step of the clock is a gap that loses no changes.
+    if point and found and (found.is_complete or (found.gap and found.gap.is_clock_step)):
         return point
     listed = _list_backups(backups)
     earlier = [backup for backup in listed if backup.taken_at <= at]
@@ -57,8 +59,10 @@ def find_point_by_time(backups: BackupStore, at: datetime) -> TimelinePoint:
             kind=GapKind.UNREADABLE, reason=reason, start=point.time, end=at, first_revision=point.revision + 1
         )
         return replace(point, gap=gap)
-    reason = f"no readable deltas record this period, so the data is that of {shown}"
-    return replace(point, gap=HistoryGap(kind=GapKind.MISSING, reason=reason, start=point.time, end=at))
+    cause = found.gap if found else None
+    reason = f"{cause.reason if cause else 'no readable deltas record this period'}, so the data is that of {shown}"
+    start = max(point.time, cause.start or point.time) if cause else point.time
+    return replace(point, gap=HistoryGap(kind=GapKind.MISSING, reason=reason, start=start, end=at))
 
 
 def find_latest_state(backups: BackupStore, *, now: datetime) -> TimelinePoint:
@@ -118,9 +122,9 @@ def find_equivalent_point(backups: BackupStore, point: TimelinePoint) -> Timelin
     return find_point_by_revision(backups, revision, chain)
 
 
-def _find_in_deltas(backups: BackupStore, at: datetime) -> RestorePoint | None:
+def _find_in_deltas(backups: BackupStore, at: datetime, report: WriterReport | None = None) -> RestorePoint | None:
     try:
-        found = RestorePointFinder(backups).find_by_time(at, nearest=True)
+        found = RestorePointFinder(backups).find_by_time(at, told=report, nearest=True)
     except NotFoundError as error:
         if error.code not in {"no-deltas", "time-not-covered"}:
             raise

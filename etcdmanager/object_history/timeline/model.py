@@ -9,6 +9,7 @@ from typing import Protocol
 
 from agents.values.timestamps import format_second
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
+from etcdmanager.stored.deltas._periods import Gap
 from etcdmanager.stored.deltas.chain import DeltaChainId
 
 #: An inclusive limit of a range: a time, a revision, or None for no limit.
@@ -50,6 +51,8 @@ class GapKind(StrEnum):
     NEW_CHAIN = "new-chain"
     #: The period is before the oldest delta.
     BEFORE_HISTORY = "before-history"
+    #: The period is after the end of the recorded history, and nothing shows that the recording has stopped.
+    PENDING = "pending"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,16 +78,28 @@ class HistoryGap:
 
     @property
     def loses_changes(self) -> bool:
-        """Whether changes may be missing, rather than only their times."""
-        return self.kind is not GapKind.UNDATED
+        """Whether changes may be lost, rather than only undated or not stored yet."""
+        return self.kind not in {GapKind.UNDATED, GapKind.PENDING}
 
     def __str__(self) -> str:
         start, end = (time and format_second(time) for time in (self.start, self.end))
         period = (
             f" from {start} to {end}" if start and end else f" after {start}" if start else end and f" before {end}"
         )
-        problem = "the history is incomplete" if self.loses_changes else "times are approximate"
+        problem = "times are approximate" if self.kind is GapKind.UNDATED else "the history is incomplete"
         return f"{problem}{period or ''}: {self.reason}"
+
+
+def _convert_gap(gap: Gap) -> HistoryGap:
+    return HistoryGap(
+        kind=GapKind(gap.cause.value),
+        reason=gap.reason,
+        start=gap.start,
+        end=gap.end,
+        first_revision=gap.first_revision,
+        last_revision=gap.last_revision,
+        precedes_recording=gap.precedes_recording,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,6 +33,7 @@ from etcdmanager.object_history.timeline.model import (
 )
 from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.deltas._periods import WriterReport
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, parse_restore_point
 from etcdmanager.stored.deltas.segment import Change, KeyFilter
@@ -59,6 +60,8 @@ class Timeline:
 
     def __init__(self, backups: BackupStore) -> None:
         self._backups = backups
+        #: None if the report of the manager or recorder was not read.
+        self._report: WriterReport | None = None
 
     def resolve(self, text: str, *, now: datetime) -> TimelinePoint:
         """Return the state that a value of --at refers to. `parse_bound` lists the formats.
@@ -73,7 +76,9 @@ class Timeline:
         bound = parse_bound(text, now=now)
         if bound is None:
             return find_latest_state(self._backups, now=now)
-        return self.at_revision(bound) if isinstance(bound, int) else find_point_by_time(self._backups, bound)
+        if isinstance(bound, int):
+            return self.at_revision(bound)
+        return find_point_by_time(self._backups, bound, self._report)
 
     def at_revision(self, revision: int, chain: DeltaChainId | None = None) -> TimelinePoint:
         """Return the state at a revision of `chain`, which defaults to the newest chain that has the revision.
@@ -114,7 +119,8 @@ class Timeline:
         Raises:
             AccessError: If no delta in the range can be accessed, for example without the encryption key.
         """
-        return iter_changes(self._backups, since=since, until=until, select=select, chain=chain)
+        report = self._report if chain is None else None
+        return iter_changes(self._backups, since=since, until=until, select=select, chain=chain, report=report)
 
     @contextmanager
     def open_state(self, point: TimelinePoint, *, scratch: Path) -> Iterator[KeyState]:

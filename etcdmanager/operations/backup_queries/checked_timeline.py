@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from etcdmanager.daemon.status.read import STALE_AFTER
+from etcdmanager.daemon.status.read import STALE_AFTER, ClusterReport
 from etcdmanager.daemon.status.store_damage import get_reported_end, read_report_if_any
-from etcdmanager.object_history.timeline.model import Bound, GapKind, HistoryGap, TimedChange, TimelinePoint
+from etcdmanager.object_history.timeline.model import GapKind, HistoryGap, TimelinePoint, _convert_gap
 from etcdmanager.object_history.timeline.timeline import Timeline, parse_bound
 from etcdmanager.stored.backups.storage.store import BackupStore
-from etcdmanager.stored.deltas.chain import DeltaChainId
-from etcdmanager.stored.deltas.segment import KeyFilter
+from etcdmanager.stored.deltas._periods import WriterReport, describe_deleted_end
 from etcdmanager.stored.deltas.store import DeltaStore
 
 
@@ -22,10 +20,11 @@ class CheckedTimeline(Timeline):
     def __init__(self, backups: BackupStore) -> None:
         super().__init__(backups)
         # Read the report first, so that every delta that it counts is in the later listings.
-        self._report = read_report_if_any(backups)
+        self._report = _read_writer_report(read_report_if_any(backups))
         chains = DeltaStore(backups.store).list()
         self._stored = max(((chain, span.last) for chain, spans in chains.items() for span in spans), default=None)
-        self._recorded = max(filter(None, (self._stored, get_reported_end(self._report))), default=None)
+        reported = (self._report.chain, self._report.revision) if self._report.chain else None
+        self._recorded = max(filter(None, (self._stored, reported)), default=None)
 
     def resolve(self, text: str, *, now: datetime) -> TimelinePoint:
         """Like `Timeline.resolve`. The gap names its first revision if recorded changes are known to be left out."""
@@ -35,41 +34,12 @@ class CheckedTimeline(Timeline):
             (chain, last), gap = self._recorded, point.gap
             if gap and gap.loses_changes and (point.revision < last or point.time < chain.started_at):
                 return replace(point, gap=replace(gap, first_revision=point.revision + 1))
-            if is_latest and point.revision < last and self._is_cut():
-                return replace(point, gap=_describe_deleted_end(point.revision, last))
-        return replace(point, gap=point.gap or self._find_stop(None)) if is_latest else point
-
-    def changes(
-        self, *, since: Bound, until: Bound, select: KeyFilter, chain: DeltaChainId | None = None
-    ) -> Iterator[TimedChange | HistoryGap]:
-        """Like `Timeline.changes`, with a last gap if the range extends beyond the recorded history."""
-        item = None
-        for item in super().changes(since=since, until=until, select=select, chain=chain):
-            yield item
-        if chain is not None or (isinstance(item, HistoryGap) and item.loses_changes and item.end is None):
-            return
-        stored = self._stored[1] if self._stored else 0
-        if isinstance(until, int) and until <= stored:
-            return
-        if self._recorded and self._is_cut():
-            yield _describe_deleted_end(stored, self._recorded[1])
-        elif stop := self._find_stop(until):
-            yield stop
-
-    def _is_cut(self) -> bool:
-        """Return whether the newest deltas are missing."""
-        return self._stored != self._recorded
-
-    def _find_stop(self, until: Bound) -> HistoryGap | None:
-        """Return a gap if the recording stopped before `until`."""
-        report, now = self._report, datetime.now(UTC)
-        end = report.deltas.current_at or report.told_at
-        if end is None or (isinstance(until, datetime) and until <= end):
-            return None
-        if now - end <= STALE_AFTER and not (report.is_recorded and report.is_leaderless(now)):
-            return None
-        reason = f"no {'recorder' if report.is_recorded else 'manager'} has reported that it records changes since then"
-        return HistoryGap(kind=GapKind.MISSING, reason=reason, start=end)
+            if is_latest and point.revision < last and self._stored != self._recorded:
+                return replace(point, gap=_convert_gap(describe_deleted_end(point.revision, last)))
+        if is_latest and point.gap is None and self._report and self._report.stopped:
+            gap = HistoryGap(kind=GapKind.MISSING, reason=self._report.stopped, start=self._report.at)
+            return replace(point, gap=gap)
+        return point
 
 
 def omits_known_changes(gap: HistoryGap) -> bool:
@@ -77,6 +47,10 @@ def omits_known_changes(gap: HistoryGap) -> bool:
     return gap.kind in {GapKind.MISSING, GapKind.UNREADABLE} and gap.first_revision > 0
 
 
-def _describe_deleted_end(stored: int, recorded: int) -> HistoryGap:
-    reason = f"changes were recorded up to revision {recorded}, but those after revision {stored} are not in the store"
-    return HistoryGap(kind=GapKind.MISSING, reason=reason, first_revision=stored + 1, last_revision=recorded)
+def _read_writer_report(report: ClusterReport) -> WriterReport:
+    chain, revision = get_reported_end(report) or (None, 0)
+    at = report.deltas.current_at or report.told_at
+    now = datetime.now(UTC)
+    is_stopped = at is not None and (now - at > STALE_AFTER or (report.is_recorded and report.is_leaderless(now)))
+    reason = f"no {'recorder' if report.is_recorded else 'manager'} has reported that it records changes since then"
+    return WriterReport(chain=chain, revision=revision, at=at, stopped=reason if is_stopped else "")

@@ -204,17 +204,15 @@ def _find_later_deltas(
 
     Return None if there are no such deltas, or if the chosen backup (`listed`) is not the newest one.
     """
-    from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
-    from etcdmanager.stored.deltas.store import DeltaStore
+    from etcdmanager.stored.deltas._read_periods import read_periods
+    from etcdmanager.stored.deltas.point_in_time import _list_windows
 
     if listed != backups.resolve("latest", stored):
         return None
-    windows = value_or_none(try_observe(RestorePointFinder(backups).list_windows)) or ()
-    end = chosen.end
+    chains = value_or_none(try_observe(lambda: read_periods(backups, after=chosen.end))) or ()
     # The cluster's earlier chains may have higher revisions, but they belong to a history that a rollback abandoned.
-    chains = value_or_none(try_observe(DeltaStore(backups.store).list)) or {}
-    own = max((chain for chain in chains if chain.cluster_id == end.cluster_id), default=None)
-    return next((window for window in windows if window.lineage == own and window.last_revision > end.revision), None)
+    window = next((window for window in _list_windows(chains[:1]) if window.until is not None), None)
+    return window if window is not None and window.last_revision > chosen.end.revision else None
 
 
 def _differing_local_store(target: Target, config_path: str) -> str:

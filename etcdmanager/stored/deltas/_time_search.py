@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from etcdmanager.stored.deltas._change_clock import CLOCK_CHECK_INTERVAL
 from etcdmanager.stored.deltas.segment import ClockFault, DeltaSegment, RevisionTime
 
 #: A change that may have arrived later than this after it was written is undated.
@@ -26,22 +25,10 @@ class TimeSearch:
     found: RevisionTime
     #: True once a revision that is dated after `at` was seen.
     is_past: bool = False
-    #: True if that revision arrived late, so that it may have been written before `at`.
-    is_next_undated: bool = False
     _faults: list[ClockFault] = field(default_factory=list)
     #: A reason to doubt the times that 0.4.0 or earlier recorded, or "".
     _suspicion: str = ""
     _last: RevisionTime | None = None
-
-    @property
-    def is_finished(self) -> bool:
-        """Whether later deltas are irrelevant. A collector may notice a wrong clock only at its next check."""
-        return self._last is not None and self._last.at - self.at > CLOCK_CHECK_INTERVAL
-
-    @property
-    def is_ambiguous(self) -> bool:
-        """Whether the clock stepped, so that `at` does not identify a revision."""
-        return any(fault.is_step for fault in self._faults)
 
     @property
     def doubt(self) -> str:
@@ -66,8 +53,8 @@ class TimeSearch:
                 self._suspicion = self._suspicion or _UNCHECKED_PAUSE
             if not self.is_past and moment.at <= self.at:
                 self.found = moment
-            elif not self.is_past:
-                self.is_past, self.is_next_undated = True, _contains(segment.undated, previous.revision + 1)
+            else:
+                self.is_past = True
             self._last = moment
         self._faults += (fault for fault in faults if fault.start <= self.at <= fault.end)
 

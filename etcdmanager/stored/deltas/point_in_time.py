@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
-from itertools import dropwhile
 
-from agents.errors import AccessError, NotFoundError, SpecError, VerificationError
+from agents.errors import AccessError, AgentError, NotFoundError, SpecError, VerificationError
 from agents.values.timestamps import format_timestamp, parse_timestamp
 from etcdmanager.stored.backups.storage.reader import CLOCK_SKEW_TOLERANCE
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.backup_name import BackupName
 from etcdmanager.stored.control.restore_command import BackupPosition
 from etcdmanager.stored.deltas import chain
+from etcdmanager.stored.deltas._chain_reader import ChainPosition, ChainReader, UnreadableDelta
+from etcdmanager.stored.deltas._change_clock import CLOCK_CHECK_INTERVAL
+from etcdmanager.stored.deltas._periods import (
+    NO_REPORT,
+    SNAPSHOT_START_DELAY,
+    Evidence,
+    Gap,
+    Period,
+    RecordedPeriods,
+    WriterReport,
+    find_periods,
+)
+from etcdmanager.stored.deltas._read_periods import StoredChain, read_periods
 from etcdmanager.stored.deltas._time_search import TimeSearch, is_written_after
 from etcdmanager.stored.deltas.base_backups import _CorruptBase, check_base_readable, iter_base_backups
 from etcdmanager.stored.deltas.chain import (
@@ -22,7 +34,6 @@ from etcdmanager.stored.deltas.chain import (
     DeltaChainId,
     RevisionSpan,
     find_restore_path,
-    last_reachable_revision,
     select_chain_backups,
 )
 from etcdmanager.stored.deltas.segment import DeltaSegment, RevisionTime, select_no_keys
@@ -41,15 +52,13 @@ _NO_DELTAS_HINT = (
 )
 _REVISION_HINT = "for an exact point, find the revision with `etcd-manager log` and use --before REVISION"
 _AGO = re.compile(r"\s*\bago$", re.IGNORECASE)
-#: Maximum delay on a busy machine between the time in a backup's name and the start of etcd's snapshot.
-_SNAPSHOT_START_DELAY = timedelta(seconds=3)
 
 _Chains = Mapping[DeltaChainId, Sequence[RevisionSpan]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorableWindow:
-    """A range of revisions that can be restored without a gap."""
+    """A period in which every time and every revision can be restored. `first` has its first time and revision."""
 
     lineage: DeltaChainId
     first: BaseBackup
@@ -61,6 +70,8 @@ class RestorableWindow:
     problem: str = ""
     #: The object that `problem` refers to, for use in messages.
     problem_with: str = "the newest delta"
+    #: False if some of the window's deltas were not read, so that it may still have a gap.
+    is_checked: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +84,8 @@ class RestorePoint:
     is_complete: bool = True
     #: The reason that the recorded times around the requested time may be wrong, or "" if there is none.
     doubt: str = ""
+    #: The gap that separates this point from the requested time, or None if there is none.
+    gap: Gap | None = None
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -96,42 +109,7 @@ class RestorePointFinder:
 
     def list_windows(self) -> tuple[RestorableWindow, ...]:
         """Return the restorable windows, newest first. A delta chain with gaps has several windows."""
-        lineages = self._deltas.list()
-        fulls = sorted(iter_base_backups(self._backups), key=lambda full: (full.revision, full.taken_at))
-        all_windows: list[RestorableWindow] = []
-        for lineage, spans in sorted(lineages.items(), reverse=True):
-            chain_bases = select_chain_backups(fulls, lineage, lineages)
-            windows: list[RestorableWindow] = []
-            blocked: list[RestorableWindow] = []
-            for full in chain_bases:
-                last = last_reachable_revision(spans, after=full.revision)
-                # Full backups are retained longer than deltas, so many old backups have no deltas after them. List such
-                # a backup as a restorable window only if it is the newest backup of its chain.
-                if (last > full.revision or full is chain_bases[-1]) and (
-                    not windows or full.revision > windows[-1].last_revision
-                ):
-                    if self._may_follow_rollback(full, lineage, lineages):
-                        continue
-                    if (error := check_base_readable(self._backups, full)) is not None:
-                        blocked = [
-                            RestorableWindow(
-                                lineage=lineage,
-                                first=full,
-                                last_revision=last,
-                                until=None,
-                                problem=str(error),
-                                problem_with="the base backup",
-                            )
-                        ]
-                        continue
-                    # If a later backup has the same revision, nothing was written in between, so the window extends to
-                    # that backup's time.
-                    known = max(
-                        (other.taken_at for other in chain_bases if other.revision == last), default=full.taken_at
-                    )
-                    windows.append(self._build_window(lineage, spans, full, last, known))
-            all_windows += reversed(windows or blocked)
-        return tuple(all_windows)
+        return _list_windows(read_periods(self._backups))
 
     def find_by_revision(self, revision: int, *, in_chain: DeltaChainId | None = None) -> RestorePoint:
         """Return the restore point for a revision, from `in_chain` or else the newest delta chain that covers it.
@@ -183,14 +161,12 @@ class RestorePointFinder:
         return self.find_by_revision(revision - 1, in_chain=max(recorded))
 
     def find_by_time(
-        self, at: datetime, *, told: Mapping[str, object] | None = None, nearest: bool = False
+        self, at: datetime, *, told: Mapping[str, object] | WriterReport | None = None, nearest: bool = False
     ) -> RestorePoint:
         """Return the restore point for the last revision that was observed at or before the time `at`.
 
-        Unless `nearest` is true, there must be evidence that no further change happened between that revision and `at`.
-        The evidence can be a later delta or full backup in an unbroken chain, or the `details.deltas` section of the
-        leader's status, which is passed in the argument `told`. A delta does not count as evidence if its changes
-        arrived late or the clock stepped, because their times are unknown.
+        Unless `nearest` is true, the time must be in a restorable period (see `_periods`). `told` is the
+        `details.deltas` section of the leader's status, without which the time after the last delta is not recorded.
 
         Raises:
             NotFoundError: If no revision was observed by that time, or the evidence is missing.
@@ -202,54 +178,27 @@ class RestorePointFinder:
         corrupt: list[_CorruptBase] = []
         bases = iter_base_backups(self._backups, unreadable=unreadable, corrupt=corrupt)
         fulls = select_chain_backups(bases, lineage, chains)
-        fulls = list(dropwhile(lambda full: self._may_follow_rollback(full, lineage, chains), fulls))
-        before = [full for full in fulls if full.taken_at <= at]
-        if not before:
+        evidence = Evidence(
+            chain=lineage,
+            revisions=ChainReader(self._deltas, lineage, spans).revisions,
+            chains=chains,
+            backups=fulls,
+            report=_parse_report(told),
+        )
+        periods, segments = self._read_periods_around(at, evidence, spans)
+        period = periods.find_period(at)
+        if period is None:
             _raise_first(cause for backup, cause in unreadable.items() if lineage.started_at <= backup.taken_at <= at)
-            first = min((full.taken_at for full in fulls), default=None)
-            reason = (
-                f"the first full backup of delta chain {lineage} was taken at {format_timestamp(first)}"
-                if first
-                else f"delta chain {lineage} has no full backup"
-            )
-            raise NotFoundError(f"cannot restore to {format_timestamp(at)}: {reason}", code="time-not-covered")
-        before = self._drop_misdated(before, lineage, spans, at)
-        newest, base = before[0], self._choose_base_backup(before, lineage, spans, at)
-        # A later backup limits the revision at `at`, unless that backup was already out of date when it was taken.
-        later = sorted((full for full in fulls if full.taken_at > at), key=lambda full: full.revision)
-        after = next((full.revision for full in later if not self._is_behind_deltas(full, lineage, spans)), None)
-        search = TimeSearch(at=at, found=RevisionTime(at=base.taken_at, revision=base.revision))
-        error = self._run_search(search, lineage, spans)
-        revision, seen = search.found.revision, search.found.at
-        if after == revision or search.is_past:
-            complete = after == revision or not search.is_next_undated
-        else:
-            # An unreadable delta may hold changes that the operator wants to restore.
-            if error is not None and not nearest and seen < at:
-                error.hint = "; or ".join(filter(None, (error.hint, _format_nearest_hint(seen, revision))))
-                raise error
-            is_at_end = revision >= max(span.last for span in spans)
-            complete = is_at_end and _reported_current_time(told or {}, lineage) >= at
-        if search.is_ambiguous and not nearest:
-            raise NotFoundError(
-                f"cannot find the revision of {format_timestamp(at)}: {search.doubt}",
-                code="time-not-covered",
-                hint=f"{_REVISION_HINT}; or {_format_nearest_hint(seen, revision)}",
-            )
-        if revision == newest.revision:
-            seen = max(seen, newest.taken_at)
-        if seen < at and not complete and not nearest:
-            raise NotFoundError(
-                (
-                    f"the deltas after {base.name} do not record what changed between {format_timestamp(seen)} and "
-                    f"{format_timestamp(at)}"
-                ),
-                code="time-not-covered",
-                hint=_format_nearest_hint(seen, revision),
-            )
-        path = self._find_path(revision, lineage, fulls, chains)
+            raise _describe_missing_base(lineage, periods.restorable[0].start if periods.restorable else None, at)
+        search = _search_period(at, period, segments, fulls)
+        path = self._find_path(search.found.revision, lineage, fulls, chains)
+        gap = periods.find_gap(period.end, at) if at > period.end else None
+        doubt = gap.reason if gap and gap.is_clock_step else search.doubt
+        point = RestorePoint(path=path, at=search.found.at, is_complete=at <= period.end, doubt=doubt, gap=gap)
+        if not point.is_complete and not nearest:
+            raise _describe_unrecorded_time(at, point, gap)
         self._report_fallback(path, corrupt)
-        return RestorePoint(path=path, at=seen, is_complete=complete or seen >= at, doubt=search.doubt)
+        return point
 
     def has_later_changes(self, backup: ListedBackup, at: datetime) -> bool:
         """Return whether the deltas show that a full backup holds changes from well after the time `at`."""
@@ -258,7 +207,7 @@ class RestorePointFinder:
         lineage = max((each for each in chains if each.started_at <= backup.taken_at), default=None)
         if manifest is None or lineage is None or lineage.cluster_id != manifest.cluster_id:
             return False
-        return self._is_written_after(manifest.revision, lineage, chains[lineage], at + _SNAPSHOT_START_DELAY)
+        return self._is_written_after(manifest.revision, lineage, chains[lineage], at + SNAPSHOT_START_DELAY)
 
     def _report_fallback(self, path: chain.RestorePath, corrupt: Iterable[_CorruptBase]) -> None:
         """Warn about the corrupt backups that are newer than the base of a path, and would have been used instead."""
@@ -266,32 +215,45 @@ class RestorePointFinder:
             if base.listed.taken_at >= path.full.taken_at and base.may_be_base_of(path.lineage, path.revision):
                 self._backups.corruption.report_fallback(base.listed.text, base.problem, instead=path.full.name)
 
-    def _drop_misdated(
-        self, before: list[BaseBackup], lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
-    ) -> list[BaseBackup]:
-        """Drop the backups with changes from well after `at`. A slow store or clock makes their names too early."""
-        limit = at + _SNAPSHOT_START_DELAY
-        kept = list(dropwhile(lambda full: self._is_written_after(full.revision, lineage, spans, limit), before))
-        if not kept:
-            raise NotFoundError(
-                f"cannot restore to {format_timestamp(at)}: the first backup, {before[-1].name}, has later changes",
-                code="time-not-covered",
-                hint="choose a later time, or restore that backup by its name",
-            )
-        return kept
+    def _choose_first_backup(self, at: datetime, evidence: Evidence, spans: Sequence[RevisionSpan]) -> BaseBackup:
+        """Choose a backup from which on the deltas decide about the time `at`.
 
-    def _choose_base_backup(
-        self, before: Sequence[BaseBackup], lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
-    ) -> BaseBackup:
-        """Choose the full backup from which to search the deltas for time `at`.
+        A backup that is dated just before `at` may contain later changes, because its name records only the second in
+        which it started.
 
-        `before` lists the backups dated at or before `at`, newest first. The newest backup may contain changes from
-        just after `at`, because its name records only the second in which it started. An earlier backup is therefore
-        preferred if deltas cover all revisions between the two backups.
+        Raises:
+            AccessError: If the backups that lead to `at` cannot be read.
         """
-        old = (full for full in before if at - full.taken_at >= _SNAPSHOT_START_DELAY)
-        base = next((full for full in old if not self._is_written_after(full.revision, lineage, spans, at)), before[-1])
-        return base if last_reachable_revision(spans, after=base.revision) >= before[0].revision else before[0]
+        lineage = evidence.chain
+        fulls = evidence.backups
+        old = (full for full in fulls if at - full.taken_at >= SNAPSHOT_START_DELAY)
+        first = next((full for full in old if not self._is_written_after(full.revision, lineage, spans, at)), None)
+        if first is None:
+            return min(fulls, key=lambda full: (full.revision, full.taken_at))
+        earlier = [full for full in fulls if full.taken_at <= first.taken_at]
+        return self._find_readable_path(first.revision, lineage, earlier, spans).full
+
+    def _read_periods_around(
+        self, at: datetime, evidence: Evidence, spans: Sequence[RevisionSpan]
+    ) -> tuple[RecordedPeriods, list[DeltaSegment]]:
+        """Return the part of the timeline that decides about the time `at`, and the deltas that it is based on."""
+        if not evidence.backups:
+            return RecordedPeriods(chain=evidence.chain, restorable=(), gaps=()), []
+        first = self._choose_first_backup(at, evidence, spans)
+        recent = (full for full in evidence.backups if first.taken_at <= full.taken_at <= at)
+        unusable = {full.name for full in recent if check_base_readable(self._backups, full) is not None}
+        after = ChainPosition(revision=first.revision - 1)
+        deltas: list[DeltaSegment | UnreadableDelta] = []
+        is_end = True
+        reader = ChainReader(self._deltas, evidence.chain, spans)
+        for delta in reader.read(after=after.revision, until=None, select=select_no_keys):
+            deltas.append(delta)
+            # A collector may notice a wrong clock only at its next check.
+            if isinstance(delta, DeltaSegment) and any(m.at - at > CLOCK_CHECK_INTERVAL for m in delta.moments[-1:]):
+                is_end = False
+                break
+        periods = find_periods(replace(evidence, unusable=unusable), deltas, after=after, is_end=is_end)
+        return periods, [delta for delta in deltas if isinstance(delta, DeltaSegment)]
 
     def _is_written_after(
         self, revision: int, lineage: DeltaChainId, spans: Sequence[RevisionSpan], at: datetime
@@ -307,21 +269,6 @@ class RestorePointFinder:
             return next((segment for segment in segments if segment.last >= revision), None)
         except (AccessError, NotFoundError, VerificationError):
             return None  # A restore that needs this delta reports the error.
-
-    def _run_search(
-        self, search: TimeSearch, lineage: DeltaChainId, spans: Sequence[RevisionSpan]
-    ) -> AccessError | VerificationError | None:
-        """Pass deltas to a search, and return the error if an unreadable delta ends it."""
-        start = search.found.revision
-        needed = chain.find_covering_spans(spans, after=start, until=last_reachable_revision(spans, after=start))
-        try:
-            for segment in self._deltas.read_consecutive(lineage, needed or (), select=select_no_keys):
-                search.add(segment)
-                if search.is_finished:
-                    break
-        except (AccessError, VerificationError) as error:
-            return error
-        return None
 
     def _find_path(
         self, revision: int, lineage: DeltaChainId, fulls: Sequence[BaseBackup], chains: _Chains
@@ -339,14 +286,6 @@ class RestorePointFinder:
             if chain.is_superseded(lineage, chains):
                 raise
             return path
-
-    def _may_follow_rollback(self, full: BaseBackup, lineage: DeltaChainId, chains: _Chains) -> bool:
-        """Return whether a backup that is dated within a chain may hold the history of the next chain.
-
-        After a volume is rolled back, a backup can be taken before the collector starts a new chain. Such a backup is
-        behind the deltas of its time. So is one from a lagging member, but that does not cause a new chain.
-        """
-        return chain.is_superseded(lineage, chains) and self._is_behind_deltas(full, lineage, chains[lineage])
 
     def _is_behind_deltas(self, full: BaseBackup, lineage: DeltaChainId, spans: Sequence[RevisionSpan]) -> bool:
         """Return whether a later revision than the backup's had been observed before the backup was taken."""
@@ -388,23 +327,6 @@ class RestorePointFinder:
     def _no_deltas_error(self, when: str) -> NotFoundError:
         return NotFoundError(f"{self._deltas.url} holds no deltas{when}", code="no-deltas", hint=_NO_DELTAS_HINT)
 
-    def _build_window(
-        self, lineage: DeltaChainId, spans: Sequence[RevisionSpan], full: BaseBackup, last: int, known: datetime
-    ) -> RestorableWindow:
-        path = chain.RestorePath(
-            lineage=lineage,
-            full=full,
-            spans=chain.find_covering_spans(spans, after=full.revision, until=last) or (),
-            revision=last,
-        )
-        try:
-            return RestorableWindow(
-                lineage=lineage, first=full, last_revision=last, until=max(self._first_observed_at(path), known)
-            )
-        except (AccessError, NotFoundError, VerificationError) as error:
-            # Return the window despite the error, because operators need the listing most when something is wrong.
-            return RestorableWindow(lineage=lineage, first=full, last_revision=last, until=None, problem=str(error))
-
     def _first_observed_at(self, path: chain.RestorePath) -> datetime:
         """Return the time at which the path's revision was first observed."""
         if not path.spans:
@@ -415,6 +337,93 @@ class RestorePointFinder:
             for moment in segment.moments
         )
         return next((moment.at for moment in moments if moment.revision >= path.revision), path.full.taken_at)
+
+
+def _list_windows(chains: Iterable[StoredChain]) -> tuple[RestorableWindow, ...]:
+    """Return the restorable periods of the chains, and the parts that cannot be read, newest first."""
+    return tuple(
+        window
+        for stored in chains
+        for window in sorted(_iter_windows(stored), key=lambda each: (each.first.taken_at, each.first.revision))[::-1]
+    )
+
+
+def _iter_windows(stored: StoredChain) -> Iterator[RestorableWindow]:
+    periods = stored.periods
+    for period in periods.restorable:
+        # Full backups are retained longer than deltas, so many old backups are periods without a duration.
+        if period.start < period.end or period is periods.restorable[-1]:
+            yield RestorableWindow(
+                lineage=periods.chain,
+                first=replace(period.base, taken_at=period.start, revision=period.first_revision),
+                last_revision=period.last_revision,
+                until=period.end,
+                is_checked=period.first_revision >= stored.unread_revision,
+            )
+    for gap in periods.gaps:
+        if gap.error is not None and gap.start is not None and (before := periods.find_period(gap.start)):
+            yield RestorableWindow(
+                lineage=periods.chain,
+                first=replace(before.base, taken_at=gap.start, revision=gap.first_revision),
+                last_revision=gap.last_revision,
+                until=None,
+                problem=str(gap.error),
+                problem_with="a delta",
+            )
+    reached = max((period.last_revision for period in periods.restorable), default=0)
+    if blocked := [(full, error) for full, error in stored.unusable.items() if full.revision > reached]:
+        full, error = blocked[-1]
+        yield RestorableWindow(
+            lineage=periods.chain,
+            first=full,
+            last_revision=max(full.revision, stored.revisions.last),
+            until=None,
+            problem=str(error),
+            problem_with="the base backup",
+        )
+
+
+def _search_period(
+    at: datetime, period: Period, segments: Iterable[DeltaSegment], fulls: Iterable[BaseBackup]
+) -> TimeSearch:
+    """Find the last revision at or before `at` that the deltas lead to from the start of a period."""
+    search = TimeSearch(at=at, found=RevisionTime(at=period.start, revision=period.first_revision))
+    reached = period.first_revision
+    for segment in segments:
+        if segment.first <= reached + 1 <= segment.last:
+            reached = segment.last
+            search.add(segment)
+    for full in sorted(fulls, key=lambda full: full.taken_at):
+        # With the writer's report, a period can include backups whose last heartbeats are in no delta yet.
+        is_current = full.revision == search.found.revision or reached < full.revision <= period.last_revision
+        if is_current and search.found.at <= full.taken_at <= at:
+            search.found = RevisionTime(at=full.taken_at, revision=full.revision)
+    return search
+
+
+def _describe_missing_base(lineage: DeltaChainId, first: datetime | None, at: datetime) -> NotFoundError:
+    reason = (
+        f"the first full backup of delta chain {lineage} has the data of {format_timestamp(first)}"
+        if first
+        else f"delta chain {lineage} has no full backup"
+    )
+    return NotFoundError(f"cannot restore to {format_timestamp(at)}: {reason}", code="time-not-covered")
+
+
+def _describe_unrecorded_time(at: datetime, nearest: RestorePoint, gap: Gap | None) -> AgentError:
+    hint = _format_nearest_hint(nearest.at, nearest.path.revision)
+    if gap is not None and gap.error is not None:
+        gap.error.hint = "; or ".join(filter(None, (gap.error.hint, hint)))
+        return gap.error
+    if gap is None or not gap.overlaps(at, at):
+        problem = f"no usable full backup leads to {format_timestamp(at)}" + (f": {gap.reason}" if gap else "")
+    elif gap.is_clock_step:
+        problem = f"cannot find the revision of {format_timestamp(at)}: {gap.reason}"
+        hint = f"{_REVISION_HINT}; or {hint}"
+    else:
+        period = f"between {format_timestamp(gap.start or nearest.at)} and {format_timestamp(at)}"
+        problem = f"the deltas after {nearest.path.full.name} do not record what changed {period}: {gap.reason}"
+    return NotFoundError(problem, code="time-not-covered", hint=hint)
 
 
 def _raise_first(errors: Iterable[AccessError]) -> None:
@@ -496,12 +505,14 @@ def _parse_date_time(text: str, option: str, *, assume_utc: bool) -> datetime:
         ) from error
 
 
-def _reported_current_time(reported: Mapping[str, object], lineage: DeltaChainId) -> datetime:
-    """Return the time up to which the chain's deltas are complete, according to the leader's status.
-
-    Return the Unix epoch if the status does not include that time.
-    """
-    at = reported.get("currentAt")
-    if reported.get("lineage") != str(lineage) or not isinstance(at, str):
-        return datetime.fromtimestamp(0, UTC)
-    return parse_timestamp(at, where="currentAt")
+def _parse_report(told: Mapping[str, object] | WriterReport | None) -> WriterReport:
+    if told is None or isinstance(told, WriterReport):
+        return told or NO_REPORT
+    at = told.get("currentAt")
+    if not isinstance(at, str):
+        return NO_REPORT
+    return WriterReport(
+        chain=DeltaChainId.parse(str(told.get("lineage"))),
+        revision=int(str(told.get("writtenRevision", 0))),
+        at=parse_timestamp(at, where="currentAt"),
+    )

@@ -102,7 +102,7 @@ class DeltaStore:
         while remaining:
             try:
                 segment = self.read(lineage, remaining[0], select=select)
-            except (AccessError, NotFoundError):
+            except (AccessError, NotFoundError, VerificationError):
                 failed.add(remaining[0])
                 replacement = find_covering_spans(
                     set(self.list().get(lineage, ())) - failed, after=remaining[0].first - 1, until=remaining[-1].last

@@ -209,17 +209,13 @@ def test_recovery_windows_omit_backups_whose_deltas_are_deleted(room: DeltaTimel
     assert (window.first.revision, window.last_revision) == (400, 410)
 
 
-def test_recovery_window_of_idle_cluster_is_its_newest_backup(room: DeltaTimeline) -> None:
+def test_recovery_window_of_idle_cluster_spans_its_backups(room: DeltaTimeline) -> None:
     room.add_delta(100, (0, 100))
     room.add_full_backup(minutes_after_noon(15), revision=100)
 
     (window,) = RestorePointFinder(room.backups).list_windows()
 
-    assert (window.first.taken_at, window.until, window.last_revision) == (
-        minutes_after_noon(15),
-        minutes_after_noon(15),
-        100,
-    )
+    assert (window.first.taken_at, window.until, window.last_revision) == (NOON, minutes_after_noon(15), 100)
 
 
 def test_recovery_window_extends_to_last_backup_with_unchanged_revision(room: DeltaTimeline) -> None:

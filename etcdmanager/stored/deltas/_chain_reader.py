@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 
 from agents.errors import AccessError, NotFoundError, VerificationError
 from etcdmanager.stored.deltas.chain import DeltaChainId, RevisionSpan
@@ -13,6 +15,7 @@ from etcdmanager.stored.deltas.segment import DeltaSegment, KeyFilter, select_no
 from etcdmanager.stored.deltas.store import DeltaStore
 
 _READ_ERRORS = (AccessError, NotFoundError, VerificationError)
+_READ_CONCURRENCY = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +44,7 @@ class ChainReader:
         self.chain = chain
         self.first_revision = min(span.first for span in spans)
         self.last_revision = max(span.last for span in spans)
+        self.revisions = RevisionSpan(first=self.first_revision, last=self.last_revision)
 
     def seek(self, since: datetime | int | None) -> ChainPosition:
         """Return a position after which all changes from `since` on are found.
@@ -71,13 +75,29 @@ class ChainReader:
 
         Deltas may overlap, and there may be gaps between them.
         """
+        return self._iterate(partial(self._deltas.read, self.chain, select=select), after, until)
+
+    def read_all_times(self, *, after: int) -> Iterator[DeltaSegment | UnreadableDelta]:
+        """Like `read` up to the end of the chain, but without the changes, and with several requests at a time."""
+        read = partial(self._deltas.read, self.chain, select=select_no_keys)
+        spans = [span for span in _order_for_reading(self._spans, without_contained=True) if span.last > after]
+        pool = ThreadPoolExecutor(max_workers=_READ_CONCURRENCY)
+        try:
+            started = {span: pool.submit(read, span) for span in spans}
+            yield from self._iterate(lambda span: started.pop(span).result() if span in started else read(span), after)
+        finally:
+            pool.shutdown(cancel_futures=True)
+
+    def _iterate(
+        self, read: Callable[[RevisionSpan], DeltaSegment], after: int, until: int | None = None
+    ) -> Iterator[DeltaSegment | UnreadableDelta]:
         remaining, failed = deque(_order_for_reading(self._spans)), set[RevisionSpan]()
         while remaining and (until is None or after < until):
             span = remaining.popleft()
             if span.last <= after:
                 continue
             try:
-                segment = self._deltas.read(self.chain, span, select=select)
+                segment = read(span)
             except NotFoundError:
                 # The delta was merged or expired after it was listed.
                 failed.add(span)
