@@ -30,7 +30,7 @@ from etcdmanager.stored.backups.storage.deleted import (
     describe_deleted_backups,
     format_recovery_hint,
 )
-from etcdmanager.stored.backups.storage.details import BackupDetails, read_backup_details
+from etcdmanager.stored.backups.storage.details import BackupDetails, _classify, read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.recorder import is_recorder_store
 from etcdmanager.stored.deltas._read_periods import read_periods
@@ -211,7 +211,7 @@ def _build_document(row: BackupDetails) -> dict[str, object]:
         "name": row.listed.text,
         **encode_attributes(row.listed, "taken_at", "size_bytes"),
         "etcdVersion": row.version,
-        "state": row.state,
+        "state": _classify(row).value,
         "restorable": row.is_restorable,
         **encode_attributes(row.listed, "kept", "dated_ahead"),
     }

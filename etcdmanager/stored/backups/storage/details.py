@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from enum import StrEnum
 
 from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from etcdmanager.stored.backups.formats.encryption import NOT_ENCRYPTED
@@ -51,28 +52,42 @@ class BackupDetails:
         return self.is_complete and not self.corruption and self.data_error is None and self.refusal is None
 
     @property
-    def state(self) -> str:  # noqa: PLR0911 - one result for each condition
-        """The backup's condition in a few words. Capitals mark a problem."""
-        if not self.listed.size_bytes:
-            return "NO DATA"
-        encrypted_suffix = ", encrypted" if self.manifest is not None and self.manifest.encryption_key else ""
-        if self.data_error is not None:
-            return "NOT ENCRYPTED" if self.data_error.code == NOT_ENCRYPTED else f"UNREADABLE{encrypted_suffix}"
-        if self.error is not None:
-            return "UNREADABLE MANIFEST"
-        if not self.is_complete:
-            return f"WRONG SIZE{encrypted_suffix}"
-        if self.corruption:
-            return f"CORRUPT{encrypted_suffix}"
-        if self.refusal is not None:
-            return f"NOT RESTORABLE{encrypted_suffix}"
-        if self.manifest is None or not self.manifest.is_verified:
-            return f"unverified{encrypted_suffix}"
-        return (
-            "verified"
-            + (" (deep)" if any(check.kind == "deep" for check in self.manifest.checks) else "")
-            + encrypted_suffix
-        )
+    def state(self) -> str:
+        """The backup's condition for display, with notes on deep verification and encryption."""
+        state = _classify(self)
+        manifest = self.manifest
+        if manifest is None or state in {_State.NO_DATA, _State.NOT_ENCRYPTED, _State.UNREADABLE_MANIFEST}:
+            return state.value
+        is_deep = state is _State.VERIFIED and any(check.kind == "deep" for check in manifest.checks)
+        return state.value + (" (deep)" if is_deep else "") + (", encrypted" if manifest.encryption_key else "")
+
+
+class _State(StrEnum):
+    """A backup's condition. Scripts compare these values, so they never change. Capitals mark a problem."""
+
+    VERIFIED = "verified"
+    UNVERIFIED = "unverified"
+    NO_DATA = "NO DATA"
+    NOT_ENCRYPTED = "NOT ENCRYPTED"
+    UNREADABLE = "UNREADABLE"
+    UNREADABLE_MANIFEST = "UNREADABLE MANIFEST"
+    WRONG_SIZE = "WRONG SIZE"
+    CORRUPT = "CORRUPT"
+    NOT_RESTORABLE = "NOT RESTORABLE"
+
+
+def _classify(backup: BackupDetails) -> _State:
+    problems = {
+        _State.NO_DATA: not backup.listed.size_bytes,
+        _State.NOT_ENCRYPTED: backup.data_error is not None and backup.data_error.code == NOT_ENCRYPTED,
+        _State.UNREADABLE: backup.data_error is not None,
+        _State.UNREADABLE_MANIFEST: backup.error is not None,
+        _State.WRONG_SIZE: not backup.is_complete,
+        _State.CORRUPT: bool(backup.corruption),
+        _State.NOT_RESTORABLE: backup.refusal is not None,
+        _State.UNVERIFIED: backup.manifest is None or not backup.manifest.is_verified,
+    }
+    return next((state for state, applies in problems.items() if applies), _State.VERIFIED)
 
 
 def read_backup_details(
