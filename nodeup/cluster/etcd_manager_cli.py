@@ -27,6 +27,7 @@ _ERRORS: dict[int, type[errors.AgentError]] = {
     ExitCode.USAGE: errors.SpecError,
     ExitCode.REFUSED: errors.RefusedError,
     ExitCode.NOT_FOUND: errors.NotFoundError,
+    ExitCode.VERIFICATION: errors.VerificationError,
     ExitCode.TIMEOUT: errors.DeadlineError,
     ExitCode.ACCESS: errors.AccessError,
     ExitCode.TEMPORARY: errors.TransientError,

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from agents.cli.options import CommonOptions, get_common_options
-from agents.cli.output import print_result
+from agents.cli.output import API_VERSION, print_result
 from agents.cli.tables import format_table
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
@@ -40,6 +40,7 @@ from etcdmanager.stored.backups.formats.keyspace import StoredValue, format_key
 if TYPE_CHECKING:
     from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
 
+_KIND = "BackupValues"
 _COLUMNS = ("NAMESPACE", "NAME", "CREATED", "REVISION", "SIZE")
 
 
@@ -112,13 +113,22 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _print_objects(
     decoder: ObjectDecoder, values: Sequence[StoredValue], output: str, *, is_list: bool, show_managed_fields: bool
 ) -> None:
+    from etcdmanager.object_history.apiserver.decoder import _NotAnObjectError
+
     if is_list:
         # A prefix can cover the API server's own bookkeeping, such as /registry/masterleases.
         values = [stored for stored in values if parse_object_key(stored.key)] or values
-    items = decoder.decode(values)
-    listed = {"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": items}
+    document: dict[str, object]
+    try:
+        items = decoder.decode(values)
+    except _NotAnObjectError:
+        # Plain etcd keys have no manifest, so they are printed as with --json.
+        document = {"apiVersion": API_VERSION, "kind": _KIND, "items": [_build_document(stored) for stored in values]}
+    else:
+        listed: dict[str, object] = {"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": items}
+        document = listed if is_list else items[0]
     format_document = format_yaml if output == "yaml" else format_json
-    text = format_document(listed if is_list else items[0], show_managed_fields=show_managed_fields)
+    text = format_document(document, show_managed_fields=show_managed_fields)
     # Manifests are UTF-8 in every locale.
     sys.stdout.buffer.write(text.encode(errors="replace"))
 
@@ -131,7 +141,7 @@ def _print_values(options: CommonOptions, values: Iterable[StoredValue], *, by_n
         text = format_table(_COLUMNS, [_build_row(stored) for stored in values], right={"REVISION", "SIZE"})
     else:
         text = "\n".join(line for stored in values for line in _format_value(stored, keys_only=keys_only))
-    print_result(options, "BackupValues", {"items": items}, text)
+    print_result(options, _KIND, {"items": items}, text)
 
 
 def _build_row(stored: StoredValue) -> tuple[object, ...]:

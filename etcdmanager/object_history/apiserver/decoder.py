@@ -46,6 +46,10 @@ class DecryptionError(SpecError):
     code = "encryption-config-needed"
 
 
+class _NotAnObjectError(SpecError, VerificationError):
+    """A plain etcd key was to be decoded, which is a usage error. Older callers catch VerificationError."""
+
+
 @contextmanager
 def open_decoder(find_setup: Callable[[], ApiServerSetup], *, scratch: Path) -> Iterator[ObjectDecoder]:
     """Yield a decoder. It calls `find_setup` and starts its servers under `scratch` when a value first needs them."""
@@ -148,9 +152,12 @@ def _parse_key(stored: StoredValue) -> ObjectKey:
 
 
 def _make_not_an_object_error(stored: StoredValue) -> VerificationError:
-    return VerificationError(
+    # Only under the key of an object is any other value a sign of corruption.
+    kind = VerificationError if parse_object_key(stored.key) else _NotAnObjectError
+    return kind(
         f"{format_key(stored.key)} is not a Kubernetes API object: found {describe_value(stored.value)}",
         code="object-undecodable",
+        hint="to print the stored value, use etcd-manager get with --json or --print-value-only",
     )
 
 
@@ -201,6 +208,8 @@ def _list_resource(
         except NotFoundError:
             continue
         except TransientError as error:
+            if "failed with HTTP" not in str(error):  # A lost connection shows nothing about the value.
+                raise
             raise _make_list_error(name, stored, error) from error
         header: dict[str, Any] = {"apiVersion": page["apiVersion"], "kind": page["kind"].removesuffix("List")}
         return {

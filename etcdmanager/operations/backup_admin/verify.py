@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from agents.errors import AgentError, SpecError, VerificationError
+from agents.errors import AgentError, VerificationError
 from etcdmanager.operations.target.target import current_user
 from etcdmanager.peering.messages import OperationProgress
 from etcdmanager.programs.etcd_for_backup import EtcdSearch, prepare_etcd_for_backup, require_etcd_for_backup
@@ -41,7 +41,7 @@ class VerificationOutcome:
     @property
     def is_corrupt(self) -> bool:
         """Whether the backup's data is corrupt. Errors such as a full disk or a missing etcd binary do not count."""
-        return isinstance(self.error, VerificationError | SpecError)
+        return isinstance(self.error, VerificationError)
 
 
 def verify_stored_backup(  # noqa: PLR0913 - each option of the command is an argument

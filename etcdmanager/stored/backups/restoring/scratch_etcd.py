@@ -11,6 +11,7 @@ in the same parent.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import tempfile
 import time
@@ -52,6 +53,8 @@ NEW_CLUSTER_ARGUMENTS = (
     f"--initial-advertise-peer-urls={SCRATCH_PEER_URL}",
 )
 _RESTORE_STALL_TIMEOUT = timedelta(minutes=5)
+#: Errors that no backup can cause. Go has the same texts for them as the C library.
+_MACHINE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EMFILE, errno.EACCES, errno.EROFS, errno.EADDRINUSE)
 #: Interval for polling whether etcd is ready.
 _POLL_INTERVAL = timedelta(milliseconds=100)
 _STOP_SECONDS = 10
@@ -268,15 +271,24 @@ async def _wait_until_ready(client: EtcdClient, process: asyncio.subprocess.Proc
                 hint="check dmesg for an out-of-memory kill, and if there was one, retry on a machine with more memory",
             )
         if process.returncode is not None:
-            raise VerificationError(
-                f"etcd failed to start from the backup: {_read_exit_reason(log_path)}", code="backup-does-not-boot"
-            )
+            raise _explain_failed_start(_read_exit_reason(log_path))
         try:
             await client.count(deadline=timedelta(seconds=10))
         except (TransientError, DeadlineError):
             await asyncio.sleep(_POLL_INTERVAL.total_seconds())
         else:
             return
+
+
+def _explain_failed_start(reason: str) -> RefusedError | VerificationError:
+    """Blame the backup only if etcd does not name a shortage of this machine."""
+    if any(os.strerror(number).lower() in reason.lower() for number in _MACHINE_ERRORS):
+        return RefusedError(
+            f"etcd cannot start on this machine: {reason}",
+            code="scratch-etcd-failed",
+            hint="fix that cause, or retry on another machine",
+        )
+    return VerificationError(f"etcd failed to start from the backup: {reason}", code="backup-does-not-boot")
 
 
 async def _stop_process(process: asyncio.subprocess.Process) -> None:

@@ -257,6 +257,15 @@ def test_deltas_are_encrypted_and_merged_with_newest_key(tmp_path: Path) -> None
         DeltaStore(store, create_key_source(old)).read(chain_id, merged)
 
 
+def test_backup_is_not_called_corrupt_if_the_key_file_is_invalid(encrypted: tuple[SampleBackups, str]) -> None:
+    sample, path = encrypted
+    Path(path).chmod(0o644)
+
+    code = run_command_line(["verify-backup", "latest", f"--backup-store={sample.directory}", f"--key-file={path}"])
+
+    assert code == ExitCode.USAGE
+
+
 def test_commands_accept_key_file_from_flag_or_environment_variable(
     encrypted: tuple[SampleBackups, str],
     tmp_path: Path,
