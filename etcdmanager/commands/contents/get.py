@@ -125,7 +125,12 @@ def _print_objects(
         # Plain etcd keys have no manifest, so they are printed as with --json.
         document = {"apiVersion": API_VERSION, "kind": _KIND, "items": [_build_document(stored) for stored in values]}
     else:
-        listed: dict[str, object] = {"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": items}
+        listed: dict[str, object] = {
+            "apiVersion": "v1",
+            "kind": "List",
+            "metadata": {"resourceVersion": ""},
+            "items": items,
+        }
         document = listed if is_list else items[0]
     format_document = format_yaml if output == "yaml" else format_json
     text = format_document(document, show_managed_fields=show_managed_fields)

@@ -58,7 +58,7 @@ _Chains = Mapping[DeltaChainId, Sequence[RevisionSpan]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorableWindow:
-    """A period in which every time and every revision can be restored. `first` has its first time and revision."""
+    """A range that can be restored without a gap. `first` has its first time and revision."""
 
     lineage: DeltaChainId
     first: BaseBackup
@@ -108,8 +108,11 @@ class RestorePointFinder:
         self._deltas = DeltaStore(backups.store, backups.keys)
 
     def list_windows(self) -> tuple[RestorableWindow, ...]:
-        """Return the restorable windows, newest first. A delta chain with gaps has several windows."""
-        return _list_windows(read_periods(self._backups))
+        """Return the ranges of restorable revisions, newest first. A delta chain with gaps has several windows.
+
+        Unlike a period of `list-backups`, a window continues across revisions whose times are unknown.
+        """
+        return _list_windows(replace(each, periods=each.periods.ignore_times()) for each in read_periods(self._backups))
 
     def find_by_revision(self, revision: int, *, in_chain: DeltaChainId | None = None) -> RestorePoint:
         """Return the restore point for a revision, from `in_chain` or else the newest delta chain that covers it.

@@ -120,11 +120,11 @@ def test_recovery_window_is_listed_even_if_newest_delta_is_corrupt(tmp_path: Pat
     add_delta(deltas, tmp_path, 9, 11, age=timedelta(0))
     (tmp_path / "deltas" / str(CHAIN_ID) / f"{9:020d}-{11:020d}.delta").write_bytes(b"broken")
 
-    window, intact = RestorePointFinder(BackupStore(LocalStore(tmp_path))).list_windows()
+    window, quiet = RestorePointFinder(BackupStore(LocalStore(tmp_path))).list_windows()
 
     assert (window.last_revision, window.until) == (11, None)
     assert "SHA-256" in window.problem
-    assert intact.last_revision < 11
+    assert quiet.last_revision == 8
 
 
 LISTED_DELTAS = st.lists(

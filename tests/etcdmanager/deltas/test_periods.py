@@ -29,7 +29,7 @@ from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas._read_periods import read_periods
 from etcdmanager.stored.deltas.chain import DeltaChainId, RevisionSpan, group_contiguous_spans
 from etcdmanager.stored.deltas.latest_point import find_latest_point
-from etcdmanager.stored.deltas.point_in_time import _list_windows
+from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, _list_windows
 from etcdmanager.stored.deltas.segment import Change, ClockFault, DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore
 from tests.fakes.leader import make_upstream_meta
@@ -234,6 +234,14 @@ def test_restore_plan_offers_only_revisions_that_can_be_restored(events, last_re
 
     latest = find_latest_point(backups).point
     assert (beyond and beyond.last_revision) == (latest and latest.path.revision) == last_revision
+
+
+def test_windows_of_revisions_continue_across_unknown_times() -> None:
+    backups = Recording("write late late write step write lost backup write").backups
+
+    windows = RestorePointFinder(backups).list_windows()
+
+    assert [(window.first.revision, window.last_revision) for window in windows] == [(107, 108), (100, 106)]
 
 
 def test_listing_beyond_the_read_limit_finds_missing_deltas_and_is_marked_as_unchecked() -> None:
