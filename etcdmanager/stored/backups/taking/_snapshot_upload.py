@@ -59,13 +59,14 @@ async def upload_snapshot(  # noqa: PLR0913 - the source, the target and the cal
     name: str,
     *,
     pages: PageCheck,
-    scratch: Path,
     on_progress: Callable[[int], None],
     on_read: Callable[[], None],
+    scratch: Path | None = None,
 ) -> UploadedSnapshot:
     """Store the snapshot of the backup `name`.
 
     `on_progress` receives the number of bytes read from etcd, and `on_read` is called after the last of them.
+    `scratch` is a directory on etcd's volume, which the backup must not fill.
 
     Raises:
         VerificationError: If the snapshot does not match its SHA-256. The store then has no object.
@@ -74,9 +75,10 @@ async def upload_snapshot(  # noqa: PLR0913 - the source, the target and the cal
     # taken.
     keys = await asyncio.to_thread(backups.keys)
     pipe, check = _ChunkPipe(), SnapshotVerifier()
-    stored = HashingStream(
-        leave_space_for_etcd(_compress_and_encrypt(pipe, check, pages, keys), backups.url, scratch=scratch)
-    )
+    pieces = _compress_and_encrypt(pipe, check, pages, keys)
+    if scratch is not None:
+        pieces = leave_space_for_etcd(pieces, backups.url, scratch=scratch)
+    stored = HashingStream(pieces)
     upload = asyncio.create_task(asyncio.to_thread(backups.write_snapshot, name, stored))
     upload.add_done_callback(lambda _: pipe.abandon())
     done = 0
