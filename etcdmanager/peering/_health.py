@@ -14,7 +14,7 @@ STALLED_AFTER = timedelta(seconds=10)
 
 STALL_CODE = "member-stalled"
 #: The text has no duration, because a status that changes is written to the store again.
-STALL_DESCRIPTION = "etcd responds but makes no progress"
+STALL_DESCRIPTION = "etcd runs but makes no progress"
 STALL_HINT = (
     "check that machine's etcd volume and load, and stop no other member meanwhile; no data is lost, and the member "
     "catches up by itself once its disk responds; if it does not, reboot the machine"
@@ -35,8 +35,14 @@ def is_healthy(status: LiveStatus | None) -> bool:
     return progress.is_confirmed and progress.age < STALLED_AFTER
 
 
-def is_stalled(status: LiveStatus | None) -> bool:
-    """Return True if a member looks well by its own status, but has made no progress for `STALLED_AFTER`."""
-    if status is None or status.leader_id == 0 or status.progress is None:
+def is_stalled(status: LiveStatus | None, unresponsive_for: timedelta) -> bool:
+    """Return True if a running member has made no progress for `STALLED_AFTER`, and not for lack of a raft leader.
+
+    A disk that hangs in a write to the log leaves etcd's status unchanged. One that hangs in a write to the database
+    blocks the status request too, which the manager reports as `unresponsive_for`.
+    """
+    if status is None:
+        return unresponsive_for >= STALLED_AFTER
+    if status.leader_id == 0 or status.progress is None:
         return False
     return not is_healthy(status) and status.progress.age >= STALLED_AFTER

@@ -72,6 +72,11 @@ class ProgressMonitor:
             is_idle = self._since(self._raft_index_changed_at) >= _WRITE_IF_IDLE_FOR
             self._probe = asyncio.create_task(self._run_probe(client, writes=may_write and is_idle))
             await asyncio.wait({self._probe}, timeout=_FOREGROUND_TIMEOUT.total_seconds())
+        return self.progress
+
+    @property
+    def progress(self) -> ReadProgress:
+        """The evidence so far."""
         return ReadProgress(is_confirmed=self._is_confirmed, age=self._since(self._progress_at))
 
     def _is_probe_due(self) -> bool:

@@ -231,6 +231,8 @@ class ProcessReport:
     last_exit: str = ""
     last_log_lines: tuple[str, ...] = ()
     adopted: bool = False
+    #: If etcd has served but no longer responds, the time since its last progress. Zero during a defragmentation.
+    unresponsive_for: timedelta = timedelta()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

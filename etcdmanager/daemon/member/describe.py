@@ -24,7 +24,7 @@ from etcdmanager.peering import messages as m
 from etcdmanager.peering._kept import KEEPS_LATEST
 from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering._probe import ProgressMonitor
-from etcdmanager.peering.work import RunningWork
+from etcdmanager.peering.work import RunningWork, WorkKind
 from etcdmanager.stored.backups.restoring.restore_tool import build_binaries_report
 
 #: Cache lifetime of the list of installed etcd versions. An upgrade that is waiting for a new binary can be delayed by
@@ -92,14 +92,18 @@ class MemberDescriber:
         observation, (disk, binaries, work) = await member.observe_and_read(self._read_disk)
         empty = not disk.has_cluster_traces
         intent = observation.view.intent
+        process = self._build_process_report()
+        etcd = await self.read_live_status()
+        if etcd is None:
+            process = replace(process, unresponsive_for=self._measure_unresponsiveness(process.pid, work))
         return m.MemberDescription(
             peer_id=member.setup.peer_id,
             info=self._build_info(observation.view.stored.state, disk_empty=empty),
             manager_version=get_project_version(),
             capabilities=(m.CAPABILITY, m.WORK, KEEPS_LATEST),
             disk=disk,
-            process=self._build_process_report(),
-            etcd=await self.read_live_status(),
+            process=process,
+            etcd=etcd,
             binaries=tuple(build_binaries_report(installed) for installed in binaries),
             restore=None
             if intent is None
@@ -114,6 +118,14 @@ class MemberDescriber:
             work=work,
             disk_latency=self.disk_latency,
         )
+
+    def _measure_unresponsiveness(self, pid: int, work: tuple[RunningWork, ...]) -> timedelta:
+        """Return how long an etcd that does not respond has hung. A start or a defragmentation may take minutes."""
+        monitor = self._progress.get(pid)
+        if monitor is None or not monitor.progress.is_confirmed:
+            return timedelta()
+        is_defragmenting = any(running.kind is WorkKind.DEFRAGMENTATION for running in work)
+        return timedelta() if is_defragmenting else monitor.progress.age
 
     def _read_disk(
         self, contents: DiskContents

@@ -225,14 +225,17 @@ def _shorten_if_store_is_slow(interval: timedelta, lock: LockRecord | None) -> t
 
 
 def _summarize_members(picture: ObservedState) -> str:
-    """Summarize which members are serving, and their running, configured and installed versions.
+    """Summarize which members are serving, whom they follow, and their running, configured and installed versions.
 
     The status is published promptly whenever this summary changes, because commands such as `upgrade` wait for those
     changes.
     """
     view = picture.news.view
     peers = view.peers if view is not None else ()
-    return " ".join(f"{p.id}={p.is_serving}/{p.etcd and p.etcd.version}/{p.etcd_version}/{p.versions}" for p in peers)
+    return " ".join(
+        f"{p.id}={p.is_serving}/{p.etcd and (p.etcd.leader_id, p.etcd.version)}/{p.etcd_version}/{p.versions}"
+        for p in peers
+    )
 
 
 def _summarize_data(picture: ObservedState) -> str:

@@ -245,7 +245,9 @@ def _find_interrupted_member(picture: ObservedState) -> str:
 def _find_raft_leader(view: ClusterView) -> str:
     """Return the raft leader that the serving members follow, or "". A hung member may still claim to lead."""
     followed = {peer.etcd.leader_id for peer in view.serving_peers if peer.etcd is not None}
-    return next((peer.id for peer in view.peers if peer.etcd is not None and peer.etcd.member_id in followed), "")
+    responding = (peer.id for peer in view.peers if peer.etcd is not None and peer.etcd.member_id in followed)
+    listed = (member.name for member in view.members or () if member.id in followed)
+    return next(responding, "") or next(listed, "")
 
 
 def _build_running_backup_status(view: ClusterView) -> m.RunningBackupStatus | None:
@@ -282,7 +284,7 @@ def build_member_status(peer: ObservedPeer, listed: Member | None) -> m.MemberSt
         quarantined=peer.quarantined,
         version=peer.etcd_version,
         client_urls=peer.node.client_urls,
-        problem=STALL_DESCRIPTION if is_stalled(peer.etcd) else peer.problem or _describe_not_serving(peer),
+        problem=_describe_problem(peer),
         asked_version=peer.etcd_version,
         disk_free_bytes=peer.disk_free_bytes or 0,
         peer_urls=peer.state_peer_urls,
@@ -305,6 +307,12 @@ def build_member_status(peer: ObservedPeer, listed: Member | None) -> m.MemberSt
         db_in_use_bytes=etcd.db_in_use_bytes,
         quota_bytes=etcd.quota_bytes,
     )
+
+
+def _describe_problem(peer: ObservedPeer) -> str:
+    if is_stalled(peer.etcd, peer.unresponsive_for):
+        return STALL_DESCRIPTION
+    return peer.problem or _describe_not_serving(peer)
 
 
 def _describe_not_serving(peer: ObservedPeer) -> str:

@@ -94,7 +94,7 @@ def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
 
 def _stall_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     """Report that the local member makes no progress. The leader's rules report that for all members."""
-    if picture.member is None or not is_stalled(picture.member.etcd):
+    if picture.member is None or not is_stalled(picture.member.etcd, picture.member.process.unresponsive_for):
         return ()
     reason = f"{STALL_CODE}: {picture.member.peer_id}: {STALL_DESCRIPTION}"
     return (WaitingEntry(reason=reason, since=picture.now, hint=STALL_HINT),)

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from agents.codec.documents import dump_json
+from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.actions import Defragment, Wait
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
 from etcdmanager.daemon.member._restart_rules import OtherMember, find_quorum_obstacle
@@ -59,7 +60,7 @@ def publish(picture):
 )
 def test_member_is_healthy_only_with_recent_progress(changes, healthy, stalled) -> None:
     status = _make_live_status(1, **changes)
-    assert (is_healthy(status), is_stalled(status)) == (healthy, stalled)
+    assert (is_healthy(status), is_stalled(status, timedelta())) == (healthy, stalled)
 
 
 @pytest.mark.parametrize("progress", [None, ReadProgress(), STALLED])
@@ -77,12 +78,25 @@ def test_hung_former_raft_leader_is_not_counted_anywhere() -> None:
     assert summarize_health(report, NOW) == "degraded"
     assert [member.name for member in report.cluster.serving_members] == ["etcd-b", "etcd-c"]
     assert report.cluster.raft_leader == "etcd-b"
-    assert "member-stalled: etcd-a: etcd responds but makes no progress" in [p.reason for p in report.problems]
+    assert "member-stalled: etcd-a: etcd runs but makes no progress" in [p.reason for p in report.problems]
     assert GAUGES["etcd_manager_members_healthy"][1](picture) == 2
     assert check_safe_to_stop(report, "etcd-c", NOW).code == "S4-stop-costs-quorum"
     assert check_safe_to_stop(report, "etcd-a", NOW).is_safe
     spare = [OtherMember(name="etcd-a", status=replace(hung, leader_id=0xA2)), OtherMember(name="b", status=others[0])]
     assert "until etcd-a" in find_quorum_obstacle(others[1], spare)
+
+
+def test_raft_leader_whose_status_hangs_too_is_stalled_and_loses_the_leadership() -> None:
+    picture = lead_healthy_cluster()
+    first, *others = picture.news.view.peers
+    hung = replace(first, etcd=None, unresponsive_for=timedelta(seconds=12))
+    view = replace(picture.news.view, peers=(hung, *others))
+    decision = decide_next_action(view)
+    report = publish(replace(picture, news=replace(picture.news, view=view, decision=decision)))
+
+    assert decision.action == MoveRaftLeaderAway(stalled="etcd-a", peer="etcd-b", member_id=0xA2)
+    assert [notice.code for notice in decision.remarks if notice.code == "member-stalled"]
+    assert report.cluster.raft_leader == "etcd-a"
 
 
 def test_cluster_of_hung_members_has_no_quorum_and_needs_no_restore() -> None:

@@ -1,24 +1,24 @@
-"""Rules for members that respond but make no progress, typically because their disk hangs. No I/O.
+"""Rules for members that run but make no progress, typically because their disk hangs. No I/O.
 
 Such a member no longer counts toward the quorum. It is never removed for that reason, because it still has its data.
 """
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Running
 from etcdmanager.peering._health import STALL_CODE, STALL_DESCRIPTION, STALL_HINT, is_stalled
 
-#: Time for which a raft leader whose status request times out is left alone. One request can fail on a busy machine.
-_UNRESPONSIVE_LEADER_GRACE = timedelta(seconds=8)
+
+def find_stalled_peers(view: Running) -> list[ObservedPeer]:
+    """Return the peers whose etcd makes no progress."""
+    return [peer for peer in view.peers if is_stalled(peer.etcd, peer.unresponsive_for)]
 
 
 def report_stalled_members(view: Running) -> a.RuleResult:
     """Report the members that make no progress."""
-    findings = (f"{peer.id}: {STALL_DESCRIPTION}" for peer in view.peers if is_stalled(peer.etcd))
+    findings = (f"{peer.id}: {STALL_DESCRIPTION}" for peer in find_stalled_peers(view))
     return a.summarize_findings(a.Notice, STALL_CODE, findings, hint=STALL_HINT)
 
 
@@ -29,7 +29,7 @@ def move_leadership_off_stalled_member(view: Running) -> a.RuleResult:
     apply the log keeps its role, and the leases of all clients depend on it.
     """
     leader = _find_raft_leader(view)
-    if leader is None or leader.is_serving or not _hangs(view, leader):
+    if leader is None or leader not in find_stalled_peers(view):
         return None
     followers = {peer.id: peer.etcd for peer in view.healthy_peers if peer.etcd is not None}
     successor = max(followers, key=lambda name: (followers[name].raft_index, name))
@@ -41,11 +41,3 @@ def _find_raft_leader(view: Running) -> ObservedPeer | None:
     followed = {peer.etcd.leader_id for peer in view.healthy_peers if peer.etcd is not None}
     names = {member.name for member in view.seen.members or () if {member.id} == followed}
     return next((peer for peer in view.peers if peer.node.name in names), None)
-
-
-def _hangs(view: Running, peer: ObservedPeer) -> bool:
-    if peer.etcd is not None:
-        return is_stalled(peer.etcd)
-    member = view.find_member(peer)
-    since = dict(view.seen.not_serving_since).get(member.id) if member is not None else None
-    return since is not None and view.seen.now - since >= _UNRESPONSIVE_LEADER_GRACE

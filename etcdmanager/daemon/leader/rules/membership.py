@@ -14,6 +14,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader.rules._stalls import find_stalled_peers
 from etcdmanager.daemon.leader.rules.backups import select_healthy_backup_sources
 from etcdmanager.daemon.leader.state.view import DataDirState, ObservedPeer, Running
 from etcdmanager.etcd.quorum import has_quorum_for_removal, quorum_size
@@ -163,8 +164,8 @@ def wait_without_quorum(view: Running) -> a.RuleResult:
     failing = [p for p in view.peers if p.etcd is None and p.problem]
     responding = [p for p in view.peers if p.etcd is not None]
     damaged = [p.id for p in view.seen.peers if p.holds is DataDirState.DAMAGED]
-    stalled = [p.id for p in view.peers if is_stalled(p.etcd)]
-    if stalled and len(responding) >= quorum_size(view.voter_count):
+    stalled = [p.id for p in find_stalled_peers(view)]
+    if stalled and len({*stalled, *(p.id for p in responding)}) >= quorum_size(view.voter_count):
         hint = (
             f"do not restore a backup: no data is lost; check the etcd volume of {' and '.join(stalled)}, and reboot "
             "the machine if the volume does not respond"
@@ -240,7 +241,7 @@ def _describe_unavailable_peers(view: Running) -> str:
 
 
 def _describe_unavailable_peer(peer: ObservedPeer) -> str:
-    problem = STALL_DESCRIPTION if is_stalled(peer.etcd) else peer.problem
+    problem = STALL_DESCRIPTION if is_stalled(peer.etcd, peer.unresponsive_for) else peer.problem
     return f"{peer.id}: {problem}" if problem else peer.id
 
 

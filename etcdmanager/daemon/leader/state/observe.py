@@ -455,6 +455,7 @@ def peer_from_description(described: MemberDescription) -> ObservedPeer:
         disk_free_bytes=described.disk.free_bytes if described.disk.total_bytes else None,
         disk_latency=described.disk_latency,
         work=described.work if WORK in described.capabilities else None,
+        unresponsive_for=process.unresponsive_for,
         can_keep_latest=KEEPS_LATEST in described.capabilities,
     )
 

@@ -101,6 +101,8 @@ class ObservedPeer:
     work: tuple[RunningWork, ...] | None = None
     #: False for a manager that cannot keep objects in a restore: upstream's, or one of 0.5.0 or earlier.
     can_keep_latest: bool = False
+    #: If `etcd` is None because a running etcd has stopped responding, the time since its last progress.
+    unresponsive_for: timedelta = timedelta()
     #: The recent latency of the peer's disk. It is only reported, and no rule depends on it.
     disk_latency: tuple[RecentLatency, ...] = ()
 
