@@ -29,6 +29,7 @@ from agents.codec.decode import decode
 from agents.codec.documents import load_json
 from agents.errors import SpecError
 from agents.values.durations import parse_human_duration
+from etcdmanager.config._etcd_variables import describe_misspelled_etcd_variables
 from etcdmanager.config._ignored_settings import (
     MANAGER_PREFIX,
     UNENCRYPTED,
@@ -494,11 +495,12 @@ def _unquote(value: str) -> str:
 
 
 def describe_ignored_variables(config: ManagerConfig) -> tuple[str, ...]:
-    """Return the ignored ETCD_MANAGER_* variables, each with its error or a suggestion for the intended name."""
+    """Return the ignored variables, each with its error or a suggestion for the intended name."""
     known = (*TUNABLES, *_BY_VARIABLE)
     unknown = sorted(name for name in config.etcd_environment if name.startswith(MANAGER_PREFIX))
     return (
         *(_add_suggestion(name, known) for name in unknown),
+        *describe_misspelled_etcd_variables(config.etcd_environment),
         *(f"{name} (invalid value: {error})" for name, error in config.invalid_variables.items()),
     )
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
 from datetime import timedelta
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from agents.errors import SpecError
 from agents.host.local import LocalHost
 from agents.values.etcd_quota import convert_size_to_bytes
 from etcdmanager.commands import record
+from etcdmanager.config._etcd_variables import describe_misspelled_etcd_variables
 from etcdmanager.config._former_names import keep_former_names, record_names
 from etcdmanager.config._ignored_settings import UNENCRYPTED
 from etcdmanager.config._recorder_variables import RECORDER_VARIABLES, check_recorder_environment, check_recorder_file
@@ -22,6 +25,7 @@ from etcdmanager.operations.target._setting_warnings import log_misspelled_varia
 from etcdmanager.operations.target.node_config import require_node_config
 from etcdmanager.operations.target.node_settings import read_local_settings
 from etcdmanager.stored.backups.formats.encryption_keys import read_key_file
+from tests.support.etcd_binaries import etcd_binaries
 
 HEAD = "apiVersion: node-agents/v1\nkind: EtcdManagerConfig\nflags:\n  backup-store: /b\n"
 FILE = f"{HEAD}  cluster-name: etcd\n"
@@ -209,3 +213,13 @@ def test_recorder_file_reports_what_systemd_or_the_recorder_ignores() -> None:
         UNENCRYPTED,
     )
     assert check_recorder_environment({"ETCD_MANAGER_KEY_FILE": "/k"}, key_file="")[-1] == UNENCRYPTED
+
+
+def test_misspelled_etcd_variable_is_reported_but_no_real_one() -> None:
+    usage = subprocess.run([etcd_binaries("default") / "etcd", "--help"], capture_output=True, text=True, check=False)
+    flags = re.findall(r"^  --([a-z0-9-]+)", usage.stdout + usage.stderr, re.MULTILINE)
+    real = [f"ETCD_{flag.upper().replace('-', '_')}" for flag in flags]
+    assert "ETCD_QUOTA_BACKEND_BYTES" in real
+    assert list(describe_misspelled_etcd_variables([*real, "ETCD_QUOTA_BACKEND_BYTE"])) == [
+        "ETCD_QUOTA_BACKEND_BYTE (did you mean ETCD_QUOTA_BACKEND_BYTES?)"
+    ]
