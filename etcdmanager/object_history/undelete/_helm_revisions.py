@@ -123,12 +123,16 @@ def _find_wanted_record(history: ReleaseHistory) -> ObjectKey | None:
 
 
 def _is_as_recorded(history: ReleaseHistory, wanted: ObjectKey, records: Mapping[ObjectKey, Document]) -> bool:
-    """Return True if the newest of `records` repeats the wanted revision, or a failed one that had followed it."""
+    """Return True if the newest of `records` repeats the wanted revision, or still a failure that had followed it."""
     newest = _find_newest(records)
     if is_pending(newest, records[newest]) or is_uninstalled(newest, records[newest]):
         return False
     finished = _list_finished(history)
-    contents = [_read_content(key, finished[key]) for key in {wanted, _find_newest(finished)}]
+    accepted = {wanted}
+    # A retry that has succeeded has the same content as the failed revision, but has changed the objects.
+    if get_status(records[newest]) != "deployed":
+        accepted.add(_find_newest(finished))
+    contents = [_read_content(key, finished[key]) for key in accepted]
     return _read_content(newest, records[newest]) in contents
 
 

@@ -40,8 +40,10 @@ def check_backup_age(target: Target, max_age: timedelta) -> tuple[FreshnessResul
 
 
 def _list_stalls(report: ClusterReport) -> list[ReportedProblem]:
-    """Return the leader's reports that a member, or the whole cluster, makes no progress."""
-    return [problem for problem in report.problems if problem.reason.startswith((f"{STALL_CODE}:", "no-quorum:"))]
+    """Return the leader's reports that a member, or the whole cluster, accepts no writes."""
+    stalls = [problem for problem in report.problems if problem.reason.startswith((f"{STALL_CODE}:", "no-quorum:"))]
+    alarms = sorted({raised.alarm for raised in report.cluster.alarms})
+    return [*stalls, *(ReportedProblem(reason=f"etcd has raised the {alarm} alarm") for alarm in alarms)]
 
 
 def add_problems(result: FreshnessResult, problems: Iterable[ReportedProblem | None]) -> FreshnessResult:

@@ -66,6 +66,7 @@ def suggest(history: ReleaseHistory, *selected: Candidate, color: str = "bad") -
         ("1:deployed:a 2:pending-upgrade:b", "1:superseded:a 2:deployed:b", [ROLLBACK]),
         ("1:deployed:a 2:failed:b", "1:deployed:a 2:failed:b", []),
         ("1:deployed:a 2:failed:b", "1:superseded:a 2:failed:b 3:deployed:c", [ROLLBACK]),
+        ("1:deployed:a 2:failed:b", "1:superseded:a 2:failed:b 3:deployed:b", [ROLLBACK]),
         ("1:pending-install:a", "1:deployed:a", []),
     ],
 )
