@@ -33,6 +33,7 @@ from nodeup.engine._deferred_changes import defer_dependent_changes
 from nodeup.engine.edits import EditOrigin, Overwrite
 from nodeup.engine.graph import Step, StepDependency, StepGraph
 from nodeup.engine.ownership import may_come_from_archive
+from nodeup.resources._unit_jobs import GRACE, Obstacle, await_systemd
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import MAX_DIFF_BYTES, File
@@ -223,8 +224,8 @@ def await_hooks(
     """Wait for the hooks among the `earlier` steps that may still edit the service's files, and return the service.
 
     Only then can nodeup tell whether the service needs a restart. A timeout is not an error, because a hook that hangs
-    must not fail the run. If a hook has failed, the loss of its edit is no reason for a restart, so the running service
-    keeps the edit, as it does with upstream.
+    must not fail the run. If a hook has failed or not finished, the loss of its edit is no reason for a restart, so the
+    running service keeps the edit, as it does with upstream.
     """
     hooks = list_hooks(earlier)
     if not hooks or not service.running:
@@ -236,21 +237,32 @@ def await_hooks(
     started = [hook for hook in hooks if context.is_pending(hook.stability_journal_key)]
     ordered = [hook for hook in hooks if service.full_name in hook.get_setting_values("Before")]
 
-    def find_busy(hooks: Iterable[Unit], *, until_exit: bool) -> str:
+    # A service that is down gets only a short delay. systemd keeps the order, and a hook may wait for the service.
+    is_down = bool(ordered or undone) and _show(host, service.full_name, context).get("ActiveState") != "active"
+    is_finished = _await_finish(ordered, host, context, limit=GRACE if is_down else START_DEADLINE, until_exit=False)
+    if not undone:
+        return service
+    limit = GRACE if is_down else _UNORDERED_HOOK_TIMEOUT
+    is_finished = is_finished and _await_finish(started, host, context, limit=limit, until_exit=True)
+    if is_finished and all(_show(host, hook.full_name, context).get("ActiveState") != "failed" for hook in started):
+        return service
+    return replace(service, ignored_inputs=tuple(one.path for one in undone if one.is_plan_unchanged))
+
+
+def _await_finish(
+    hooks: Sequence[Unit], host: Host, context: RunContext, *, limit: timedelta, until_exit: bool
+) -> bool:
+    """Wait until the hooks have started, or also exited. Return False if the wait ended before that."""
+
+    def check() -> Obstacle | None:
         for hook in hooks:
             shown = context.show_unit(host, hook.full_name) or {}
             if is_starting(shown) or has_job(shown) or (until_exit and hook.may_exit and _has_process(shown)):
-                return f"{hook.full_name} is still running"
-        return ""
+                return Obstacle(unit=hook.full_name, problem=f"{hook.full_name} is still running")
+        return None
 
-    reason, hint = f"the hooks before {service.full_name}", "systemctl list-jobs"
-    context.wait(lambda: find_busy(ordered, until_exit=False), reason=reason, hint=hint, limit=START_DEADLINE)
-    if not undone:
-        return service
-    context.wait(lambda: find_busy(started, until_exit=True), reason=reason, hint=hint, limit=_UNORDERED_HOOK_TIMEOUT)
-    if all((context.show_unit(host, hook.full_name) or {}).get("ActiveState") != "failed" for hook in started):
-        return service
-    return replace(service, ignored_inputs=tuple(one.path for one in undone if one.is_plan_unchanged))
+    reason = "the hooks that may edit a service's files"
+    return await_systemd(check, host, context, reason=reason, hint="systemctl list-jobs", limit=limit) is None
 
 
 def _is_booting(hooks: Iterable[Unit], host: Host, context: RunContext) -> bool:

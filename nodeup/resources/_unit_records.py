@@ -16,7 +16,7 @@ from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, none_on_error
 from agents.host.protocol import Host
 from nodeup.paths import STATE_DIRECTORY
-from nodeup.resources._unit_state import is_starting, parse_restart_count
+from nodeup.resources._unit_state import is_busy, is_starting, parse_restart_count
 from nodeup.resources.etcd_volume import find_pending_volume
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.systemctl import STARTED, query_systemctl
@@ -49,9 +49,16 @@ def compute_input_digests(unit: Unit, host: Host, context: RunContext, planned: 
     return digests
 
 
-def write_input_digests(unit: Unit, digests: Mapping[str, str], shown: Mapping[str, str], host: Host) -> None:
-    """Write the unit's stamp file, with the restart count from the properties in `shown`."""
+def write_input_digests(
+    unit: Unit, digests: Mapping[str, str], shown: Mapping[str, str], host: Host, *, is_queued: bool = False
+) -> None:
+    """Write the unit's stamp file, with the restart count from the properties in `shown`.
+
+    `is_queued` records that the start had not finished, so that a hook may still edit the inputs before it.
+    """
     document = {"unit": unit.full_name, "inputs": dict(digests), "restarts": parse_restart_count(shown)}
+    if is_queued:
+        document["queued"] = True
     stamp = json.dumps({**document, "hook": True} if unit.is_hook else document, indent=1, sort_keys=True) + "\n"
     host.write(f"{STAMP_DIRECTORY}/{unit.full_name}.json", stamp.encode(), mode=0o600)
 
@@ -85,6 +92,8 @@ def find_restart_reason(unit: Unit, host: Host, context: RunContext, properties:
         for name in current_digests.keys() | recorded_digests.keys()
         if current_digests.get(name) != recorded_digests.get(name) and name not in unit.ignored_inputs
     )
+    if changed and was_start_queued(unit, host):
+        changed = [name for name in changed if not _is_read_by_queued_start(name, unit, properties, host, context)]
     if unit.path(context) in unit.ignored_inputs:
         changed = [name for name in changed if name != "definition"]
     if unit.is_hook and context.is_pending(unit.stability_journal_key):
@@ -94,6 +103,28 @@ def find_restart_reason(unit: Unit, host: Host, context: RunContext, properties:
             name for name in changed if name in unit.restart_on or name not in parse_input_paths(unit.definition or "")
         ]
     return f"changed since it {kind}: {', '.join(changed)}" if changed else ""
+
+
+def was_start_queued(unit: Unit, host: Host) -> bool:
+    """Return True if nodeup did not see the end of the unit's last start."""
+    try:
+        return bool(parse_json(host.read(f"{STAMP_DIRECTORY}/{unit.full_name}.json"))["queued"])
+    except (NotFoundError, ValueError, KeyError, TypeError):
+        return False
+
+
+def is_written_before_start(path: str, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
+    """Return True if the file was last written before the unit's main process started."""
+    age = context.monotonic() - int(shown.get(STARTED) or 0) / 1e6
+    stat = host.stat(path)
+    return stat is not None and stat.mtime_ns < (context.now().timestamp() - age) * 1e9
+
+
+def _is_read_by_queued_start(name: str, unit: Unit, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
+    """Return True if the unit has read, or is going to read, an input that changed after its start was queued."""
+    if is_busy(shown) and shown.get("SubState") in {"dead", "failed", "condition", "start-pre"}:
+        return True
+    return is_written_before_start(unit.path(context) if name == "definition" else name, shown, host, context)
 
 
 def get_ran_marker_path(unit: Unit) -> str:

@@ -1,32 +1,32 @@
-"""Start a systemd unit, and wait until it is running and ready."""
+"""Start or stop a systemd unit, and wait for the result as long as `_unit_jobs` allows."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from agents.errors import DeadlineError, TransientError
 from agents.host.protocol import Host
+from nodeup.resources._unit_jobs import Obstacle, await_systemd
 from nodeup.resources._unit_records import (
     STAMP_DIRECTORY,
     compute_input_digests,
     get_ran_marker_path,
+    is_written_before_start,
     read_properties,
     write_input_digests,
 )
-from nodeup.resources._unit_state import has_job, is_running, is_starting, parse_restart_count
+from nodeup.resources._unit_state import is_busy, is_running, is_starting, parse_restart_count
 from nodeup.resources.etcd_volume import VOLUME_DEADLINE, find_pending_volume
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.readiness import ACTIVE_DEADLINE, CRASH_LOOP_RESTARTS, READY_DEADLINE, find_readiness_endpoint
 from nodeup.resources.systemctl import (
     INVOCATION,
     START_DEADLINE,
-    STARTED,
-    query_systemctl,
     read_last_log_lines,
-    show_unit_properties,
     systemctl,
 )
 
@@ -34,6 +34,9 @@ if TYPE_CHECKING:
     from nodeup.resources.unit import Unit
 
 log = logging.getLogger(__name__)
+
+#: Maximum time between two checks of a start job that nodeup has joined.
+_JOIN_TIMEOUT = timedelta(seconds=2)
 
 
 def queue_start(unit: Unit, host: Host, context: RunContext) -> None:
@@ -50,18 +53,17 @@ def queue_start(unit: Unit, host: Host, context: RunContext) -> None:
     context.begin(unit.stability_journal_key, "a hook whose start was queued")
     host.write(get_ran_marker_path(unit), b"", mode=0o600)
     write_input_digests(unit, digests, {}, host)
-
-    def describe_problem() -> str:
-        shown = context.show_unit(host, unit.full_name) or {}
-        return "the file system is not mounted yet" if is_starting(shown) or has_job(shown) else ""
-
     if unit.full_name.endswith(".mount"):
-        context.wait(
-            describe_problem,
-            reason=f"{unit.full_name} to be mounted",
-            hint=unit.journal_hint,
-            limit=ACTIVE_DEADLINE,
-        )
+        _await_job(unit, host, context, reason=f"{unit.full_name} to be mounted", limit=ACTIVE_DEADLINE)
+
+
+def stop_unit(unit: Unit, host: Host, context: RunContext) -> None:
+    """Stop the unit. A hook gets only a short time, because the kubelet starts after the hooks."""
+    if unit.is_hook:
+        systemctl(host, "stop", "--no-block", unit.full_name)
+        _await_job(unit, host, context, reason=f"{unit.full_name} to stop", limit=ACTIVE_DEADLINE)
+    else:
+        systemctl(host, "stop", unit.full_name)
 
 
 def start_unit(unit: Unit, host: Host, context: RunContext) -> None:
@@ -82,20 +84,63 @@ def start_unit(unit: Unit, host: Host, context: RunContext) -> None:
     if has_endpoint:
         context.begin(unit.id, "a start that has not passed the readiness check yet")
     if not _was_started_with_current_inputs(unit, digests.keys() - {"definition"}, host, context):
-        _restart(unit, digests, host)
-    await_running_and_record_inputs(unit, digests, host, context)
-    if has_endpoint:
-        await_ready(unit, host, context)
+        systemctl(host, "restart", "--no-block", unit.full_name)
+    await_start(unit, digests, host, context, limit=START_DEADLINE)
 
 
-def await_running_and_record_inputs(unit: Unit, digests: Mapping[str, str], host: Host, context: RunContext) -> None:
-    """Wait until the unit is running or has finished, then record its input digests."""
+def await_start(unit: Unit, digests: Mapping[str, str], host: Host, context: RunContext, *, limit: timedelta) -> None:
+    """Wait until the unit is running or has finished, record its input digests, and wait until it is ready.
+
+    A start that has not finished is recorded too, so that the next attempt does not interrupt it with a restart.
+
+    Raises:
+        DeadlineError: If the start has not finished within `limit`. The job stays in systemd's queue.
+        TransientError: If the start fails.
+    """
     if unit.may_exit:
         host.write(get_ran_marker_path(unit), b"", mode=0o600)
-    write_input_digests(unit, digests, _await_running(unit, host, context), host)
+    obstacle = _await_job(unit, host, context, reason=f"{unit.full_name} to start", limit=limit)
+    if obstacle is None:
+        write_input_digests(unit, digests, _await_running(unit, host, context), host)
+        _await_ready(unit, host, context)
+        return
+    write_input_digests(unit, digests, context.show_unit(host, unit.full_name) or {}, host, is_queued=True)
+    if not obstacle.is_left:
+        raise DeadlineError(
+            f"{unit.full_name} has not started after {limit.total_seconds():.0f} s: {obstacle.problem}; "
+            "systemd continues the start, and the next attempt will wait for it",
+            hint=f"systemctl list-jobs; {unit.journal_hint}",
+        )
+    context.end(unit.id)
+    context.end(unit.stability_journal_key)
 
 
-def await_ready(unit: Unit, host: Host, context: RunContext) -> None:
+def _await_job(unit: Unit, host: Host, context: RunContext, *, reason: str, limit: timedelta) -> Obstacle | None:
+    """Wait until systemd is no longer starting or stopping the unit, whatever the result."""
+
+    def check() -> Obstacle | None:
+        shown = context.show_unit(host, unit.full_name) or {}
+        if _awaits_notification(unit, shown):
+            # This joins the running start job. Polling would take CPU time from the start and notice its end late.
+            with suppress(DeadlineError):
+                host.run(["systemctl", "start", unit.full_name], timeout=_JOIN_TIMEOUT)
+            shown = context.show_unit(host, unit.full_name) or {}
+        if not is_busy(shown):
+            return None
+        problem = f"it is {shown.get('ActiveState')}/{shown.get('SubState')}"
+        if shown.get("ActiveState") == "inactive":
+            problem = "its job waits for other units"
+        return Obstacle(unit=unit.full_name, problem=problem, is_trusted=_awaits_notification(unit, shown))
+
+    return await_systemd(check, host, context, reason=reason, hint=unit.journal_hint, limit=limit)
+
+
+def _awaits_notification(unit: Unit, shown: Mapping[str, str]) -> bool:
+    """Return True if the main process of one of nodeup's daemons runs, and has not reported that it is ready yet."""
+    return not unit.is_hook and is_starting(shown) and (shown.get("Type"), shown.get("SubState")) == ("notify", "start")
+
+
+def _await_ready(unit: Unit, host: Host, context: RunContext) -> None:
     """Wait until the unit's readiness endpoint responds.
 
     Raises:
@@ -106,7 +151,7 @@ def await_ready(unit: Unit, host: Host, context: RunContext) -> None:
     if endpoint is not None:
         before = parse_restart_count(context.show_unit(host, unit.full_name) or {})
 
-        def describe_problem() -> str:
+        def check() -> Obstacle | None:
             problem = context.probe(endpoint)
             properties = (context.show_unit(host, unit.full_name) or {}) if problem else {}
             if properties.get("ActiveState") == "failed":
@@ -120,19 +165,21 @@ def await_ready(unit: Unit, host: Host, context: RunContext) -> None:
                 raise unit.build_crash_loop_error(
                     parse_restart_count(properties) - before, "", host, invocation=properties.get(INVOCATION, "")
                 )
-            return problem
+            return Obstacle(unit=unit.full_name, problem=problem, is_trusted=True) if problem else None
 
-        problem = context.wait(
-            describe_problem,
+        obstacle = await_systemd(
+            check,
+            host,
+            context,
             reason=f"{unit.full_name} to become ready",
             hint=unit.journal_hint,
             limit=READY_DEADLINE,
         )
-        if problem:
+        if obstacle is not None and not obstacle.is_left:
             log_suffix = format_log_suffix(read_last_log_lines(host, unit.full_name))
             seconds = int(READY_DEADLINE.total_seconds())
             raise DeadlineError(
-                f"{unit.full_name} is running but not ready after {seconds} s: {problem}{log_suffix}",
+                f"{unit.full_name} is running but not ready after {seconds} s: {obstacle.problem}{log_suffix}",
                 code="not-ready",
                 hint=unit.journal_hint,
             )
@@ -154,12 +201,17 @@ def _await_volume(unit: Unit, host: Host, context: RunContext) -> bool:
     if first is None:
         return True
 
-    def describe_problem() -> str:
+    def check() -> Obstacle | None:
         volume = find_pending_volume(unit.full_name, host)
-        return "" if volume is None or volume.is_refused else volume.reason
+        if volume is None or volume.is_refused:
+            return None
+        is_protokube_busy = is_busy(context.show_unit(host, "protokube.service") or {})
+        return Obstacle(unit="protokube.service", problem=volume.reason, is_trusted=not is_protokube_busy)
 
-    context.wait(
-        describe_problem,
+    await_systemd(
+        check,
+        host,
+        context,
         reason=f"the volume of etcd {first.etcd_cluster}",
         hint="protokube status",
         limit=VOLUME_DEADLINE,
@@ -168,31 +220,6 @@ def _await_volume(unit: Unit, host: Host, context: RunContext) -> bool:
     if last is not None:
         log.warning("%s will start when its volume is ready: %s; see `protokube status`", unit.full_name, last.reason)
     return last is None
-
-
-def _restart(unit: Unit, digests: Mapping[str, str], host: Host) -> None:
-    """Restart the unit through systemd.
-
-    Raises:
-        DeadlineError: If the start takes too long. The unit is left running, because it may be in the middle of an
-            installation.
-    """
-    try:
-        systemctl(host, "restart", unit.full_name)
-    except DeadlineError as error:
-        shown = show_unit_properties(host, unit.full_name) or {}
-        if not (unit.may_exit and is_starting(shown)):
-            raise
-        host.write(get_ran_marker_path(unit), b"", mode=0o600)
-        write_input_digests(unit, digests, shown, host)
-        minutes = int(START_DEADLINE.total_seconds() // 60)
-        raise DeadlineError(
-            (
-                f"{unit.full_name} has not finished after {minutes} minutes; it is still running, "
-                "and the next attempt will wait for it"
-            ),
-            hint=unit.journal_hint,
-        ) from error
 
 
 def _was_started_with_current_inputs(unit: Unit, inputs: Iterable[str], host: Host, context: RunContext) -> bool:
@@ -204,25 +231,20 @@ def _was_started_with_current_inputs(unit: Unit, inputs: Iterable[str], host: Ho
     if not unit.is_instance or host.stat(f"{STAMP_DIRECTORY}/{unit.full_name}.json") is not None:
         return False
     properties = context.show_unit(host, unit.full_name) or {}
-    age = context.monotonic() - int(properties.get(STARTED) or 0) / 1e6
-    started_ns = (context.now().timestamp() - age) * 1e9
-    mtimes = [stat.mtime_ns for path in inputs if (stat := host.stat(path)) is not None]
-    return properties.get("ActiveState") in {"active", "activating"} and bool(mtimes) and max(mtimes) < started_ns
+    present = [path for path in inputs if host.stat(path) is not None]
+    is_current = bool(present) and all(is_written_before_start(path, properties, host, context) for path in present)
+    return properties.get("ActiveState") in {"active", "activating"} and is_current
 
 
 def _await_running(unit: Unit, host: Host, context: RunContext) -> Mapping[str, str]:
     """Wait until the unit is running, and return its systemd properties at that point."""
     shown: Mapping[str, str] = {}
-    if unit.is_instance and is_starting(context.show_unit(host, unit.full_name) or {}):
-        # This joins the running start job. Polling would take CPU time from the start and notice its end late.
-        with suppress(DeadlineError):
-            query_systemctl(host, "start", unit.full_name)
 
     def describe_problem() -> str:
         nonlocal shown
         shown = read_properties(unit, host, context) or {}
         state = f"{shown.get('ActiveState')}/{shown.get('SubState')}, result {shown.get('Result')}"
-        if not is_running(shown) and shown.get("ActiveState") != "activating":
+        if not (is_running(shown) or is_busy(shown) or shown.get("ActiveState") == "activating"):
             raise _build_start_error(unit, state, host)
         return "" if is_running(shown) else state
 

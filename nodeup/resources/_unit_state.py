@@ -43,6 +43,11 @@ def has_job(shown: Mapping[str, str]) -> bool:
     return shown.get("Job", "") not in {"", "0"}
 
 
+def is_busy(shown: Mapping[str, str]) -> bool:
+    """Return True if systemd is starting or stopping the unit, or is about to. The delay after a crash is excluded."""
+    return (is_starting(shown) or has_job(shown)) and not shown.get("SubState", "").startswith("auto-restart")
+
+
 def awaits_condition(shown: Mapping[str, str]) -> bool:
     was_evaluated = shown.get("ConditionTimestampMonotonic", "0") not in {"0", ""}
     return shown.get("ActiveState") == "inactive" and shown.get("ConditionResult") == "no" and was_evaluated

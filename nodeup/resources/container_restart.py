@@ -24,6 +24,7 @@ from agents.host.protocol import Host
 from agents.net.local_get import is_port_closed
 from nodeup.cri.container import RunningContainer
 from nodeup.paths import MANIFESTS
+from nodeup.resources._unit_jobs import read_job_queue
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.readiness import GrpcSocket, find_readiness_endpoint
 
@@ -95,10 +96,14 @@ class ContainerRestarts:
     def apply(self, host: Host, context: RunContext, actual: ContainerRestarts | None) -> None:
         """Stop the outdated containers one at a time, and wait for kubelet to restart each.
 
+        A kubelet whose start is still queued behind other jobs is not awaited, because those may be waiting for nodeup.
+
         Raises:
             DeadlineError: If kubelet does not restart a container in time.
         """
-        self._wait_for_replacements(host, context)
+        is_kubelet_queued = "kubelet.service" in read_job_queue(host).waiting
+        if not is_kubelet_queued:
+            self._wait_for_replacements(host, context)
         ports = {reader.container: reader.api_port for reader in self.readers if reader.api_port}
         static = {reader.container for reader in self.readers if host.stat(reader.manifest) is not None}
 
@@ -116,7 +121,8 @@ class ContainerRestarts:
                 old.pod,
             )
             _stop_container(host, old, ports.get(old.container, 0))
-            _wait_for_restart(host, context, old)
+            if not is_kubelet_queued:
+                _wait_for_restart(host, context, old)
 
     def _wait_for_replacements(self, host: Host, context: RunContext) -> None:
         """Wait until kubelet has stopped the outdated containers whose manifests have also changed."""

@@ -14,6 +14,7 @@ from functools import partial
 
 from agents.errors import TransientError
 from agents.host.protocol import Host
+from nodeup.resources._unit_jobs import read_job_queue
 from nodeup.resources._unit_records import (
     RAN_MARKER_DIRECTORY,
     STAMP_DIRECTORY,
@@ -26,19 +27,15 @@ from nodeup.resources._unit_records import (
     read_properties,
     read_restart_count_at_start,
     read_text_or_none,
+    was_start_queued,
     was_started_by_upstream,
     write_input_digests,
 )
-from nodeup.resources._unit_start import (
-    await_ready,
-    await_running_and_record_inputs,
-    format_log_suffix,
-    queue_start,
-    start_unit,
-)
+from nodeup.resources._unit_start import await_start, format_log_suffix, queue_start, start_unit, stop_unit
 from nodeup.resources._unit_state import (
     awaits_condition,
     has_job,
+    is_busy,
     is_enabled,
     is_loaded,
     is_running,
@@ -46,6 +43,7 @@ from nodeup.resources._unit_state import (
     parse_restart_count,
 )
 from nodeup.resources.protocol import RunContext
+from nodeup.resources.readiness import ACTIVE_DEADLINE, READY_DEADLINE
 from nodeup.resources.systemctl import query_systemctl, read_last_log_lines, systemctl
 
 __all__ = [
@@ -198,16 +196,17 @@ class Unit:
         if self.definition is None and (properties or {}).get("LoadState") == "masked":
             log.warning("skipping %s because the unit is masked", self.full_name)
             return self
-        starting = not self.is_hook and is_starting(properties or {})
+        starting = not self.is_hook and is_busy(properties or {})
         running = (
             starting
             or is_running(properties or {})
             or (self.is_hook and self._is_start_already_queued(properties or {}, host, context))
         )
-        if self.running is False and awaits_condition(properties or {}):
+        is_stopping = self.is_hook and (properties or {}).get("ActiveState") == "deactivating"
+        if self.running is False and (is_stopping or awaits_condition(properties or {})):
             running = False
         managed_state = self.is_managed and self.running is not None
-        unready = "the unit is still starting" if starting else ""
+        unready = "the unit is still starting" if starting and not self._is_left_to_systemd(host) else ""
         if running and not starting and context.is_pending(self.id):
             unready = "the unit was started, but has not passed its readiness check yet"
         return replace(
@@ -250,6 +249,10 @@ class Unit:
         if is_started_at_boot or not is_unrecorded_hook(self, host, context):
             return False
         return is_running(read_properties(self, host, context) or {})
+
+    def _is_left_to_systemd(self, host: Host) -> bool:
+        """Return True if a run has stopped waiting for the unit's start, and this run must not wait for it either."""
+        return was_start_queued(self, host) and bool(read_job_queue(host).own)
 
     def _is_start_already_queued(self, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
         """Return True if an inactive hook needs no start, because systemd is starting it or nodeup has queued it."""
@@ -311,7 +314,7 @@ class Unit:
         if self.running is False:
             clear_start_records(host, self.full_name)
             if was_running:
-                systemctl(host, "stop", self.full_name)
+                stop_unit(self, host, context)
         elif self.running:
             changed = actual is None or (self.definition is not None and actual.definition != self.definition)
             if self.is_hook:
@@ -322,8 +325,9 @@ class Unit:
             elif changed or not was_running or (actual is not None and actual.stale):
                 start_unit(self, host, context)
             elif actual is not None and actual.unready:
-                await_running_and_record_inputs(self, compute_input_digests(self, host, context), host, context)
-                await_ready(self, host, context)
+                # protokube starts etcd-manager instances without waiting for them, so their whole startup may remain.
+                limit = READY_DEADLINE if self.is_instance else ACTIVE_DEADLINE
+                await_start(self, compute_input_digests(self, host, context), host, context, limit=limit)
 
     def build_crash_loop_error(self, restarts: int, state: str, host: Host, *, invocation: str) -> TransientError:
         """Return the error for a unit that exits after starting, with the last log lines of `invocation`."""

@@ -15,9 +15,10 @@ from agents.errors import AgentError
 from agents.host.protocol import Host
 from nodeup.engine.converge import ConvergeResult, StepStatus
 from nodeup.engine.graph import StepGraph
+from nodeup.resources._unit_jobs import read_job_queue
 from nodeup.resources.readiness import find_readiness_endpoint, find_startup_complete_endpoint
 from nodeup.resources.systemctl import ACTIVE_SINCE, INVOCATION, STARTED, show_many_units
-from nodeup.resources.unit import Unit, is_running, parse_restart_count, read_restart_count_at_start
+from nodeup.resources.unit import Unit, has_job, is_running, parse_restart_count, read_restart_count_at_start
 from nodeup.run_context import EngineContext
 
 log = logging.getLogger(__name__)
@@ -61,12 +62,13 @@ def check_stability(result: ConvergeResult, graph: StepGraph, host: Host, contex
     """Return the run's result with every service that does not stay up marked as failed.
 
     The check waits only if services were started. Uptime that was accumulated while other steps ran counts, and all
-    services are watched at the same time.
+    services are watched at the same time. It is left to the next run if units are waiting for nodeup to end, because
+    the services may need those units.
     """
     started_at = context.clock.monotonic()
     watched = tuple(_select_services_to_watch(result, graph, host, context))
     _flush_deferred_reload(host, context)
-    if not watched:
+    if not watched or read_job_queue(host).held_up:
         _report_hooks(graph, host, context)
         return result
     names = ", ".join(service.unit.full_name for service in watched)
@@ -249,7 +251,7 @@ def _update_service_state(
     if restarts != service.restarts:
         service.restarts, service.healthy_since, service.exited_invocation = restarts, now, service.invocation
     service.invocation = invocation
-    service.is_stopped = properties.get("ActiveState") in {"failed", "inactive"}
+    service.is_stopped = properties.get("ActiveState") in {"failed", "inactive"} and not has_job(properties)
     if is_running(properties):
         endpoint = find_readiness_endpoint(service.unit.full_name, host)
         probe_error = "" if endpoint is None else context.probe(endpoint)

@@ -6,6 +6,7 @@ import threading
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from agents.errors import DeadlineError
 from agents.host.protocol import CommandResult
 from tests.fakes.host import FakeHost
 
@@ -34,6 +35,10 @@ class FakeUnit:
     #: Number of status queries after which an "activating" unit changes to the state `ends`. 0 means never.
     looks: int = 0
     ends: str = "active"
+    #: The state of the unit's job: "waiting", "running", or "" if it has none.
+    job: str = ""
+    #: The After= property. A start waits while one of these units has a job (systemd.unit(5)).
+    after: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -54,12 +59,21 @@ class FakeSystemd:
     def unit(self, name: str) -> FakeUnit:
         return self.units.setdefault(name, FakeUnit())
 
+    def finish_job(self, name: str) -> None:
+        """End a unit's job, and run the jobs that were waiting for it."""
+        self.unit(name).job = ""
+        for other, unit in list(self.units.items()):
+            if unit.job == "waiting" and not any(self.unit(earlier).job for earlier in unit.after):
+                unit.sub = "x"
+                self._start(("systemctl", "start", "--no-block", other), other)
+                self.finish_job(other)
+
     def mutating_commands(self) -> list[str]:
         """Return the systemctl commands that were run, except the read-only ones."""
         commands = [
             command[1:]
             for command in self.host.commands
-            if command[0] == "systemctl" and command[1] not in {"show", "cat", "is-enabled"}
+            if command[0] == "systemctl" and command[1] not in {"show", "cat", "is-enabled", "list-jobs"}
         ]
         return [" ".join(arguments) for arguments in commands]
 
@@ -68,9 +82,14 @@ class FakeSystemd:
         with self._turn:
             return self._execute(argv)
 
-    def _execute(self, argv: tuple[str, ...]) -> CommandResult:  # noqa: C901 - one case for each verb
+    def _execute(self, argv: tuple[str, ...]) -> CommandResult:  # noqa: C901, PLR0911 - one case for each verb
         verb, name = argv[1], argv[-1]
         match verb:
+            case "list-jobs":
+                jobs = (f"7 {one} start {unit.job}\n" for one, unit in self.units.items() if unit.job)
+                return _result(argv, stdout="".join(jobs))
+            case "show" if argv[2] == "--property=After":
+                return _result(argv, stdout="\n".join(f"After={' '.join(self.unit(one).after)}\n" for one in argv[4:]))
             case "show":
                 return _result(argv, stdout="\n".join(self._show_properties(one) for one in argv[3:]))
             case "daemon-reload":
@@ -103,6 +122,13 @@ class FakeSystemd:
 
     def _start(self, argv: tuple[str, ...], name: str) -> CommandResult:
         unit = self.unit(name)
+        if any(self.unit(earlier).job for earlier in unit.after):
+            unit.job = "waiting"
+            unit.active = "inactive"
+            unit.sub = "dead"
+            if "--no-block" not in argv:
+                raise DeadlineError(f"{' '.join(argv)} timed out")
+            return _result(argv)
         unit.tried += 1
         if not unit.condition:
             return _result(argv)
@@ -128,7 +154,7 @@ class FakeSystemd:
             f"UnitFileState={'enabled' if unit.enabled else 'disabled'}\nExecMainStartTimestampMonotonic={started}\n"
             f"NRestarts={unit.restarts}\nInvocationID=start-{unit.started}-{unit.restarts}\n"
             f"ConditionResult={'yes' if unit.condition and tried else 'no'}\n"
-            f"ConditionTimestampMonotonic={tried * 1000}\n"
+            f"ConditionTimestampMonotonic={tried * 1000}\nJob={'7' if unit.job else ''}\n"
         )
 
 

@@ -66,7 +66,7 @@ class PowerLossHost(FakeHost):
         stdin: bytes | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> CommandResult:
-        if tuple(argv)[:2] not in {("systemctl", "show"), ("systemctl", "cat")}:
+        if tuple(argv)[:2] not in {("systemctl", "show"), ("systemctl", "cat"), ("systemctl", "list-jobs")}:
             self._count_change()
         return super().run(argv, timeout=timeout, stdin=stdin, environment=environment)
 

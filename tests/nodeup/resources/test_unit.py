@@ -55,7 +55,11 @@ def test_new_unit_is_written_enabled_and_started(
     assert converge_unit(KUBELET, host) == ""
 
     assert host.read("/lib/systemd/system/kubelet.service").decode() == TEXT
-    assert systemd.mutating_commands() == ["enable --no-reload kubelet.service", *reloads, "restart kubelet.service"]
+    assert systemd.mutating_commands() == [
+        "enable --no-reload kubelet.service",
+        *reloads,
+        "restart --no-block kubelet.service",
+    ]
 
 
 def test_converged_unit_is_not_touched(host: FakeHost, systemd: FakeSystemd) -> None:
@@ -77,7 +81,7 @@ def test_changed_input_file_restarts_unit(host: FakeHost, systemd: FakeSystemd, 
     assert path in actual.stale
 
     assert converge_unit(KUBELET, host) == ""
-    assert systemd.mutating_commands()[-1] == "restart kubelet.service"
+    assert systemd.mutating_commands()[-1] == "restart --no-block kubelet.service"
     assert systemd.unit("kubelet.service").started == 2
 
 
@@ -104,14 +108,14 @@ def test_unit_is_started_after_crash_between_write_and_start(host: FakeHost, sys
 
     assert converge_unit(KUBELET, host) == ""
 
-    assert systemd.mutating_commands() == ["enable --no-reload kubelet.service", "restart kubelet.service"]
+    assert systemd.mutating_commands() == ["enable --no-reload kubelet.service", "restart --no-block kubelet.service"]
 
 
 def test_failed_unit_start_raises_and_is_retried_by_next_run(host: FakeHost, systemd: FakeSystemd) -> None:
     systemd.units["kubelet.service"] = FakeUnit(becomes="failed")
     context = run_context(host)
 
-    with pytest.raises(TransientError, match=r"Job for kubelet.service failed") as caught:
+    with pytest.raises(TransientError, match=r"kubelet.service failed to start: its state is failed") as caught:
         KUBELET.apply(host, context, None)
 
     assert caught.value.hint == "journalctl -u kubelet.service -n 50"
@@ -121,9 +125,9 @@ def test_failed_unit_start_raises_and_is_retried_by_next_run(host: FakeHost, sys
 
 
 def test_unit_state_is_verified_after_systemctl_succeeds(host: FakeHost, systemd: FakeSystemd) -> None:
-    systemd.units["kubelet.service"] = FakeUnit(becomes="activating")
+    systemd.units["kubelet.service"] = FakeUnit(becomes="activating", sub="auto-restart")
 
-    with pytest.raises(TransientError, match="is activating/x, result success, expected active"):
+    with pytest.raises(TransientError, match="is activating/auto-restart, result success, expected active"):
         KUBELET.apply(host, run_context(host), None)
 
 
@@ -194,15 +198,9 @@ HOOK = Unit(
 def test_slow_hook_is_not_restarted_after_start_timeout(host: FakeHost, systemd: FakeSystemd) -> None:
     unit = systemd.units[HOOK.name] = FakeUnit(kind="oneshot", becomes="activating", is_forgotten=True)
 
-    def begin(argv: tuple[str, ...]) -> None:
-        systemd.answer(argv)
-        raise DeadlineError("`systemctl restart` did not end within 0:05:00; it was killed")
-
-    host.answer(("systemctl", "restart"), effect=begin)
-    with pytest.raises(DeadlineError, match="it is still running"):
-        converge_unit(HOOK, host)
-    with pytest.raises(TransientError, match="activating"):
-        converge_unit(HOOK, host)
+    for seconds in (300, 15):
+        with pytest.raises(DeadlineError, match=f"has not started after {seconds} s: it is activating"):
+            converge_unit(HOOK, host)
     unit.active = "inactive"
 
     assert converge_unit(HOOK, host) == ""
@@ -325,7 +323,7 @@ def test_unit_with_unmet_condition_is_not_restarted_repeatedly(host: FakeHost, s
 
     assert systemd.mutating_commands() == [
         "enable --no-reload etcd-manager@main.service",
-        "restart etcd-manager@main.service",
+        "restart --no-block etcd-manager@main.service",
     ]
 
 
@@ -365,13 +363,14 @@ def test_starting_etcd_manager_is_enabled_and_awaited_before_systemd_is_reloaded
     host.write("/etc/node-agents/etcd-manager-main.yaml", b"flags: {}\n")
     written = datetime.fromtimestamp(host.stat("/etc/node-agents/etcd-manager-main.yaml").mtime_ns / 1e9, UTC)
     context = run_context(host, clock=FakeClock(written + timedelta(seconds=5)))
-    systemd = FakeSystemd(host, {MANAGER.name: FakeUnit(active="activating", looks=10)}, is_old=True)
+    starting = FakeUnit(active="activating", kind="notify", sub="start", looks=10)
+    systemd = FakeSystemd(host, {MANAGER.name: starting}, is_old=True)
 
     MANAGER.apply(host, context, replace(MANAGER, enabled=False, running=False))
 
     assert diff_resource(MANAGER, MANAGER.read(host, context)) is None
     context.reloads.flush_deferred(host)
-    assert systemd.mutating_commands() == [
+    assert list(dict.fromkeys(systemd.mutating_commands())) == [
         "enable --no-reload etcd-manager@main.service",
         "start etcd-manager@main.service",
         "daemon-reload",

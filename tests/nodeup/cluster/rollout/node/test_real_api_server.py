@@ -168,7 +168,8 @@ def test_kubelet_that_stops_renewing_its_lease_is_rolled_back_although_the_node_
     worker.deliver(GOOD, health_timeout=timedelta(seconds=10))
     worker.advance(timedelta(seconds=1))
     worker.node.host.answer(
-        ("systemctl", "restart", "kubelet.service"), effect=lambda argv: restart_disconnected(worker, argv)
+        ("systemctl", "restart", "--no-block", "kubelet.service"),
+        effect=lambda argv: restart_disconnected(worker, argv),
     )
 
     status = worker.execute()
