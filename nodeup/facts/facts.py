@@ -84,6 +84,8 @@ class OtherCloudFacts:
     private_ipv4: str = ""
     #: Linode's label, which becomes the node's name.
     label: str = ""
+    #: DigitalOcean's droplet ID, which becomes the node's provider ID.
+    droplet_id: str = ""
 
 
 CloudFacts = AwsFacts | GceFacts | AzureFacts | OtherCloudFacts

@@ -169,7 +169,7 @@ def _check_required_metadata(cloud: str, facts: CloudFacts) -> None:
         case GceFacts():
             needed = {"instance/hostname": facts.hostname}
         case OtherCloudFacts() if cloud == "digitalocean":
-            needed = {"interfaces/private/0/ipv4/address": facts.private_ipv4}
+            needed = {"interfaces/private/0/ipv4/address": facts.private_ipv4, "id": facts.droplet_id}
         case OtherCloudFacts() if cloud == "hetzner":
             needed = {"private-networks (interface 1)": facts.private_ipv4}
         case OtherCloudFacts() if cloud == "linode":
@@ -217,7 +217,10 @@ def _fetch_cloud_facts(cloud: str, metadata: Metadata) -> CloudFacts:
 def _fetch_other_cloud_facts(cloud: str, metadata: Metadata) -> OtherCloudFacts:
     match cloud:
         case "digitalocean":
-            return OtherCloudFacts(private_ipv4=metadata.get("interfaces/private/0/ipv4/address") or "")
+            return OtherCloudFacts(
+                private_ipv4=metadata.get("interfaces/private/0/ipv4/address") or "",
+                droplet_id=metadata.get("id") or "",
+            )
         case "hetzner":
             return OtherCloudFacts(private_ipv4=_parse_hetzner_private_address(metadata.get("private-networks") or ""))
         case "linode":

@@ -229,10 +229,16 @@ def _build_render_options(context: PlanContext) -> KubeletMachineOptions:
 
 
 def _build_provider_id(context: PlanContext) -> str:
-    """Return the provider ID that the cloud controller manager will assign, or "" if it is not known in advance."""
+    """Return the node's provider ID, or "" to leave it to the cloud controller manager.
+
+    DigitalOcean's controller in kops 1.37 cannot find a droplet by the node's name, which is an IP address. Without
+    the ID, the node keeps its `uninitialized` taint. Source: github.com/kubernetes/kops/pull/18776.
+    """
     cloud = context.facts.cloud
     if context.aws is not None:
         return f"aws:///{context.aws.availability_zone}/{context.aws.instance_id}"
+    if isinstance(cloud, OtherCloudFacts) and cloud.droplet_id and not context.follows_kops_up_to(36):
+        return f"digitalocean://{cloud.droplet_id}"
     return f"azure://{cloud.resource_id}" if isinstance(cloud, AzureFacts) else ""
 
 

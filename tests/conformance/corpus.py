@@ -279,4 +279,5 @@ def _parse_cloud_facts(metadata: Document) -> CloudFacts:
     return OtherCloudFacts(
         private_ipv4=next(filter(None, read_values("plain", *_PRIVATE_ADDRESS)), ""),
         label=str(instance.get("label", "")),
+        droplet_id=read_values("plain", "GET /metadata/v1/id")[0],
     )

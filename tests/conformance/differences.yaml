@@ -9,6 +9,7 @@
 - {kind: File, name: /etc/kubernetes/cloud.config, field: mode, reason: "not in this corpus: on OpenStack the file contains a password, and upstream leaves it world-readable"}
 - {kind: File, name: /etc/kubernetes/manifests/kops-channels.manifest, field: mode, reason: "the manifest may contain the state store's credentials, and upstream leaves it world-readable"}
 - {case: goldens/channels/whole/*, kind: File, name: /opt/cni/bin/*, reason: "this case lists the CNI plugins as assets without requesting their installation. kops generates such a configuration only up to 1.31, where it does mean that they are to be installed"}
+- {case: synthetic/digitalocean/*, kind: File, name: /var/lib/kubelet/kubelet.conf, field: contents.providerID, reason: "kops 1.37.0 sets the provider ID on DigitalOcean (pull request 18776), and the corpus is older"}
 
 - &authentication-file
   case: goldens/envvars/whole/*

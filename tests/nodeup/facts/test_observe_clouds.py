@@ -41,7 +41,11 @@ class FakeMetadata:
     ("cloud", "values", "facts"),
     [
         ("azure", {"instance/compute?format=json": json.dumps({"resourceId": "/s/x"})}, AzureFacts(resource_id="/s/x")),
-        ("digitalocean", {"interfaces/private/0/ipv4/address": "10.0.0.2"}, OtherCloudFacts(private_ipv4="10.0.0.2")),
+        (
+            "digitalocean",
+            {"interfaces/private/0/ipv4/address": "10.0.0.2", "id": "2756294"},
+            OtherCloudFacts(private_ipv4="10.0.0.2", droplet_id="2756294"),
+        ),
         ("hetzner", {"private-networks": NETWORKS}, OtherCloudFacts(private_ipv4="10.0.0.9")),
         ("linode", {"label": "nodes-1"}, OtherCloudFacts(label="nodes-1")),
         ("openstack", {"meta-data/local-ipv4": "10.0.0.3"}, OtherCloudFacts(private_ipv4="10.0.0.3")),
@@ -61,6 +65,7 @@ def test_cloud_metadata_is_cached_for_planning(cloud: str, values: Mapping[str, 
         ("aws", {"placement/region": "r", "placement/availability-zone": "ra"}, "instance-id"),
         ("gce", {"instance/name": "n"}, "instance/hostname"),
         ("digitalocean", {}, "interfaces/private/0/ipv4/address"),
+        ("digitalocean", {"interfaces/private/0/ipv4/address": "10.0.0.2"}, "did not return id"),
         ("hetzner", {}, "private-networks"),
         ("hetzner", {"private-networks": "[]"}, "private-networks"),
         ("hetzner", {"private-networks": "- {ip: 10.1.0.9, interface_num: 2}"}, "private-networks"),
@@ -96,7 +101,8 @@ def test_unset_hostname_is_transient_error_if_node_is_named_after_host(name: byt
 def test_hostname_localhost_is_accepted_on_bare_metal_or_if_node_name_comes_from_cloud() -> None:
     host = FakeHost({"/proc/sys/kernel/hostname": b"localhost\n"})
     fetch_network_facts(host, "metal", FakeMetadata({}))
-    fetch_network_facts(host, "digitalocean", FakeMetadata({"interfaces/private/0/ipv4/address": "10.0.0.2"}))
+    droplet = FakeMetadata({"interfaces/private/0/ipv4/address": "10.0.0.2", "id": "2756294"})
+    fetch_network_facts(host, "digitalocean", droplet)
 
 
 def fetch_openstack_facts(host: FakeHost, url: str) -> CloudFacts:

@@ -452,3 +452,24 @@ def test_container_runtime_endpoint_is_flag_before_1_27() -> None:
     assert "--container-runtime-endpoint" not in _arguments(
         plan_context(cloud="azure", config={"KubernetesVersion": "1.27.0"})
     )
+
+
+@pytest.mark.parametrize(
+    ("profile", "config", "provider_id"),
+    [
+        (Profile.NATIVE, {}, "digitalocean://2756294"),
+        (Profile.KOPS, {}, "digitalocean://2756294"),
+        (Profile.NATIVE, {"usesLegacyGossip": False}, None),
+    ],
+)
+def test_droplet_id_is_the_provider_id_from_kops_1_37(
+    profile: Profile, config: dict[str, object], provider_id: str | None
+) -> None:
+    context = plan_context(cloud="digitalocean", profile=profile, config=config)
+    droplet = OtherCloudFacts(private_ipv4="10.0.0.3", droplet_id="2756294")
+    context = replace(context, facts=replace(context.facts, cloud=droplet))
+
+    document = load_yaml(file_text(plan_kubelet(context), "/var/lib/kubelet/kubelet.conf"), where="test")
+
+    assert isinstance(document, dict)
+    assert document.get("providerID") == provider_id
