@@ -30,7 +30,9 @@ _UNIT_DIRECTORIES = {
     DistributionFamily.CONTAINEROS: "/etc/systemd/system",
 }
 #: RPM distributions that still default to iptables. All other RPM distributions support only nftables.
-_IPTABLES_RPM = frozenset({"al2", "al2023", "alma8", "alma9", "centos9", "rhel8", "rhel9", "rocky8", "rocky9"})
+_IPTABLES_RPM = frozenset(
+    {"al2", "al2023", "al2027", "alma8", "alma9", "centos9", "rhel8", "rhel9", "rocky8", "rocky9"}
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +79,7 @@ class Distribution:
 #: treated like the most similar supported distributions.
 _KNOWN_DISTRIBUTIONS: tuple[tuple[str, str, DistributionFamily, str], ...] = (
     ("almalinux", r"(8|9|10)(?:\..*)?", DistributionFamily.RPM, "alma{}"),
-    ("amzn", r"(2|2023)", DistributionFamily.RPM, "al{}"),
+    ("amzn", r"(2|2023|2027)", DistributionFamily.RPM, "al{}"),
     ("debian", r"(10|11|12|13)", DistributionFamily.DEB, "debian{}"),
     ("fedora", r"(41|42|43|44)", DistributionFamily.RPM, "fedora{}"),
     ("ubuntu", r"(20\.04|22\.04|24\.04|25\.10|26\.04)", DistributionFamily.DEB, "ubuntu{}"),
@@ -91,7 +93,7 @@ _KNOWN_DISTRIBUTIONS: tuple[tuple[str, str, DistributionFamily, str], ...] = (
 #: support them.
 _NEWEST_RELEASES = {
     "almalinux": "10",
-    "amzn": "2023",
+    "amzn": "2027",
     "centos": "10",
     "debian": "13",
     "fedora": "44",
@@ -125,7 +127,7 @@ def parse_os_release(text: str) -> Distribution:
     raise SpecError(
         f"unsupported distribution in os-release: {name or '(no ID)'} {version or '(no VERSION_ID)'}",
         code="unsupported-distribution",
-        hint="supported: Amazon Linux 2 and 2023, Debian 10-13, Fedora 41-44, Ubuntu 20.04 22.04 24.04 25.10 26.04, "
+        hint="supported: Amazon Linux 2 2023 2027, Debian 10-13, Fedora 41-44, Ubuntu 20.04 22.04 24.04 25.10 26.04, "
         "ContainerOS, Flatcar, CentOS Stream 9-10, AlmaLinux, RHEL and Rocky 8-10",
     )
 

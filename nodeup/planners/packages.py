@@ -74,7 +74,7 @@ def _iter_former_packages(context: PlanContext) -> Iterator[str]:
 def _list_rpm_iptables_packages(context: PlanContext) -> tuple[str, ...]:
     """Return the packages that provide iptables: the legacy one if available, otherwise the nftables one."""
     match context.facts.distribution.id:
-        case "al2023":
+        case "al2023" | "al2027":
             return ("iptables-nft",)
         case "al2" | "alma8" | "rhel8" | "rhel9" | "rocky8":
             return ("iptables",)

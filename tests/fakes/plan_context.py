@@ -18,6 +18,7 @@ from nodeup.spec.node import decode_node_spec
 #: The os-release ID and VERSION_ID of each distribution, by kops' name for it.
 _RELEASES = {
     "al2023": ("amzn", "2023"),
+    "al2027": ("amzn", "2027"),
     "containeros": ("cos", "81"),
     "debian11": ("debian", "11"),
     "debian12": ("debian", "12"),

@@ -19,15 +19,17 @@ _RESTART_NETWORKD = (("systemctl", "restart", "systemd-networkd"),)
 #: The interfaces that the Amazon VPC CNI and Cilium create for pods.
 _POD_LINK = re.compile(r"eni[0-9a-f]{11}|lxc[0-9a-f_].*|cilium_host")
 
+#: Distributions with amazon-ec2-net-utils and systemd-networkd.
+_AMAZON_LINUX = frozenset({"al2023", "al2027"})
 #: Distributions whose systemd-networkd (249 or later) manages routes that it did not create and assigns persistent MAC
 #: addresses.
 _NETWORKD_DISTRIBUTIONS = frozenset(
-    {"ubuntu2204", "ubuntu2404", "ubuntu2510", "ubuntu2604", "debian12", "debian13", "al2023"}
+    {"ubuntu2204", "ubuntu2404", "ubuntu2510", "ubuntu2604", "debian12", "debian13", *_AMAZON_LINUX}
 )
 #: Distributions on which cloud-init configures hotplugged interfaces.
 _CLOUD_INIT_HOTPLUG = frozenset({"ubuntu2404", "ubuntu2510", "ubuntu2604", "debian12", "debian13"})
 #: Distributions on which networkd would configure secondary interfaces through DHCP.
-_NETWORKD_SECONDARY = frozenset({"al2023", "debian12", "debian13"})
+_NETWORKD_SECONDARY = frozenset({"debian12", "debian13", *_AMAZON_LINUX})
 
 _FOREIGN_ROUTES = """\
 
@@ -123,7 +125,7 @@ def ignore_hotplugged_interfaces(context: PlanContext) -> Iterator[AnyResource]:
 
 def remove_policy_routes(context: PlanContext) -> Iterator[AnyResource]:
     """Disable amazon-ec2-net-utils, which adds its own addresses and policy routes to secondary interfaces."""
-    if context.facts.distribution.id == "al2023":
+    if context.facts.distribution.id in _AMAZON_LINUX:
         yield File(
             path="/etc/udev/rules.d/99-vpc-policy-routes.rules",
             content=literal_content(""),

@@ -22,6 +22,7 @@ DEB, RPM = DistributionFamily.DEB, DistributionFamily.RPM
         ("almalinux", "10", "alma10", RPM, True),
         ("amzn", "2", "al2", RPM, False),
         ("amzn", "2023", "al2023", RPM, False),
+        ("amzn", "2027", "al2027", RPM, False),
         ("debian", "10", "debian10", DEB, False),
         ("debian", "11", "debian11", DEB, False),
         ("debian", "12", "debian12", DEB, False),

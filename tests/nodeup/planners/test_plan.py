@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from agents.errors import InvariantError, SpecError
+from nodeup.facts.facts import NetworkInterface
 from nodeup.planners import check_producers, plan, run_planners
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.planners.table import Planner
@@ -48,3 +49,14 @@ def test_worker_gets_all_certificates_from_kops_controller(profile: Profile, dis
     assert {"bootstrap:client", "kubeconfig:kubelet", "kubeconfig:kube-proxy"} <= ids
     assert not any(name.startswith("certificate:") for name in ids)
     assert not any("kubernetes-ca.key" in name for name in ids)
+
+
+@pytest.mark.parametrize("plugin", [{"amazonVPC": {}}, {"cilium": {"ipam": "eni"}}, {"calico": {}}])
+def test_amazon_linux_2027_is_planned_like_2023(plugin: dict[str, object]) -> None:
+    config = {"Networking": {"nonMasqueradeCIDR": "172.20.0.0/16", **plugin}, "KubeProxy": {"image": "kube-proxy:1"}}
+    primary = NetworkInterface(name="ens5", mac="02:00:00:00:00:01", physical=True)
+    older = plan_context(distribution="al2023", config=config, kubelet={"maxPods": 20}, interfaces=[primary])
+    newer = plan_context(distribution="al2027", config=config, kubelet={"maxPods": 20}, interfaces=[primary])
+
+    assert not newer.facts.distribution.is_newer
+    assert plan(newer.spec, newer.facts, Profile.NATIVE) == plan(older.spec, older.facts, Profile.NATIVE)

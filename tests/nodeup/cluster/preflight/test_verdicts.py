@@ -68,6 +68,7 @@ def test_healthy_cluster_is_ready_and_its_report_fits_on_a_screen(cluster: Path)
     ("text", "problems"),
     [
         ("\ufeff1.29.0\r\n", []),
+        ("1.37.0", []),
         ("1.38.0", ["warning kops-version"]),
         ("1.39.0", ["blocker kops-version"]),
         ("1.21.0-alpha.1", ["warning kops-version"]),
