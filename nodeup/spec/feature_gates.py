@@ -3,7 +3,7 @@
 A component exits if it is given an unknown gate, or is told to change a locked gate.
 
 Sources: the table of removed gates in the Kubernetes documentation, the changelogs, and the gates that the 1.36
-components register.
+components register. The entries for 1.37 come only from its changelog, and its new gates are not listed.
 """
 
 from __future__ import annotations
@@ -42,6 +42,11 @@ TaintNodesByCondition TokenRequest TokenRequestProjection TopologyManager UserNa
 ValidateProxyRedirects VolumePVCDataSource VolumeScheduling VolumeSnapshotDataSource VolumeSubpath
 VolumeSubpathEnvExpansion WarningHeaders WindowsEndpointSliceProxying WindowsGMSA WindowsHostProcessContainers
 WindowsRunAsUserName
+"""
+_REMOVED_IN_37 = """
+APIServerTracing AnyVolumeDataSource BtreeWatchCache ConsistentListFromCache GangScheduling OrderedNamespaceDeletion
+PreventStaticPodAPIReferences RelaxedDNSSearchValidation ResilientWatchCacheInitialization RetryGenerateName
+SidecarContainers StreamingCollectionEncodingToJSON StreamingCollectionEncodingToProtobuf WorkloadAwarePreemption
 """
 _KNOWN = """
 APIResponseCompression APIServerIdentity APIServerTracing APIServingWithRoutine AggregatedDiscoveryRemoveBetaType
@@ -119,6 +124,7 @@ REMOVED_IN = dict.fromkeys(_REMOVED_NAMES.split(), 29) | {
     "InTreePluginvSphereUnregister": 31,
     "UserNamespacesPodSecurityStandards": 35,
     "WatchFromStorageWithoutResourceVersion": 36,
+    **dict.fromkeys(_REMOVED_IN_37.split(), 37),
 }
 
 _LOCKED_ON_BY_MINOR = {
@@ -157,6 +163,9 @@ _LOCKED_ON_BY_MINOR = {
         KubeletPodResourcesDynamicResources
         KubeletPodResourcesGet MutableCSINodeAllocatableCount NodeLogQuery ProcMountType SELinuxChangePolicy
         SELinuxMountReadWriteOncePod UserNamespacesSupport VolumeAttributesClass
+    """,
+    37: """
+        DRAPrioritizedList HostnameOverride
     """,
 }
 #: The Kubernetes 1.x minor version from which each gate is locked to true. A component exits if the gate is set to

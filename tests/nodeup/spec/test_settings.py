@@ -553,3 +553,16 @@ def test_enum_value_in_wrong_case_is_rejected_with_case_hint(key: str, spelt: Ca
         message = _validation_error(spec)
         assert key in message
         assert "case-sensitive" in message
+
+
+@pytest.mark.parametrize(
+    ("gates", "problem"),
+    [
+        ({"SidecarContainers": "true"}, "no longer has this feature gate"),
+        ({"PreventStaticPodAPIReferences": "false"}, "no longer has this feature gate"),
+        ({"HostnameOverride": "false"}, "no longer allows this feature gate to be disabled"),
+    ],
+)
+def test_feature_gate_of_1_36_is_rejected_if_1_37_removed_or_locked_it(gates: dict[str, str], problem: str) -> None:
+    check_settings(_spec("1.36.2", KubeletConfig={"featureGates": gates}), where="")
+    assert problem in _validation_error(_spec("1.37.0", KubeletConfig={"featureGates": gates}))
