@@ -2,7 +2,7 @@
 
 The API server exits if it is given an unknown plugin, whether to enable or to disable it.
 
-Sources: the plugins that the API servers of Kubernetes 1.25 to 1.36 register.
+Sources: the plugins that the API servers of Kubernetes 1.25 to 1.36 register, and the changelog of 1.37.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ REMOVED_IN = {
     "DenyExecOnPrivileged": (25, "replaced by the built-in PodSecurity"),
     "Initializers": (25, "replaced by admission webhooks"),
     "PersistentVolumeLabel": (31, "replaced by the cloud's CSI driver"),
+    "PodGroupWorkloadExists": (37, "an alpha plugin without a replacement"),
     "PodPreset": (25, "replaced by admission webhooks"),
     "PodSecurityPolicy": (25, "replaced by the built-in PodSecurity"),
     "SecurityContextDeny": (30, "replaced by the built-in PodSecurity"),

@@ -77,7 +77,7 @@ _COMMA_SEPARATED_FIELDS = frozenset({"authorizationMode", "clusterCIDR", "servic
 
 #: Flags that Kubernetes has removed, keyed by configuration section path. Each value is the section's flag table and a
 #: mapping from field name to the first Kubernetes 1.x minor version known to exit if given the flag. Tested against
-#: 1.25.3, 1.30.3, 1.33.4 and 1.34.3.
+#: 1.25.3, 1.30.3, 1.33.4 and 1.34.3. The entry for 1.37 comes from its changelog.
 _REMOVED_FLAGS: Mapping[str, tuple[tuple[FlagField, ...], Mapping[str, int]]] = MappingProxyType(
     {
         "KubeletConfig": (KUBELET, {
@@ -93,6 +93,7 @@ _REMOVED_FLAGS: Mapping[str, tuple[tuple[FlagField, ...], Mapping[str, int]]] = 
             "insecureBindAddress": 24, "insecurePort": 24,
         }),
         "ControlPlaneConfig.KubeControllerManager": (KUBE_CONTROLLER_MANAGER, {
+            "concurrentServiceSyncs": 37,
             "experimentalClusterSigningDuration": 25, "horizontalPodAutoscalerDownscaleDelay": 33,
             "horizontalPodAutoscalerUpscaleDelay": 33, "horizontalPodAutoscalerUseRestClients": 25,
             "podEvictionTimeout": 27,

@@ -566,3 +566,17 @@ def test_enum_value_in_wrong_case_is_rejected_with_case_hint(key: str, spelt: Ca
 def test_feature_gate_of_1_36_is_rejected_if_1_37_removed_or_locked_it(gates: dict[str, str], problem: str) -> None:
     check_settings(_spec("1.36.2", KubeletConfig={"featureGates": gates}), where="")
     assert problem in _validation_error(_spec("1.37.0", KubeletConfig={"featureGates": gates}))
+
+
+@pytest.mark.parametrize(
+    ("sections", "problem"),
+    [
+        ({"ControlPlaneConfig": {"KubeControllerManager": {"concurrentServiceSyncs": 5}}}, "concurrent-service-syncs"),
+        ({"APIServerConfig": {"KubeAPIServer": {"enableAdmissionPlugins": ["PodGroupWorkloadExists"]}}}, "PodGroup"),
+    ],
+)
+def test_control_plane_setting_of_1_36_is_rejected_if_1_37_removed_it(
+    sections: dict[str, object], problem: str
+) -> None:
+    check_settings(_spec("1.36.2", **sections), where="")
+    assert problem in _validation_error(_spec("1.37.0", **sections))
