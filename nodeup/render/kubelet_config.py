@@ -48,7 +48,7 @@ _OPTIONAL_NUMBERS = (
     "registryPullQPS",
 )
 #: Numbers for which 0 means the default. They are omitted if 0.
-_NUMBERS = ("evictionMaxPodGracePeriod", "maxPods", "nodeLeaseDurationSeconds", "readOnlyPort")
+_NUMBERS = ("evictionMaxPodGracePeriod", "kubeAPIBurst", "maxPods", "nodeLeaseDurationSeconds", "readOnlyPort")
 _LISTS = ("allowedUnsafeSysctls", "tlsCipherSuites")
 _MAPS = ("kubeReserved", "systemReserved")
 #: Durations that are always written. An unset duration is written as "0s", which selects kubelet's default.

@@ -85,7 +85,7 @@ _NUMBER_RANGES: Mapping[str, tuple[int, int]] = MappingProxyType(
         **dict.fromkeys(
             ("eventBurst", "eventQPS", "eventRecordQPS", "kubeAPIQPS", "nodeLeaseDurationSeconds"), (0, 2**31 - 1)
         ),
-        **dict.fromkeys(("registryBurst", "registryPullQPS"), (0, 2**31 - 1)),
+        **dict.fromkeys(("kubeAPIBurst", "registryBurst", "registryPullQPS"), (0, 2**31 - 1)),
         "containerLogMaxFiles": (2, 2**31 - 1),
         "imageGCHighThresholdPercent": (0, 100),
         "imageGCLowThresholdPercent": (0, 100),

@@ -473,3 +473,12 @@ def test_droplet_id_is_the_provider_id_from_kops_1_37(
 
     assert isinstance(document, dict)
     assert document.get("providerID") == provider_id
+
+
+def test_api_burst_and_status_report_frequency_are_written_to_the_configuration_file() -> None:
+    context = plan_context(kubelet={"kubeAPIBurst": 200, "nodeStatusReportFrequency": "1m0s"})
+
+    text = file_text(plan_kubelet(context), "/var/lib/kubelet/kubelet.conf")
+
+    assert "kubeAPIBurst: 200\n" in text
+    assert "nodeStatusReportFrequency: 1m0s\n" in text

@@ -33,6 +33,7 @@ _SAFE_SETTINGS = (
     *_under("KubeletConfig", "imageMaximumGCAge serializeImagePulls maxParallelImagePulls registryPullQPS"),
     *_under("KubeletConfig", "registryBurst eventQPS eventRecordQPS eventBurst kubeAPIQPS runtimeRequestTimeout"),
     *_under("KubeletConfig", "nodeStatusUpdateFrequency nodeLeaseDurationSeconds streamingConnectionIdleTimeout"),
+    *_under("KubeletConfig", "nodeStatusReportFrequency kubeAPIBurst"),
     *_under("KubeletConfig", "anonymousAuth authorizationMode authenticationTokenWebhook* enableDebuggingHandlers"),
     *_under("KubeletConfig", "readOnlyPort tlsCipherSuites tlsMinVersion protectKernelDefaults failSwapOn"),
     # These apply to a later eviction, shutdown or crash. Source: the same file.
