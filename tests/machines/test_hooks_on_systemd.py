@@ -11,8 +11,11 @@ from agents.clock import SystemClock
 from agents.host.protocol import CommandResult
 from nodeup.engine.converge import ConvergeResult, converge
 from nodeup.engine.graph import build_graph
+from nodeup.install import UNIT
 from nodeup.planners.hooks import plan_hooks
 from nodeup.render.systemd_unit import escape_user_command, join_flags, quote_environment_value
+from nodeup.resources._unit_jobs import read_job_queue
+from nodeup.resources.unit import Unit
 from nodeup.run.stability_check import check_stability
 from tests.fakes.host import FakeHost
 from tests.fakes.plan_context import plan_context
@@ -60,7 +63,8 @@ def _connected_host(machine: Machine) -> FakeHost:
     def systemctl(argv: tuple[str, ...]) -> CommandResult:
         for path in (f"{UNITS}/{argv[-1]}", f"{UNITS}/each@.service", "/etc/flags"):
             if path not in copied and host.stat(path) is not None:
-                machine.run(f"printf %s {shlex.quote(host.read(path).decode())} >{path}.$$ && mv {path}.$$ {path}")
+                content = shlex.quote(host.read(path).decode())
+                machine.run(f"printf %s {content} >/lib/$$ && mv /lib/$$ {shlex.quote(path)}")
                 copied.add(path)
         result = machine.run(shlex.join(argv), check=False)
         return CommandResult(
@@ -99,3 +103,43 @@ def test_first_apply_succeeds_with_hooks_of_every_unit_type() -> None:
             "unit:failing.service",
         }
         assert machine.run("cat /run/periodic").stdout == "ran\n"
+
+
+@pytest.mark.slow
+def test_run_in_the_boot_unit_leaves_jobs_that_wait_for_it_to_systemd() -> None:
+    until_nodeup_ends = f"/bin/sh -c 'while systemctl is-active {UNIT} | grep -q activating; do sleep 1; done'"
+    hooks = {
+        "a\\x2db.target": f"[Unit]\nAfter={UNIT}\n",
+        "adjust.service": (
+            f"[Unit]\nAfter=a\\x2db.target\nBefore=kubelet.service\n{ONESHOT}ExecStart=/bin/touch /run/adjusted\n"
+        ),
+        "poll.service": f"[Unit]\nBefore=chrony.service\n{ONESHOT}ExecStart={until_nodeup_ends}\n",
+    }
+    specs = [{"name": name, "manifest": text, "useRawManifest": True} for name, text in hooks.items()]
+    daemon = "[Service]\nExecStart=/bin/sleep infinity\nRestart=always\n"
+    graph = build_graph(
+        (
+            *plan_hooks(plan_context(distribution="debian12", config={"Hooks": [specs, None]})),
+            Unit(name="kubelet.service", definition=f"{daemon}ExecStartPre=/bin/test -e /run/adjusted\n", running=True),
+            Unit(name="chrony.service", definition=daemon, running=True),
+            Unit(name="containerd.service", definition=f"{daemon}ExecStartPre={until_nodeup_ends}\n", running=True),
+        )
+    )
+    with Bed("jobs") as bed:
+        machine = bed.machine("node")
+        machine.boot(user_data="#!/bin/sh\n")
+        machine.wait_for_boot()
+        machine.run(
+            f"systemd-run --no-block --unit={UNIT} --property=Type=oneshot "
+            "/bin/sh -c 'until test -e /run/ended; do sleep 1; done'"
+        )
+        host = _connected_host(machine)
+        context = run_context(host, clock=SystemClock())
+
+        result = check_stability(converge(graph, host, context), graph, host, context)
+
+        assert [str(outcome.error) for outcome in result.outcomes if outcome.error] == []
+        assert read_job_queue(host).held_up == ("kubelet.service",)
+        machine.run("test ! -e /run/adjusted && touch /run/ended")
+        for unit in ("kubelet.service", "containerd.service", "chrony.service"):
+            machine.wait_active(unit, within=60)
