@@ -81,12 +81,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--trial", action="store_true", help=argparse.SUPPRESS)
     # nodeup-warm-pool.service passes this option. The apply is left to nodeup's own unit.
     parser.add_argument("--when-in-service", action="store_true", help=argparse.SUPPRESS)
+    # The timer that retries pending steps passes this option.
+    parser.add_argument("--pending", action="store_true", help=argparse.SUPPRESS)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Apply the plan, with retries. After SIGTERM or Ctrl-C, running steps finish but no new step starts."""
     if vars(arguments).get("when_in_service"):
         return _apply_when_in_service()
+    if vars(arguments).get("pending"):
+        return _retry_pending_steps(arguments)
     with _prepare_keys_at_first_boot():
         return _apply_now(arguments)
 
@@ -140,8 +144,53 @@ def _apply_now(arguments: argparse.Namespace) -> ExitCode:
                 error.hint = f"{rollback_message}; {error.hint}" if error.hint else rollback_message
                 progress.report_failure(error)
             raise
+    return _finish(arguments, options, result)
+
+
+def _finish(arguments: argparse.Namespace, options: SessionOptions, result: ConvergeResult) -> ExitCode:
+    """Print the result. If steps are pending, raise their error, unless a boot or a rollout waits for this run."""
+    if not result.is_complete:
+        _leave_pending(arguments, options, result)
     show_result(arguments, result)
     return ExitCode.OK
+
+
+def _leave_pending(arguments: argparse.Namespace, options: SessionOptions, result: ConvergeResult) -> None:
+    from agents.clock import SystemClock
+    from nodeup.commands._retry import schedule_retry
+    from nodeup.run.loop import select_primary_error
+    from nodeup.session.options import open_host
+
+    schedule_retry(open_host(options), SystemClock(), options)
+    if not _is_unattended(arguments, options) and not vars(arguments).get("trial"):
+        error = select_primary_error(result)
+        error.hint = error.hint or "the kubelet does not need the failed steps; `nodeup status` lists them as pending"
+        raise error
+
+
+def _retry_pending_steps(arguments: argparse.Namespace) -> ExitCode:
+    from agents.clock import SystemClock
+    from agents.service.signals import stop_on_signals
+    from nodeup.commands._retry import retry_pending_steps
+    from nodeup.session.options import open_host
+
+    options = build_session_options(arguments)
+    retry_pending_steps(open_host(options), SystemClock(), options, stop_on_signals())
+    return ExitCode.OK
+
+
+def _is_unattended(arguments: argparse.Namespace, options: SessionOptions) -> bool:
+    return _is_started_by_systemd(options) and arguments.retries < 0
+
+
+def _list_tolerated_steps(arguments: argparse.Namespace, host: Host) -> set[str] | None:
+    """Return the only steps that may stay pending, or None if every step that the kubelet does not need may."""
+    from agents._pending_steps import read_pending_steps
+    from nodeup.run._pending import list_tolerated_in_trial
+
+    if vars(arguments).get("trial"):
+        return list_tolerated_in_trial(read_pending_steps(host))
+    return set() if arguments.rollback_on_failure else None
 
 
 def _apply_when_in_service() -> ExitCode:
@@ -214,7 +263,17 @@ def _apply_with_retries(
         if lock is not None:
             lock.acquire_exclusive()
         recorder = renew_recorder_if_superseded(open_host(options), SystemClock(), recorder)
-        return run_attempt(options, progress, stopping, recorder, choose=choose, missing=missing, on_complete=record)
+        return run_attempt(
+            options,
+            progress,
+            stopping,
+            recorder,
+            choose=choose,
+            missing=missing,
+            on_complete=record,
+            tolerated=_list_tolerated_steps(arguments, open_host(options)),
+            postpones=_is_unattended(arguments, options),
+        )
 
     def pause(duration: timedelta) -> bool:
         if lock is not None and not arguments.rollback_on_failure:
@@ -231,7 +290,7 @@ def _apply_with_retries(
             clock=SystemClock(),
             random=random.random,
             pause=pause,
-            unattended=_is_started_by_systemd(options) and arguments.retries < 0,
+            unattended=_is_unattended(arguments, options),
         )
     except StopRequested as stop:
         if not is_expired():

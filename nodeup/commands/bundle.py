@@ -258,18 +258,17 @@ def _apply(arguments: argparse.Namespace) -> ExitCode:
 
 def _install_packages(options: SessionOptions, files: tuple[str, ...]) -> None:
     from nodeup.bundle.packages import install_packages
-    from nodeup.resources.package import APT_LOCKS, PackageSet, await_locks
+    from nodeup.resources.package import APT_LOCKS, Package, PackageSet, await_locks
     from nodeup.session.load_and_plan import open_session
 
     session = open_session(options)
-    for step in session.graph.steps:
-        if isinstance(step, PackageSet):
-            current = step.read(session.host, session.context)
-            installed = () if current is None else current.names
-            missing = [name for name in step.names if name not in installed]
-            if missing and files:
-                await_locks(APT_LOCKS, session.host, session.context)
-            install_packages(session.host, missing, files)
+    if not (names := sorted({step.name for step in session.planned if isinstance(step, Package)})):
+        return
+    current = PackageSet(names=tuple(names)).read(session.host, session.context)
+    missing = [name for name in names if current is None or name not in current.names]
+    if missing and files:
+        await_locks(APT_LOCKS, session.host, session.context)
+    install_packages(session.host, missing, files)
 
 
 def _build_bundle_options(arguments: argparse.Namespace) -> BundleOptions:

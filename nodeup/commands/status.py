@@ -43,7 +43,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print nodeup's status.
 
-    Return `ExitCode.OK` if the last run succeeded during the current boot, and `ExitCode.FINDING` otherwise.
+    Return `ExitCode.OK` if the last run succeeded during the current boot and no step is pending, and
+    `ExitCode.FINDING` otherwise.
 
     Raises:
         NotFoundError: If nodeup has never run on this machine.
@@ -58,7 +59,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     view = _watch_until_finished(host, clock, options) if arguments.watch else read_status_view(host, clock)
     if not arguments.watch or not options.json:
         _print_status(view, options)
-    return ExitCode.OK if view.state == "done" and not view.is_before_boot else ExitCode.FINDING
+    return ExitCode.OK if view.state == "done" and not view.is_before_boot and not view.pending else ExitCode.FINDING
 
 
 def _watch_until_finished(host: Host, clock: Clock, options: CommonOptions) -> StatusView:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.asset import Asset
@@ -20,14 +20,15 @@ from nodeup.resources.content import FromAsset
 from nodeup.resources.file import NO_SERVICE, Directory, File, Symlink
 from nodeup.resources.hosts import HostsBlock
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
+from nodeup.resources.kinds import AnyResource
 from nodeup.resources.mount import BindMount, FormattedVolume
 from nodeup.resources.package import AptSource, Package, PackageSet
 from nodeup.resources.revert import FileRevert, UnitRevert
 from nodeup.resources.unit import Unit
 from nodeup.resources.user import User
 
-if TYPE_CHECKING:
-    from nodeup.engine.graph import Step
+#: The same union as `graph.Step`. mypy rejects the callers if a kind is missing here.
+Step = AnyResource | Asset | PackageSet | FileRevert | UnitRevert | ContainerRestarts
 
 
 class Need(Enum):
@@ -46,21 +47,22 @@ _TOOLS = ("kubectl", "crictl", "nerdctl")
 #: Packages for time, logs and updates, and tools that current versions of kops no longer install.
 _OPTIONAL_PACKAGES = frozenset(
     {"chrony", "systemd-timesyncd", "logrotate", "unattended-upgrades"}
-    | {"bridge-utils", "ebtables", "ethtool", "pigz", "socat"}
+    | {"bridge-utils", "conntrack", "conntrack-tools", "ebtables", "ethtool", "pigz", "socat"}
 )
-#: Prefixes of the units that run beside the kubelet. Upstream only queues their start, and never sees them fail.
-_OPTIONAL_UNITS = (
-    *("chrony.", "chronyd.", "systemd-timesyncd.", "logrotate.", "update-service.", "etcd-manager-drill@"),
-    *("kubernetes-iptables-setup.", "cni-iptables-setup."),
+#: Prefixes of the units for time, logs and restore drills.
+_OPTIONAL_UNITS = ("chrony.", "chronyd.", "systemd-timesyncd.", "logrotate.", "etcd-manager-drill@")
+#: Prefixes of the units that prepare the host for pods.
+_AWAITED_UNITS = (
+    *("kubernetes-iptables-setup.", "cni-iptables-setup.", "update-service."),
+    *("sys-fs-bpf.mount", "run-cilium-cgroupv2.mount"),
 )
-_CILIUM_MOUNTS = ("sys-fs-bpf.mount", "run-cilium-cgroupv2.mount")
 #: Prefixes of the files that only operators, logrotate and the time service read.
 _OPTIONAL_FILES = (
     *("/etc/logrotate.d/", "/etc/profile.d/node-agents.sh", "/var/lib/kubectl/"),
     *("/etc/chrony/chrony.conf", "/etc/chrony.conf", "/etc/systemd/timesyncd.conf"),
 )
-#: Settings that upstream does not write.
-_AWAITED_FILES = ("/etc/modules-load.d/99-kubernetes.conf", "/etc/systemd/logind.conf.d/zz-kubelet.conf")
+#: Suffixes of the settings that upstream does not write, and that a node starts without.
+_AWAITED_FILES = ("/modules-load.d/99-kubernetes.conf", "/logind.conf.d/zz-kubelet.conf", ".d/nodeup-leftover.conf")
 
 
 def list_needs(steps: Sequence[Step]) -> dict[str, Need]:
@@ -74,6 +76,9 @@ def find_need(step: Step, ids: Collection[str] = ()) -> Need:  # noqa: C901, PLR
     match step:
         case Package() if step.name.startswith("kernel-modules-extra-"):
             # Upstream tries once and warns. Repositories drop old kernels, and not every network plugin needs it.
+            return Need.AWAITED
+        case Package(name="nftables"):
+            # kube-proxy has its own copy, and upstream installs the package on fewer nodes.
             return Need.AWAITED
         case Package() if step.name in _OPTIONAL_PACKAGES:
             return Need.OPTIONAL
@@ -122,31 +127,31 @@ def find_need(step: Step, ids: Collection[str] = ()) -> Need:  # noqa: C901, PLR
 
 
 def _find_file_need(step: File | Directory, ids: Collection[str]) -> Need:
-    if step.path in _AWAITED_FILES:
+    if step.path.endswith(_AWAITED_FILES):
         return Need.AWAITED
     is_tool = isinstance(step, File) and isinstance(step.content, FromAsset) and _is_tool(step.content.key)
     if is_tool or step.path.startswith(_OPTIONAL_FILES) or step.before_services == NO_SERVICE:
         return Need.OPTIONAL
-    if step.before_services and all(_is_optional_unit(name, ids) for name in step.before_services):
-        return Need.OPTIONAL
+    readers = {_find_unit_need(Unit(name=name), ids) for name in step.before_services}
+    if len(readers) == 1:
+        return readers.pop()
     # Any other file may be a security setting, such as a sysctl or a file asset. The commands that follow a change of
     # the file are never needed, because upstream skips them on its second attempt (see `FollowUpError`).
     return Need.NEEDED
 
 
 def _find_unit_need(unit: Unit, ids: Collection[str]) -> Need:
-    if unit.is_hook or unit.full_name in _CILIUM_MOUNTS:
-        # Upstream starts the kubelet whatever becomes of these. systemd enforces a hook's own `RequiredBy=`.
+    """Upstream only queues the start of a unit, and never sees it fail. systemd enforces a hook's `RequiredBy=`."""
+    if unit.is_hook or unit.full_name.startswith(_AWAITED_UNITS):
         return Need.AWAITED
-    # The rest are the kubelet, containerd, etcd, their slices and mounts, and the exit from a warm pool.
-    return Need.OPTIONAL if _is_optional_unit(unit.full_name, ids) else Need.NEEDED
-
-
-def _is_optional_unit(name: str, ids: Collection[str]) -> bool:
-    if name == "protokube.service":
+    if unit.full_name.startswith(_OPTIONAL_UNITS):
+        return Need.OPTIONAL
+    if unit.full_name == "protokube.service":
         # On most workers it only reports. Elsewhere it mounts etcd's volumes, or forwards the kubelet's requests.
-        return not any(other.startswith(("unit:etcd-manager@", "unit:protokube-spare.")) for other in ids)
-    return name.startswith(_OPTIONAL_UNITS)
+        has_clients = any(other.startswith(("unit:etcd-manager@", "unit:protokube-spare.")) for other in ids)
+        return Need.NEEDED if has_clients else Need.AWAITED
+    # The rest are the kubelet, containerd, etcd, their slices and mounts, and the exit from a warm pool.
+    return Need.NEEDED
 
 
 def _is_tool(asset_key: str) -> bool:

@@ -1,6 +1,7 @@
 """Execute a dependency graph by reading, comparing, applying and verifying each step.
 
-Steps run concurrently, but never before their dependencies have finished.
+Steps run concurrently, and after their dependencies. A dependency that the kubelet does not need (see `_needs`) may
+fail, and an optional one is not waited for indefinitely.
 
     waiting ──dependencies done──► ready ──lane free──► running ──► unchanged | changed | failed
        └──────a dependency failed or was skipped──────────────────► skipped, with the reason
@@ -22,9 +23,10 @@ from enum import Enum
 
 from agents.errors import AgentError, InvariantError, TransientError
 from agents.host.protocol import Host
+from nodeup.engine._needs import Need, list_needs
 from nodeup.engine.diff import ResourceDiff, diff_resource, format_field_value
 from nodeup.engine.edits import Overwrite, find_overwrites
-from nodeup.engine.graph import Step, StepGraph
+from nodeup.engine.graph import FOLLOWED_RULES, Step, StepDependency, StepGraph, _is_hook
 from nodeup.engine.hook_edits import (
     adopt_hooks,
     assign_hooks,
@@ -35,11 +37,13 @@ from nodeup.engine.hook_edits import (
     request_hook_runs,
     write_files_before_hooks,
 )
+from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
+from nodeup.resources.cloud import LifecycleCompletion
 from nodeup.resources.file import DAEMON_RELOAD, File
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
-from nodeup.resources.package import AptSource, PackageSet
+from nodeup.resources.package import AptSource, Package, PackageSet
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.unit import Unit
 
@@ -72,6 +76,9 @@ LANE_LIMITS = {
 #: unpacks or hashes releases the GIL for every chunk and waits this long to reacquire it, thousands of times per
 #: archive.
 SWITCH_INTERVAL_SECONDS = 0.0005
+#: How long optional steps may hold up a run. Hooks wait for them because a hook may use a tool or need apt's lock, and
+#: restarts of the network wait because they would break a download.
+_PATIENCE = timedelta(minutes=2)
 
 
 class StepStatus(Enum):
@@ -99,6 +106,8 @@ class StepOutcome:
     duration: timedelta = timedelta()
     #: The reason why the step's file differed from the plan. None if the step overwrites no file.
     overwrite: Overwrite | None = None
+    #: True if the node can start although the step has failed or was skipped.
+    may_stay_pending: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +151,7 @@ def detect_drift(
     return _add_overwrites((_observe_step(step, host, context) for step in steps), overwrites, context)
 
 
-def converge(  # noqa: PLR0913 - the last four arguments are optional
+def converge(  # noqa: PLR0913 - the keyword arguments are optional
     graph: StepGraph,
     host: Host,
     context: RunContext,
@@ -151,6 +160,8 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
     is_stopping: Callable[[], bool] | None = None,
     before_change: Callable[[Step, ResourceDiff, RunContext], None] | None = None,
     overwrites: Sequence[Overwrite] | None = None,
+    patience: timedelta = _PATIENCE,
+    postpones: bool = False,
 ) -> ConvergeResult:
     """Bring every step to its desired state and return the outcome of each.
 
@@ -162,6 +173,9 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
 
     `overwrites` lists the files that differ from the plan, with the hooks that must then run again. If it is None, they
     are found from the graph alone.
+
+    Optional steps hold up other steps for at most `patience`. If `postpones` is True, those that have not started by
+    then are skipped once all other steps are done.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
     record_boot_progress(graph.steps, host, context)
@@ -169,7 +183,7 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
     request_hook_runs(overwrites, context)
     graph = write_files_before_hooks(keep_files(graph, list_kept_paths(overwrites), context), context)
     run = _GraphExecution(graph, host, context, on_event, is_stopping, before_change)
-    outcomes = run.execute(overwrites)
+    outcomes = run.execute(overwrites, patience, postpones=postpones)
     return ConvergeResult(
         outcomes=_add_overwrites((outcomes[step.id] for step in graph.steps), overwrites, context),
         duration=run.elapsed(),
@@ -179,7 +193,7 @@ def converge(  # noqa: PLR0913 - the last four arguments are optional
 def select_lane(step: Step) -> ConcurrencyLane:
     """Return the group of steps (lane) whose concurrency limit applies to this step."""
     match step:
-        case PackageSet() | AptSource():
+        case PackageSet() | Package() | AptSource():
             return ConcurrencyLane.PACKAGES
         case Asset() | ImageFiles() | ImageArchive() | PulledImage() | BootstrapCertificates():
             return ConcurrencyLane.NETWORK
@@ -208,9 +222,12 @@ class _GraphExecution:
         self._is_stopping = is_stopping
         self._before_change = before_change
         self._started_at = time.monotonic()
-        self._waiting = {step.id: step for step in _order_by_urgency(graph)}
+        self._needs = list_needs(graph.steps)
+        self._optional = {name for name, need in self._needs.items() if need is Need.OPTIONAL}
+        by_urgency = sorted(_order_by_urgency(graph), key=lambda step: step.id in self._optional)
+        self._waiting = {step.id: step for step in by_urgency}
         self._lanes = {step.id: select_lane(step) for step in graph.steps}
-        self._needed = {name: {needed.on for needed in edges} for name, edges in graph.dependencies.items()}
+        self._needed = {step.id: self._list_awaited(step, is_patient=True) for step in graph.steps}
         #: These steps wait until nothing else can run. Replacing a package's timer takes a daemon-reload, which would
         #: block the start of the services.
         self._timers = {step.id for step in graph.steps if _is_own_timer(step)}
@@ -221,10 +238,14 @@ class _GraphExecution:
     def elapsed(self) -> timedelta:
         return timedelta(seconds=time.monotonic() - self._started_at)
 
-    def execute(self, overwrites: Sequence[Overwrite]) -> dict[str, StepOutcome]:
+    def execute(
+        self, overwrites: Sequence[Overwrite], patience: timedelta, *, postpones: bool
+    ) -> dict[str, StepOutcome]:
+        # The time for which only optional steps have been running.
+        held_up = timedelta()
         with (
             _shorten_switch_interval(),
-            ThreadPoolExecutor(max_workers=sum(LANE_LIMITS.values()), thread_name_prefix="nodeup") as pool,
+            ThreadPoolExecutor(max_workers=2 * sum(LANE_LIMITS.values()), thread_name_prefix="nodeup") as pool,
         ):
             while self._waiting or self._running:
                 for step in list(self._take_ready_steps()):
@@ -232,41 +253,79 @@ class _GraphExecution:
                     self._running[pool.submit(self._apply, step, overwrites)] = step
                 if not self._running:
                     continue
-                done, _ = wait(self._running, return_when=FIRST_COMPLETED)
+                is_held_up = all(step.id in self._optional for step in self._running.values())
+                timeout = (patience - held_up).total_seconds() if is_held_up and held_up < patience else None
+                since = self.elapsed()
+                done, _ = wait(self._running, timeout=timeout, return_when=FIRST_COMPLETED)
+                if is_held_up:
+                    held_up += self.elapsed() - since
                 for future in done:
                     self._record_outcome(_collect_outcome(future, self._running.pop(future)))
+                if held_up >= patience:
+                    self._stop_waiting(postpones=postpones)
         return self._outcomes
+
+    def _list_awaited(self, step: Step, *, is_patient: bool) -> set[str]:
+        """Return the steps that must end before this one starts."""
+        is_service = isinstance(step, Unit) and not step.is_hook
+        awaits_optional = step.id in self._optional or (is_patient and not is_service)
+        return {
+            dependency.on
+            for dependency in self._graph.dependencies[step.id]
+            if awaits_optional or dependency.on not in self._optional or dependency.rule in FOLLOWED_RULES
+        }
+
+    def _stop_waiting(self, *, postpones: bool) -> None:
+        self._needed |= {name: self._list_awaited(step, is_patient=False) for name, step in self._waiting.items()}
+        self._timers.clear()
+        if postpones and self._optional.issuperset(self._waiting):
+            for name in list(self._waiting):
+                self._skip(name, "postponed, because other optional steps took too long")
+
+    def _skip(self, name: str, reason: str) -> None:
+        del self._waiting[name]
+        self._record_outcome(StepOutcome(id=name, status=StepStatus.SKIPPED, reason=reason, started=self.elapsed()))
+
+    def _get_queue(self, name: str) -> tuple[ConcurrencyLane, bool]:
+        """Optional steps have limits of their own, so that they cannot fill a lane. All packages share one lock."""
+        lane = self._lanes[name]
+        return lane, name in self._optional and lane is not ConcurrencyLane.PACKAGES
 
     def _take_ready_steps(self) -> Iterator[Step]:
         """Dequeue and yield the steps that can start now. Mark the steps that can never start as skipped."""
         stopping = self._is_stopping is not None and self._is_stopping()
         for step in list(self._waiting.values()) if stopping or self._has_failures else ():
             if reason := "nodeup is shutting down" if stopping else self._find_skip_reason(step):
-                del self._waiting[step.id]
-                self._record_outcome(
-                    StepOutcome(id=step.id, status=StepStatus.SKIPPED, reason=reason, started=self.elapsed())
-                )
+                self._skip(step.id, reason)
         finished = set(self._outcomes)
         ready = [name for name in self._waiting if self._needed[name] <= finished]
         if self._running or not self._timers.issuperset(ready):
             ready = [name for name in ready if name not in self._timers]
-        busy = Counter(self._lanes[step.id] for step in self._running.values())
+        busy = Counter(self._get_queue(step.id) for step in self._running.values())
         for name in ready:
-            lane = self._lanes[name]
-            if busy[lane] < LANE_LIMITS[lane] and not self._find_skip_reason(self._waiting[name]):
-                busy[lane] += 1
+            queue = self._get_queue(name)
+            if busy[queue] < LANE_LIMITS[self._lanes[name]] and not self._find_skip_reason(self._waiting[name]):
+                busy[queue] += 1
                 yield self._waiting.pop(name)
 
     def _find_skip_reason(self, step: Step) -> str:
         for dependency in self._graph.dependencies[step.id]:
             outcome = self._outcomes.get(dependency.on)
             if (
-                dependency.must_succeed
-                and outcome is not None
+                outcome is not None
                 and outcome.status in {StepStatus.FAILED, StepStatus.SKIPPED}
+                and self._is_blocked(step, dependency, outcome)
             ):
                 return f"{dependency.on} {outcome.status.value} ({dependency.rule})"
         return ""
+
+    def _is_blocked(self, step: Step, dependency: StepDependency, failure: StepOutcome) -> bool:
+        if not dependency.must_succeed or isinstance(failure.error, FollowUpError):
+            return False
+        if not failure.may_stay_pending or dependency.rule in FOLLOWED_RULES:
+            return True
+        # As with upstream, an instance does not enter service if one of the operator's hooks cannot be installed.
+        return isinstance(step, LifecycleCompletion) and _is_hook(self._graph.get_step(dependency.on))
 
     def _apply(self, step: Step, overwrites: Sequence[Overwrite]) -> StepOutcome:
         if isinstance(step, Unit) and not step.is_hook:
@@ -278,6 +337,8 @@ class _GraphExecution:
         return _converge_step(step, self._host, self._context, self._started_at, self._before_change)
 
     def _record_outcome(self, outcome: StepOutcome) -> None:
+        if self._needs[outcome.id] is not Need.NEEDED or isinstance(outcome.error, FollowUpError):
+            outcome = replace(outcome, may_stay_pending=True)
         self._outcomes[outcome.id] = outcome
         self._has_failures |= outcome.status in {StepStatus.FAILED, StepStatus.SKIPPED}
         self._emit_event(outcome.id, outcome)

@@ -17,6 +17,7 @@ from itertools import product
 
 from agents.errors import InvariantError
 from agents.paths import canonical_path
+from nodeup.engine._needs import Need, find_need
 from nodeup.paths import MANIFESTS
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.asset import Asset
@@ -101,8 +102,9 @@ def build_graph(
 ) -> StepGraph:
     """Build the dependency graph for a plan's resources and their assets.
 
-    `former` holds the steps that the engine adds by itself, such as removals of obsolete files. All packages are merged
-    into one step. Assets that no resource uses are left out, so that a worker does not download kubectl, for example.
+    `former` holds the steps that the engine adds by itself, such as removals of obsolete files. The packages that the
+    kubelet needs are merged into one step. Assets that no resource uses are left out, so that a worker does not
+    download kubectl, for example.
 
     Raises:
         InvariantError: If two resources have the same id, or if the dependencies form a cycle. The message lists the
@@ -204,15 +206,19 @@ def _networkd_restarts_after_its_settings(step: Step, step_index: _StepIndex) ->
 
 def _after_packages(step: Step, step_index: _StepIndex) -> Iterator[str]:
     match step:
-        case File(after_packages=True) | FormattedVolume():  # Formatting needs mkfs.xfs from a package.
+        case File(after_packages=True):
+            yield from step_index.ids_by_kind(PackageSet, Package)
+        case FormattedVolume():  # Formatting needs mkfs.xfs from a package.
             yield from step_index.ids_by_kind(PackageSet)
+        case Package():
+            yield from step_index.ids_by_kind(AptSource, PackageSet)
         case PackageSet():
             yield from step_index.ids_by_kind(AptSource)
 
 
 def _units_after_host_setup(step: Step, step_index: _StepIndex) -> Iterator[str]:
     if isinstance(step, Unit):
-        kinds = (PackageSet, AptSource, User, BindMount, FormattedVolume, Ipv6Prefix, HostsBlock, Symlink)
+        kinds = (PackageSet, Package, AptSource, User, BindMount, FormattedVolume, Ipv6Prefix, HostsBlock, Symlink)
         yield from (
             name for name in step_index.ids_by_kind(*kinds) if not isinstance(step_index.by_id[name], CommandLink)
         )
@@ -444,10 +450,12 @@ FOLLOWED_RULES = frozenset(
 
 
 def _build_steps(resources: Sequence[AnyResource], assets: Sequence[Asset]) -> tuple[Step, ...]:
-    packages = sorted({resource.name for resource in resources if isinstance(resource, Package)})
+    all_packages = {resource.name: resource for resource in resources if isinstance(resource, Package)}
+    packages = tuple(sorted(name for name, package in all_packages.items() if find_need(package) is Need.NEEDED))
     other_steps: list[Step] = [resource for resource in resources if not isinstance(resource, Package)]
     if packages:
-        other_steps.append(PackageSet(names=tuple(packages)))
+        other_steps.append(PackageSet(names=packages))
+    other_steps += (Package(name=name, after=packages) for name in sorted(all_packages) if name not in packages)
     required_urls = {resource.url for resource in resources if isinstance(resource, ArchiveMembers)}
     asset_contents = [
         resource.content

@@ -21,7 +21,7 @@ KINDS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "files": ("file", "directory", "symlink", "archive", "image-files", "hosts"),
         "services": ("unit",),
         "units": ("unit",),
-        "packages": ("packages", "apt-source"),
+        "packages": ("packages", "package", "apt-source"),
         "certificates": ("certificate", "bootstrap", "kubeconfig", "readers"),
         "images": ("image", "image-archive"),
         "assets": ("asset",),

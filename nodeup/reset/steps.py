@@ -47,10 +47,12 @@ IMAGE_DIRECTORIES = ("/var/lib/containerd", "/var/cache/nodeup")
 NODEUP_UNITS = ("kops-configuration.service", "nodeup.service")
 #: The prefix of the transient units in which nodeup does the work of a rollout.
 _ROLLOUT_UNIT_PREFIX = "nodeup-rollout-"
+#: The prefix of the transient units that retry pending steps.
+_RETRY_UNIT_PREFIX = "nodeup-retry-"
 #: Units in the order in which they are stopped. A unit that starts other units comes before them. Instances of a
 #: template are stopped in the order found.
 UNIT_STOP_ORDER = (
-    *NODEUP_UNITS, "kubelet.service", "etcd-manager-drill@", "etcd-manager@",
+    *NODEUP_UNITS, _RETRY_UNIT_PREFIX, "kubelet.service", "etcd-manager-drill@", "etcd-manager@",
     # Stop protokube before its fallback proxy (protokube-spare), to which it hands over the API server load balancer's
     # port. Stop the proxy's socket before its service, or the socket would start the service again.
     "protokube.service", "protokube-spare.socket", "protokube-spare.service",
@@ -135,7 +137,7 @@ class StopUnit:
         """The command that performs the step."""
         if self.unit.endswith(".mount"):
             return ("systemctl", "disable", self.unit)
-        only_stops = "@" in self.unit or self.unit.startswith(_ROLLOUT_UNIT_PREFIX)
+        only_stops = "@" in self.unit or self.unit.startswith((_ROLLOUT_UNIT_PREFIX, _RETRY_UNIT_PREFIX))
         return ("systemctl", "stop", self.unit) if only_stops else ("systemctl", "disable", "--now", self.unit)
 
 

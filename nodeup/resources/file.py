@@ -8,8 +8,9 @@ import shlex
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from agents.errors import NotFoundError, RefusedError, SpecError, TransientError
+from agents.errors import DeadlineError, NotFoundError, RefusedError, SpecError
 from agents.host.protocol import FileKind, FileStat, Host
+from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources._kernel_parameters import LOAD_SYSCTLS, save_and_restore_parameters
 from nodeup.resources.content import ActualContent, Content, FromAsset, FromResource, LiteralContent, SecretLiteral
 from nodeup.resources.protocol import RunContext
@@ -266,7 +267,10 @@ def run_on_change(
             continue
         if argv == LOAD_SYSCTLS:
             save_and_restore_parameters(host, path)
-        result = host.run(argv, timeout=ON_CHANGE_DEADLINE)
+        try:
+            result = host.run(argv, timeout=ON_CHANGE_DEADLINE)
+        except (DeadlineError, NotFoundError) as error:
+            raise FollowUpError(f"a command that runs after {path} changes failed: {error}") from error
         if not result.ok and argv[0] in _BEST_EFFORT_COMMANDS:
             log.warning(
                 "`%s`, run because %s changed, did not apply all settings: %s",
@@ -275,7 +279,7 @@ def run_on_change(
                 result.output_tail,
             )
         elif not result.ok:
-            raise TransientError(f"a command that runs after {path} changes failed: {result.failure_message}")
+            raise FollowUpError(f"a command that runs after {path} changes failed: {result.failure_message}")
 
 
 def _read_actual_content(desired: File, stat: FileStat, host: Host, context: RunContext) -> Content | ActualContent:

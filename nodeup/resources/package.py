@@ -1,20 +1,20 @@
 """Resources for distribution packages and APT sources.
 
-All packages of a node are applied as one `PackageSet`. A package manager transaction takes about as long for eight
-packages as for one, whereas upstream runs a separate transaction for each of its eight.
+The packages that the kubelet needs are applied as one `PackageSet`, because a transaction takes about as long for eight
+packages as for one. If that fails, they are installed one at a time, as upstream always does.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Protocol, assert_never
 
 from agents.errors import AgentError, BusyError, NotFoundError, RefusedError, SpecError, TransientError
 from agents.host.protocol import CommandResult, Host
-from agents.host.reading import list_names_if_exists
+from agents.host.reading import list_names_if_exists, read_text_if_exists
 from agents.waiting import no_delays, poll
 from nodeup.resources._dpkg_states import is_configured, parse_unfinished, select_half_removed, select_half_unpacked
 from nodeup.resources.file_locks import find_lock_holder
@@ -50,6 +50,9 @@ _KEEP_CONFIGURATION = ("-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Opt
 _APT = ("apt-get", "-o", f"DPkg::Lock::Timeout={LOCK_TIMEOUT_SECONDS}", *_KEEP_CONFIGURATION)
 #: Without --no-remove, apt would resolve a dependency that it cannot install by removing the package that needs it.
 _APT_REPAIR = (*_APT, "install", "--yes", "--no-install-recommends", "--no-remove", "--fix-broken")
+#: The names that count as installed until the next boot, one on each line. The package manager has accepted them but
+#: does not list them: another requested package has replaced them, or they are patterns, groups, files or removals.
+_ACCEPTED_NAMES = "/run/node-agents/packages-accepted"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +60,8 @@ class Package:
     """A package that must be installed and configured, in any version that the distribution provides."""
 
     name: str
+    #: The plan's `PackageSet`, whose members this package may replace. Only the engine sets this field.
+    after: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def id(self) -> str:
@@ -68,13 +73,16 @@ class Package:
         return self if PackageSet(names=(self.name,)).read(host, context) == PackageSet(names=(self.name,)) else None
 
     def apply(self, host: Host, context: RunContext, actual: Package | None) -> None:
-        """Install the package. The engine does not call this method, because it applies a `PackageSet` instead."""
-        PackageSet(names=(self.name,)).apply(host, context, None)
+        """Install the package. The engine calls this method only for the packages that the kubelet does not need."""
+        manager = _select_package_manager(context)
+        present = manager.installed(host, self.after) if self.after else ()
+        manager.install(host, context, (self.name,))
+        _accept_unlisted((self.name, *present), manager, host)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PackageSet:
-    """All packages of a plan, installed in one transaction. `nodeup.engine.graph` creates it, and planners never do."""
+    """The packages of a plan that the kubelet needs. `nodeup.engine.graph` creates it, and planners never do."""
 
     #: The package names, sorted.
     names: tuple[str, ...]
@@ -87,17 +95,27 @@ class PackageSet:
     def read(self, host: Host, context: RunContext) -> PackageSet | None:
         """Return the subset of the packages that is installed and configured, or None if commands cannot run."""
         try:
-            return replace(self, names=_select_package_manager(context).installed(host, self.names))
+            installed = _select_package_manager(context).installed(host, self.names)
         except RefusedError:
             return None
+        accepted = set(self.names).intersection(read_text_if_exists(host, _ACCEPTED_NAMES).splitlines())
+        return replace(self, names=tuple(sorted({*installed, *accepted})))
 
     def apply(self, host: Host, context: RunContext, actual: PackageSet | None) -> None:
         """Finish an interrupted run of the package manager, and install the missing packages."""
         missing = tuple(name for name in self.names if actual is None or name not in actual.names)
-        if missing:
-            _select_package_manager(context).install(host, context, missing)
-        else:
-            _select_package_manager(context).try_repair(host, context)
+        manager = _select_package_manager(context)
+        if not missing:
+            manager.try_repair(host, context)
+            return
+        try:
+            manager.install(host, context, missing)
+        except TransientError as error:
+            if len(missing) == 1:
+                raise
+            log.warning("cannot install the packages together, so installing one at a time: %s", error)
+            _install_one_at_a_time(missing, manager, host, context)
+        _accept_unlisted(self.names, manager, host)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,6 +225,31 @@ def run_apt(argv: Sequence[str], host: Host, context: RunContext) -> CommandResu
         until=lambda result: result.ok or find_lock_holder(host, APT_LOCKS) is None,
         delays=no_delays(attempts=_MAX_ATTEMPTS),
     )
+
+
+def _install_one_at_a_time(names: Sequence[str], manager: _PackageManager, host: Host, context: RunContext) -> None:
+    """Install each package by itself. Two may conflict, and one may add the repository that has another."""
+    errors: dict[str, TransientError] = {}
+    for name in names:
+        try:
+            manager.install(host, context, (name,))
+        except TransientError as error:
+            errors[name] = error
+    if len(errors) == len(names):
+        raise errors[names[0]]
+    if errors:
+        _install_one_at_a_time(tuple(errors), manager, host, context)
+
+
+def _accept_unlisted(names: Sequence[str], manager: _PackageManager, host: Host) -> None:
+    """Record the names that are not listed after their installation. Upstream trusts the exit code and goes ahead."""
+    accepted = set(read_text_if_exists(host, _ACCEPTED_NAMES).splitlines())
+    if unlisted := set(names) - accepted - set(manager.installed(host, names)):
+        log.warning(
+            "the package manager succeeded but does not list %s; check whether the requested packages conflict",
+            ", ".join(sorted(unlisted)),
+        )
+        host.write(_ACCEPTED_NAMES, "".join(f"{name}\n" for name in sorted(accepted | unlisted)).encode(), mode=0o644)
 
 
 class _PackageManager(Protocol):

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
+from agents._pending_steps import read_pending_steps, write_pending_steps
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
 from agents.host.protocol import Host
@@ -30,6 +31,7 @@ from nodeup.engine.undo_records import (
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.package import PackageSet
 from nodeup.resources.protocol import RunContext
+from nodeup.run._pending import is_settled, list_unfinished, tolerate_only, update_pending
 from nodeup.run.edited_files import find_node_overwrites
 from nodeup.run.kernel_modules import load_kernel_modules
 from nodeup.run.loop import StoppableClock, StopRequested
@@ -66,7 +68,7 @@ def renew_recorder_if_superseded(host: Host, clock: Clock, recorder: ChangeRecor
     return recorder if read_last_run_id(host) <= recorder.run.id else create_recorder(host, clock, recorder.run.verb)
 
 
-def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
+def run_attempt(  # noqa: PLR0913 - the last arguments are optional
     options: SessionOptions,
     progress: ProgressReporter,
     stopping: threading.Event,
@@ -75,12 +77,15 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     missing: list[str] | None = None,
     *,
     on_complete: Callable[[NodeSession], None] = lambda _session: None,
+    tolerated: Collection[str] | None = None,
+    postpones: bool = False,
 ) -> ConvergeResult:
     """Build the plan and apply it once, without retries.
 
     The `choose` callback selects a subgraph (for `apply --only`). Everything outside of the subgraph is left unchanged,
     including obsolete resources. If the `missing` argument is given, it receives the ids of the failed and skipped
-    steps. `on_complete` is called if the whole plan was applied.
+    steps. `on_complete` is called if the whole plan was applied, except for pending steps. If `tolerated` is given,
+    only the steps with these ids may stay pending. `postpones` is the same as for `converge`.
 
     Raises:
         StopRequested: If a shutdown was requested and the attempt is incomplete. `missing` is still filled in.
@@ -114,6 +119,7 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
             is_stopping=stopping.is_set,
             before_change=recorder.record_before_change,
             overwrites=overwrites,
+            postpones=postpones,
         )
         remember_writes(graph, result, recorder, session.context)
         _repair_other_packages(session, result, stopping)
@@ -123,7 +129,10 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
     # Try again, because the run may have installed the package that contains a module.
     for name, error in load_kernel_modules(session.host, tuple(unloaded)).items():
         log.warning("cannot load kernel module %s, so pod networking may not work: %s", name, error)
-    if result.is_complete and choose is None:
+    result = _leave_pending(session, result, () if stopping.is_set() else tolerated, is_whole_plan=choose is None)
+    is_complete = is_settled(result) and choose is None
+    unfinished = [outcome.id for outcome in list_unfinished(result)]
+    if is_complete:
         session.context.journal.discard_unplanned(step.id for step in session.graph.steps)
         _clean_asset_cache(session, prune_cache)
         on_complete(session)
@@ -133,17 +142,15 @@ def run_attempt(  # noqa: PLR0913 - the last three arguments are optional
         _clean_asset_cache(session, free_cache_space)
     finalize_run_records(
         recorder,
-        graph,
+        _omit_steps(graph, unfinished) if is_complete else graph,
         session.planned,
         session.host,
         session.context,
-        complete=result.is_complete and choose is None,
+        complete=is_complete,
         kept=result.kept_paths,
     )
     if missing is not None:
-        missing[:] = [
-            outcome.id for outcome in result.outcomes if outcome.status in {StepStatus.FAILED, StepStatus.SKIPPED}
-        ]
+        missing[:] = unfinished
     if stopping.is_set() and not result.is_complete:
         raise StopRequested("nodeup received a stop request; the next run will complete the remaining steps")
     return result
@@ -173,6 +180,32 @@ def remember_writes(graph: StepGraph, result: ConvergeResult, recorder: ChangeRe
     done = {outcome.id for outcome in result.outcomes if outcome.status in {StepStatus.CHANGED, StepStatus.UNCHANGED}}
     steps = write_files_before_hooks(keep_files(graph, result.kept_paths, context), context).steps
     recorder.written |= list_planned_states((step for step in steps if step.id in done), context)
+
+
+def _leave_pending(
+    session: NodeSession, result: ConvergeResult, tolerated: Collection[str] | None, *, is_whole_plan: bool
+) -> ConvergeResult:
+    """Record the pending steps, unless the run has failed as a whole. Return the result with `tolerated` applied."""
+    if tolerated is not None:
+        result = tolerate_only(result, tolerated)
+    if is_whole_plan and not is_settled(result):
+        return result
+    pending = update_pending(
+        read_pending_steps(session.host),
+        result,
+        {step.id for step in session.graph.steps},
+        is_trial=session.approval is not None and bool(session.approval.boot_id),
+    )
+    try:
+        write_pending_steps(session.host, pending)
+    except AgentError as error:
+        log.warning("cannot record the pending steps: %s", error)
+    return result
+
+
+def _omit_steps(graph: StepGraph, ids: Collection[str]) -> StepGraph:
+    """Return the graph for the run's records, in which a pending file must not pass for one that a hook has edited."""
+    return replace(graph, steps=tuple(step for step in graph.steps if step.id not in ids))
 
 
 def _repair_other_packages(session: NodeSession, result: ConvergeResult, stopping: threading.Event) -> None:

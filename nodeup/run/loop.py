@@ -12,6 +12,7 @@ from agents.retry import backoff
 from agents.waiting import run_attempts
 from nodeup.engine.converge import ConvergeResult, StepStatus
 from nodeup.engine.report import format_result_summary
+from nodeup.run._pending import is_settled
 from nodeup.status.progress import ProgressReporter
 
 #: Backoff between attempts, with full jitter. After a few attempts the mean delay equals upstream's fixed 30 s, without
@@ -67,6 +68,8 @@ def run_with_retries(  # noqa: PLR0913 - all arguments but the first are keyword
 
     SpecError and RefusedError end the loop immediately, unless the run is `unattended`. At boot, a fix in the state
     store or on the machine must take effect without anyone logging in, as it does with upstream nodeup.
+
+    An incomplete result is returned if only pending steps remain, and the run is `unattended` or has no retries left.
     """
     number, delays = 1, backoff(first=INITIAL_BACKOFF, cap=MAX_BACKOFF, random=random)
 
@@ -83,7 +86,10 @@ def run_with_retries(  # noqa: PLR0913 - all arguments but the first are keyword
         if pause(delay):
             raise StopRequested("nodeup received a stop request; the next run will complete the remaining steps")
 
-    outcome = run_attempts(lambda: _try_attempt(attempt, number, progress), next_delay=next_delay, sleep=sleep)
+    def try_once() -> ConvergeResult | AgentError:
+        return _try_attempt(attempt, number, progress, leaves_pending=unattended or 0 <= retries < number)
+
+    outcome = run_attempts(try_once, next_delay=next_delay, sleep=sleep)
     if isinstance(outcome, AgentError):
         progress.report_failure(outcome)
         raise outcome
@@ -91,14 +97,14 @@ def run_with_retries(  # noqa: PLR0913 - all arguments but the first are keyword
 
 
 def _try_attempt(
-    attempt: Callable[[], ConvergeResult], number: int, progress: ProgressReporter
+    attempt: Callable[[], ConvergeResult], number: int, progress: ProgressReporter, *, leaves_pending: bool
 ) -> ConvergeResult | AgentError:
     progress.start_attempt(number)
     try:
         result = attempt()
     except AgentError as error:
         return error
-    if result.is_complete:
+    if result.is_complete or (leaves_pending and is_settled(result)):
         progress.report_success(result)
         return result
     return select_primary_error(result)

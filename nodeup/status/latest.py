@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agents._pending_steps import read_pending_steps
 from agents.clock import Clock
 from agents.errors import NotFoundError
 from agents.host.protocol import Host
@@ -24,6 +25,7 @@ def read_status_view(host: Host, clock: Clock) -> StatusView:
         now=clock.now(),
         is_alive=is_locked(host),
         is_before_boot=not is_of_this_boot and status.details.get("bootId") != read_boot_id(host),
+        pending=read_pending_steps(host),
     )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from agents._pending_steps import PendingStep
 from agents.errors import SpecError, none_on_error
 from agents.service.status import AgentStatus, WaitingEntry
 from agents.values.durations import format_age
@@ -32,6 +33,8 @@ class StatusView:
     is_alive: bool
     #: True if the document was written before the current boot.
     is_before_boot: bool
+    #: The steps that the node runs without.
+    pending: tuple[PendingStep, ...] = ()
 
     @property
     def state(self) -> str:
@@ -73,6 +76,7 @@ def format_status_lines(view: StatusView) -> Iterator[str]:
         yield (
             "  hint: journalctl -u kops-configuration shows why it exited; `nodeup apply` completes the remaining steps"
         )
+    yield from _format_pending_steps(view.pending)
     if isinstance(warnings := details.get("warnings"), list):
         yield from (f"  warning: {warning}" for warning in warnings)
     yield from _format_running_steps(details, view)
@@ -97,6 +101,7 @@ def build_status_document(view: StatusView) -> dict[str, object]:
             }
             for waiting in view.status.waiting
         ],
+        "pending": [{"id": step.id, "attempts": step.attempts, "lastError": step.error} for step in view.pending],
         "details": dict(view.status.details),
     }
 
@@ -108,6 +113,13 @@ def _format_timing(view: StatusView) -> str:
         took = f"  took {format_age(updated - started_at)}" if started_at is not None else ""
         return f"{took}, {format_age(view.now - updated)} ago"
     return f"  started {format_age(view.now - started_at)} ago" if started_at is not None else ""
+
+
+def _format_pending_steps(pending: Sequence[PendingStep]) -> Iterator[str]:
+    for step in pending:
+        yield f"  pending: {step.id}, after {step.attempts} attempt{'s' * (step.attempts != 1)}: {step.error}"
+    if pending:
+        yield "  hint: nodeup retries pending steps in the background (journalctl -u 'nodeup-retry-*')"
 
 
 def _format_waiting_lines(waiting: WaitingEntry, now: datetime) -> Iterator[str]:

@@ -12,6 +12,7 @@ import random
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 
+from agents._pending_steps import read_pending_steps
 from agents.clock import Clock
 from agents.errors import AgentError, BusyError
 from agents.host.protocol import Host
@@ -24,6 +25,7 @@ from protokube.health.conditions import (
     CHECK_FAILED,
     DRIFT_CONDITION,
     PROBLEM_CONDITION,
+    _build_pending_conditions,
     build_drift_condition,
     build_events,
     build_problem_condition,
@@ -77,6 +79,7 @@ class HealthController:
             self._schedule_check(self._check_node())
         self._check_reboot()
         if (node := self._get_node()) is not None:
+            self._conditions |= _build_pending_conditions(node, [step.id for step in read_pending_steps(self._host)])
             self._publish_changes(node)
         conditions = [
             {"type": kind, "status": condition.status, "reason": condition.reason, "message": condition.message}

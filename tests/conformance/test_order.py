@@ -50,13 +50,13 @@ def compute_transitive_dependencies(graph: StepGraph) -> dict[str, frozenset[str
 
 def find_missing_dependencies(case: CorpusCase) -> list[str]:
     pairs = run_planners(build_case_context(case), PLANNERS)
-    # nodeup installs all packages in one step.
+    before = compute_transitive_dependencies(build_graph([one for _, one in pairs]))
+    # nodeup installs the packages that the kubelet needs in one step.
     ids = {
-        get_task_key(one): "packages:all" if isinstance(one, Package) else one.id
+        get_task_key(one): "packages:all" if isinstance(one, Package) and one.id not in before else one.id
         for _, one in pairs
         if get_task_key(one)
     }
-    before = compute_transitive_dependencies(build_graph([one for _, one in pairs]))
     known = [
         (later, earlier)
         for later, earlier in iter_upstream_dependencies(case)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 
+from agents._pending_steps import read_pending_steps
 from agents.clock import Clock
 from agents.codec.documents import as_list, as_mapping, parse_json
 from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, try_observe
@@ -53,6 +54,7 @@ def collect_services(host: Host, clock: Clock) -> ServicesView:
         nodeup_state=nodeup[0],
         nodeup_message=nodeup[1],
         nodeup_hint=nodeup[2],
+        pending_steps=tuple((step.id, step.error) for step in read_pending_steps(host)),
         units=try_observe(lambda: tuple(_read_unit_states(host))),
         has_containerd_socket=try_observe(lambda: _has_containerd_socket(host)),
         kubelet_health=try_observe(lambda: _check_kubelet_health(host)),

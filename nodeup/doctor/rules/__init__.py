@@ -9,6 +9,7 @@ from __future__ import annotations
 from agents.diagnostics.diagnosis import DoctorRule
 from nodeup.doctor.rules import _settings, certificates, configuration, disk, machine, network, services, time
 from nodeup.doctor.rules.logs import LOG_PATTERNS, make_log_check
+from nodeup.doctor.rules.services import _check_pending_steps
 from nodeup.doctor.view import DoctorArea, NodeView
 
 RULES: tuple[DoctorRule[NodeView], ...] = (
@@ -192,6 +193,12 @@ RULES: tuple[DoctorRule[NodeView], ...] = (
         area=DoctorArea.SERVICES,
         title="the Node object is not Ready, or has a bad condition",
         check=services.check_node_conditions,
+    ),
+    DoctorRule(
+        id="ND077",
+        area=DoctorArea.SERVICES,
+        title="a step that the kubelet does not need is pending",
+        check=_check_pending_steps,
     ),
     *(
         DoctorRule(

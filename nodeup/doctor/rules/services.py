@@ -18,8 +18,8 @@ _OWNER_UNITS = {"nodeup": ("kops-configuration.service", "nodeup.service"), "kub
 #: Number of restarts that indicates a restart loop. systemd's own limit for "start request repeated too quickly" is 5
 #: in 10 s, and kubelet is restarted every 2 s.
 RESTART_LOOP_THRESHOLD = 5
-#: protokube sets this condition from an earlier run of these rules, so it would report a problem after its repair.
-_OWN_CONDITION = "NodeAgentsProblem"
+#: protokube sets these conditions from what other rules check, so they would report a problem after its repair.
+_OWN_CONDITIONS = ("NodeAgentsProblem", "ConfigurationPending")
 
 
 def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
@@ -40,6 +40,15 @@ def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
         yield warning_problem(f"nodeup is {state}", evidence=evidence, fix=fix)
     else:
         yield critical_problem(f"nodeup {state}", evidence=evidence, fix=fix)
+
+
+def _check_pending_steps(view: NodeView) -> Iterator[DiagnosedProblem]:
+    for step, error in view.services.pending_steps:
+        yield warning_problem(
+            f"the node runs without {step}, which is pending",
+            evidence=error,
+            fix="remove the cause; nodeup retries in the background, and `nodeup apply` retries now",
+        )
 
 
 def check_port_conflicts(view: NodeView) -> Iterator[DiagnosedProblem]:
@@ -116,7 +125,7 @@ def check_node_conditions(view: NodeView) -> Iterator[DiagnosedProblem]:
     if not isinstance(name, Unknown):
         fix += f"; or, on a machine with kubectl: kubectl describe node {name}"
     for condition in conditions:
-        if condition.kind != _OWN_CONDITION and (condition.kind == "Ready") == (condition.status != "True"):
+        if condition.kind not in _OWN_CONDITIONS and (condition.kind == "Ready") == (condition.status != "True"):
             severity = critical_problem if condition.kind == "Ready" else warning_problem
             evidence = f"{condition.kind}={condition.status} {condition.reason}: {condition.message}"
             yield severity(

@@ -114,13 +114,13 @@ def test_units_depend_on_machine_setup_but_not_certificates_or_pulled_images() -
     assert dependency_ids(graph, "packages:all") == {source.id}
 
 
-def test_packages_are_installed_in_one_step_before_files_that_require_them() -> None:
+def test_needed_packages_are_installed_in_one_step_before_files_that_require_them() -> None:
     file = File(path="/etc/chrony/chrony.conf", content=EMPTY, after_packages=True)
 
     graph = build_graph([Package(name="chrony"), file, Package(name="acl"), Package(name="chrony2")])
 
-    assert dependency_ids(graph, file.id) == {"packages:all"}
-    assert graph.get_step("packages:all").names == ("acl", "chrony", "chrony2")
+    assert dependency_ids(graph, file.id) == {"packages:all", "package:chrony"}
+    assert graph.get_step("packages:all").names == ("acl", "chrony2")
 
 
 def test_images_are_loaded_after_containerd_starts_and_kubelet_waits_for_image_archives() -> None:

@@ -20,6 +20,7 @@ from nodeup.resources.package import (
     DPKG_LOCKS,
     LOCK_DEADLINE,
     AptSource,
+    Package,
     PackageSet,
     add_signed_by,
     await_locks,
@@ -259,10 +260,11 @@ def test_rpm_package_with_versioned_or_provided_name_counts_as_installed(host: F
 def test_yum_is_used_if_dnf_is_absent(host: FakeHost) -> None:
     host.write("/usr/bin/yum", b"")
     host.answer(("yum", "install"))
+    host.answer(("rpm", "-q"), stdout="chrony\n")
 
     PackageSet(names=("chrony",)).apply(host, run_context(host, distribution=FEDORA), None)
 
-    assert host.commands == [("yum", "install", "-y", "chrony")]
+    assert host.commands[0] == ("yum", "install", "-y", "chrony")
 
 
 def test_packages_on_distribution_without_package_manager_raise_spec_error(host: FakeHost) -> None:
@@ -455,3 +457,53 @@ def test_wait_for_package_lock_lasts_until_real_dpkg_exits(tmp_path: Path) -> No
     assert waited[0] is not None
     assert f"(process {process.pid})" in waited[0].last_error
     assert waited[0].last_error.startswith("dpkg --root=")
+
+
+def script_dnf(host: FakeHost, *, conflicts: frozenset[str] = frozenset(), repository: str = "") -> set[str]:
+    """Script a dnf whose transactions fail as a whole. The package "htop" exists once `repository` is installed."""
+    installed: set[str] = set()
+
+    def query(argv: tuple[str, ...]) -> CommandResult:
+        found = installed.intersection(argv)
+        return command_result(argv, stdout="\n".join(found), exit_code=0 if found else 1)
+
+    def install(argv: tuple[str, ...]) -> CommandResult:
+        names = set(argv[4:])
+        if len(names & conflicts) > 1 or ("htop" in names and repository not in installed):
+            return command_result(argv, stderr="Error: Unable to find a match", exit_code=1)
+        if names & conflicts:
+            installed.difference_update(conflicts)
+        installed.update(names)
+        return command_result(argv)
+
+    host.answer(("rpm", "-q"), effect=query)
+    host.answer(("dnf", "install"), effect=install)
+    return installed
+
+
+def test_package_is_installed_after_the_package_that_adds_its_repository(host: FakeHost) -> None:
+    installed = script_dnf(host, repository="the-release")
+
+    PackageSet(names=("htop", "the-release")).apply(host, run_context(host, distribution=FEDORA), None)
+
+    assert installed == {"htop", "the-release"}
+
+
+def test_missing_package_fails_the_step_after_the_others_are_installed(host: FakeHost) -> None:
+    installed = script_dnf(host)
+
+    with pytest.raises(TransientError, match="htop"):
+        PackageSet(names=("htop", "jq")).apply(host, run_context(host, distribution=FEDORA), None)
+
+    assert installed == {"jq"}
+
+
+def test_conflicting_packages_do_not_replace_each_other_in_every_run(host: FakeHost) -> None:
+    script_dnf(host, conflicts=frozenset({"ntp", "ntpsec", "chrony"}))
+    context = run_context(host, distribution=FEDORA)
+    needed = PackageSet(names=("ntp", "ntpsec"))
+
+    needed.apply(host, context, None)
+    assert needed.read(host, context) == needed
+    Package(name="chrony", after=needed.names).apply(host, context, None)
+    assert needed.read(host, context) == needed

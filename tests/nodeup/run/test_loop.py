@@ -138,3 +138,15 @@ def test_status_shows_last_error_and_hint_during_backoff() -> None:
 @pytest.mark.parametrize("error", [SpecError("wrong"), RefusedError("unsafe")])
 def test_unattended_run_retries_every_error_until_it_is_corrected(error: AgentError) -> None:
     assert RetryLoopHarness(error, failed_result(error), GOOD).run(unattended=True) is GOOD
+
+
+@pytest.mark.parametrize(("retries", "unattended", "attempts"), [(-1, True, 1), (0, False, 1), (2, False, 3)])
+def test_loop_ends_with_pending_steps_at_boot_or_after_the_last_retry(
+    retries: int, unattended: bool, attempts: int
+) -> None:
+    step = StepOutcome(id="package:chrony", status=StepStatus.FAILED, error=TransientError("x"), may_stay_pending=True)
+    pending = ConvergeResult(outcomes=(step,), duration=timedelta())
+    loop = RetryLoopHarness(*[pending] * attempts)
+
+    assert loop.run(retries, unattended=unattended) == pending
+    assert loop.ends == []

@@ -15,6 +15,7 @@ from nodeup.doctor.rules import RULES
 from protokube.health.conditions import (
     PROBLEM_CONDITION,
     Finding,
+    _build_pending_conditions,
     build_drift_condition,
     build_events,
     build_problem_condition,
@@ -141,3 +142,11 @@ def test_published_condition_is_short_and_is_not_written_again(paths: list[str])
 
 def test_new_healthy_node_creates_no_event() -> None:
     assert build_events(NODE, {PROBLEM_CONDITION: build_problem_condition([])}, FakeClock().now()) == []
+
+
+def test_pending_steps_are_a_condition_from_the_first_one_on() -> None:
+    assert _build_pending_conditions(NODE, []) == {}
+    conditions = _build_pending_conditions(NODE, ["package:chrony"])
+    assert conditions["ConfigurationPending"].status == "True"
+    assert "package:chrony" in conditions["ConfigurationPending"].message
+    assert _build_pending_conditions(replace(NODE, conditions=conditions), [])["ConfigurationPending"].status == "False"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable
 
+from agents._pending_steps import read_pending_steps
 from agents.errors import NotFoundError
 from nodeup.assets.required_images import find_required_images, registry_mirrors
 from nodeup.engine.converge import ConvergeResult, StepStatus, converge
@@ -15,6 +16,7 @@ from nodeup.engine.graph import Step, StepGraph
 from nodeup.resources.asset import Asset
 from nodeup.resources.image import ImageArchive, ImageFiles, PulledImage
 from nodeup.resources.image_names import normalize_image_name
+from nodeup.run._pending import list_tolerated_in_trial
 from nodeup.run.loop import select_primary_error
 from nodeup.session.model import NodeSession
 from nodeup.spec.node import NodeSpec
@@ -24,7 +26,9 @@ log = logging.getLogger(__name__)
 
 def download_assets(session: NodeSession) -> None:
     """Download, verify and unpack the plan's assets, and import the images that come as archives."""
-    result = _run_steps(session, (step for step in session.graph.steps if isinstance(step, Asset | ImageArchive)))
+    pending = list_tolerated_in_trial(read_pending_steps(session.host))
+    steps = (step for step in session.graph.steps if isinstance(step, Asset | ImageArchive) and step.id not in pending)
+    result = _run_steps(session, steps)
     if not result.is_complete:
         raise select_primary_error(result)
 

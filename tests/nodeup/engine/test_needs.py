@@ -1,0 +1,185 @@
+"""Tests for the steps that the kubelet does not need: they may fail or hang, and then stay pending."""
+
+from __future__ import annotations
+
+import threading
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from agents._pending_steps import PendingStep, read_pending_steps, write_pending_steps
+from agents.errors import TransientError
+from nodeup.engine._needs import Need, find_need
+from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus, converge
+from nodeup.engine.graph import Step, StepDependency, StepGraph, build_graph
+from nodeup.planners.hooks import CLEANUP_DROP_IN_NAME
+from nodeup.planners.kernel_modules import MODULES_FILE
+from nodeup.resources.asset import Asset
+from nodeup.resources.content import FromAsset, LiteralContent
+from nodeup.resources.file import File
+from nodeup.resources.package import Package
+from nodeup.resources.unit import Unit
+from nodeup.run._pending import (
+    choose_retry_delay,
+    is_settled,
+    list_tolerated_in_trial,
+    tolerate_only,
+    update_pending,
+)
+from tests.fakes.host import FakeHost
+from tests.fakes.run_context import run_context, scratch
+
+TEXT = LiteralContent(b"text\n")
+ROTATION = File(path="/etc/logrotate.d/kubelet", content=TEXT)
+SETTINGS = File(path="/etc/sysconfig/kubelet", content=TEXT, after_files=(ROTATION.path,))
+KUBELET = Unit(name="kubelet.service", definition="[Service]\n", manage_state=False)
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> FakeHost:
+    host = FakeHost(scratch=scratch(tmp_path))
+    host.answer(("systemctl",))
+    return host
+
+
+def list_statuses(result: ConvergeResult) -> dict[str, str]:
+    return {outcome.id: outcome.status.value for outcome in result.outcomes}
+
+
+def fail(*ids: str) -> ConvergeResult:
+    error = TransientError("no mirror")
+    outcomes = (StepOutcome(id=name, status=StepStatus.FAILED, error=error, may_stay_pending=True) for name in ids)
+    return ConvergeResult(outcomes=tuple(outcomes), duration=timedelta())
+
+
+@pytest.mark.parametrize(
+    ("step", "need"),
+    [
+        (Package(name="nfs-common"), Need.NEEDED),
+        (Package(name="logrotate"), Need.OPTIONAL),
+        (Package(name="kernel-modules-extra-6.12.0-55.el10.x86_64"), Need.AWAITED),
+        (Asset(key="kubelet", url="https://example.com/kubelet"), Need.NEEDED),
+        (Asset(key="crictl-v1.34.0-linux-amd64.tar.gz", url="https://example.com/c.tar.gz"), Need.OPTIONAL),
+        (File(path="/opt/kops/bin/kubectl", content=FromAsset("kubectl", "https://example.com/k")), Need.OPTIONAL),
+        (File(path="/etc/sysctl.d/99-k8s-general.conf", content=TEXT), Need.NEEDED),
+        (File(path=MODULES_FILE, content=TEXT), Need.AWAITED),
+        (File(path=f"/etc/systemd/system/a.service.d/{CLEANUP_DROP_IN_NAME}", content=TEXT), Need.AWAITED),
+        (Unit(name="chrony"), Need.OPTIONAL),
+        (Unit(name="chrony.service", is_hook=True), Need.AWAITED),
+        (Unit(name="var-lib-containerd.mount"), Need.NEEDED),
+    ],
+)
+def test_step_has_the_expected_need(step: Step, need: Need) -> None:
+    assert find_need(step) is need
+
+
+def test_protokube_is_needed_only_if_etcd_or_the_kubelet_uses_it() -> None:
+    protokube = Unit(name="protokube.service")
+
+    assert find_need(protokube, {"unit:kubelet.service"}) is Need.AWAITED
+    assert find_need(protokube, {"unit:etcd-manager@main.service"}) is Need.NEEDED
+    assert find_need(protokube, {"unit:protokube-spare.socket"}) is Need.NEEDED
+
+
+def test_kubelet_starts_if_an_optional_file_cannot_be_written(host: FakeHost) -> None:
+    host.make_directory(ROTATION.path, mode=0o755)
+
+    result = converge(build_graph([ROTATION, SETTINGS, KUBELET]), host, run_context(host))
+
+    assert list_statuses(result) == {ROTATION.id: "failed", SETTINGS.id: "changed", KUBELET.id: "changed"}
+    assert is_settled(result)
+    assert not result.is_complete
+
+
+def test_kubelet_does_not_start_if_a_needed_file_cannot_be_written(host: FakeHost) -> None:
+    host.make_directory(SETTINGS.path, mode=0o755)
+
+    result = converge(build_graph([SETTINGS, KUBELET]), host, run_context(host))
+
+    assert list_statuses(result)[KUBELET.id] == "skipped"
+    assert not is_settled(result)
+
+
+@pytest.mark.parametrize("program", ["udevadm", "not-installed"])
+def test_kubelet_starts_if_the_command_after_a_file_fails(host: FakeHost, program: str) -> None:
+    host.answer(("udevadm",), exit_code=1)
+    rules = File(path="/etc/udev/rules.d/80.rules", content=TEXT, on_change=((program,),))
+
+    result = converge(build_graph([rules, KUBELET]), host, run_context(host))
+
+    assert list_statuses(result) == {rules.id: "failed", KUBELET.id: "changed"}
+    assert is_settled(result)
+
+
+def test_needed_step_fails_the_run_if_its_content_comes_from_a_failed_optional_step(host: FakeHost) -> None:
+    host.make_directory(ROTATION.path, mode=0o755)
+    edges = {ROTATION.id: (), SETTINGS.id: (StepDependency(on=ROTATION.id, rule="provides the content"),)}
+
+    assert not is_settled(converge(StepGraph(steps=(ROTATION, SETTINGS), dependencies=edges), host, run_context(host)))
+
+
+@pytest.mark.parametrize(("later", "patience"), [(KUBELET, timedelta(hours=1)), (SETTINGS, timedelta(seconds=0.01))])
+def test_step_runs_while_an_optional_step_hangs(host: FakeHost, later: Unit | File, patience: timedelta) -> None:
+    has_run = threading.Event()
+
+    def hang(step: Step, *_: object) -> None:
+        assert step != ROTATION or has_run.wait(60)
+
+    def on_event(name: str, outcome: StepOutcome | None) -> None:
+        if name == later.id and outcome is not None:
+            has_run.set()
+
+    graph = build_graph([ROTATION, later])
+    result = converge(graph, host, run_context(host), before_change=hang, on_event=on_event, patience=patience)
+
+    assert result.is_complete
+
+
+def test_boot_postpones_the_optional_steps_behind_one_that_hangs(host: FakeHost) -> None:
+    timer = Unit(name="logrotate.timer")
+    has_ended = threading.Event()
+
+    result = converge(
+        build_graph([ROTATION, timer]),
+        host,
+        run_context(host),
+        before_change=lambda *_: has_ended.wait(60),
+        on_event=lambda _name, outcome: outcome and has_ended.set(),
+        patience=timedelta(seconds=0.01),
+        postpones=True,
+    )
+
+    assert list_statuses(result) == {ROTATION.id: "changed", timer.id: "skipped"}
+    assert is_settled(result)
+
+
+def test_trial_tolerates_only_the_steps_that_were_pending_before_it() -> None:
+    before = update_pending((), fail("old"), {"old"}, is_trial=False)
+    after_reboot = update_pending(before, fail("old", "new"), {"old", "new"}, is_trial=True)
+    tolerated = list_tolerated_in_trial(after_reboot)
+
+    assert is_settled(tolerate_only(fail("old"), tolerated))
+    assert not is_settled(tolerate_only(fail("old", "new"), tolerated))
+
+
+def test_partial_run_keeps_the_other_pending_steps_unless_they_left_the_plan() -> None:
+    earlier = [PendingStep(id=name) for name in ("again", "other", "removed")]
+
+    pending = update_pending(earlier, fail("again"), {"again", "other"}, is_trial=False)
+
+    assert {step.id: step.attempts for step in pending} == {"again": 2, "other": 1}
+
+
+@pytest.mark.parametrize(("attempts", "seconds"), [(1, 30), (2, 60), (5, 480), (10_000, 900)])
+def test_retry_delay_doubles_up_to_a_limit(attempts: int, seconds: int) -> None:
+    assert choose_retry_delay([PendingStep(id="a", attempts=attempts)], 0) == timedelta(seconds=seconds)
+
+
+def test_record_of_pending_steps_can_be_read_back_and_emptied(host: FakeHost) -> None:
+    steps = (PendingStep(id="package:chrony", error="no mirror", attempts=3),)
+
+    write_pending_steps(host, steps)
+    assert read_pending_steps(host) == steps
+    write_pending_steps(host, ())
+    assert read_pending_steps(host) == ()
