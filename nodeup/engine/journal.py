@@ -13,7 +13,7 @@ The next run derives all remaining work from the machine:
     between a key and its certificate           both are replaced
     while waiting for a unit to become ready    the wait is repeated, without a restart
     during a download, or while unpacking       the download resumes, or the archive is unpacked again
-    while formatting an extra volume            the marker file has the disk's serial number, so it is formatted again
+    while formatting an extra volume            the disk itself shows the unfinished format, so it is formatted again
     inside dpkg                                 `dpkg --configure -a`, then apt reinstalls or adds what is missing
 """
 

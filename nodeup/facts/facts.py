@@ -119,6 +119,10 @@ class Facts:
     swaps: tuple[str, ...] = ()
     #: The contents of /etc/fstab. Empty if the file does not exist.
     fstab: str = ""
+    #: The real paths of those volume mount points and agent directories whose path contains a symlink.
+    real_paths: Mapping[str, str] = field(default_factory=dict)
+    #: The mount units that nodeup has written. Like `real_paths`, this is empty if the node has no volumeMounts.
+    own_mount_units: frozenset[str] = frozenset()
     #: The environment variables of the nodeup process.
     environment: Mapping[str, str] = field(default_factory=dict)
     cloud: CloudFacts = OtherCloudFacts()

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from agents.paths import canonical_path
+from nodeup.planners._volume_layout import find_reserved_paths
 from nodeup.planners.authentication_config import find_authentication_conflicts
 from nodeup.planners.capacity import find_capacity_problems
 from nodeup.planners.containerd import find_containerd_problems
@@ -46,6 +47,7 @@ def collect_plan_warnings(context: PlanContext, planned: Sequence[AnyResource]) 
         *find_containerd_problems(context),
         *find_sandbox_image_problems(context),
         *find_skipped_hooks(context),
+        *find_reserved_paths(context),
         *_find_overridden_resources(context, planned),
         *_check_distribution_release(context),
     )

@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import logging
+import sys
+import threading
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 
 from agents.errors import NotFoundError, RefusedError, TransientError
 from agents.host.disk_data import UNRELIABLE_SIGNATURE, find_data
-from agents.host.protocol import FileKind, Host
+from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists, read_text_if_exists
+from agents.values.etcd_mounts import is_etcd_mount_point
+from nodeup.resources import _volume_format
+from nodeup.resources._kept_paths import mount_keeping, resolve_path, select_paths_below
 from nodeup.resources.disk_pin import find_pinned_device, read_filesystem_uuid, read_pinned_uuid, write_uuid_drop_in
 from nodeup.resources.protocol import RunContext
 
 log = logging.getLogger(__name__)
 
 MOUNT_DEADLINE = timedelta(minutes=1)
-#: mkfs can take minutes for a multi-terabyte volume on a slow disk.
-FORMAT_DEADLINE = timedelta(minutes=15)
+FORMAT_DEADLINE = _volume_format.FORMAT_TIMEOUT
 _FLAGS = ("exec", "noexec", "suid", "nosuid", "dev", "nodev", "ro", "rw")
+#: One lock for each disk. Steps run in parallel, and several volumes may be on one disk, even under different names.
+_DISK_LOCKS: dict[tuple[int, int] | str, threading.Lock] = {}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,6 +96,10 @@ class FormattedVolume:
     #: Empty if the device name is stable across reboots. In the result of `read`, it is also empty if the drop-in does
     #: not match the mounted disk.
     pin: str = ""
+    #: The device and the `pin` of each other pinned volume, which may be on the same disk.
+    other_pins: tuple[tuple[str, str], ...] = ()
+    #: The paths below the mount point that stay visible (see `nodeup.resources._kept_paths`).
+    kept: tuple[str, ...] = ()
 
     @property
     def id(self) -> str:
@@ -116,19 +127,15 @@ class FormattedVolume:
         if actual is None or actual.device != self.device:
             device = find_pinned_device(host, self.pin) or self.device
             self._require_device(host, device)
-            self._format_if_blank(host, context, device)
-            if device == self.device and read_pinned_uuid(host, self.pin):
-                # Before mounting, remove the drop-in that ties the mount to the old file system UUID. The disk with
-                # that UUID is gone, so systemd would otherwise unmount the path immediately.
-                host.remove(self.pin)
-                context.reload_units(host)
-            if actual is not None:
-                log.warning(
-                    "mounting %s at %s hides %s, which is already mounted there", device, self.path, actual.device
-                )
-            _ensure_mount_point(host, self.path)
-            options = ["-o", ",".join(self.mount_options)] if self.mount_options else []
-            run_mount(host, "-t", self.filesystem, *options, device, self.path)
+            with _DISK_LOCKS.setdefault(_resolve_device_id(host, device), threading.Lock()):
+                self._format_if_blank(host, context, device)
+                if device == self.device:
+                    _remove_pins(host, context, [self.pin])
+                if actual is not None:
+                    log.warning(
+                        "mounting %s at %s hides %s, which is already mounted there", device, self.path, actual.device
+                    )
+                self._mount(host, device)
         if (
             self.pin
             and (mounted := self._find_mount(host)) is not None
@@ -137,8 +144,33 @@ class FormattedVolume:
             write_uuid_drop_in(host, self.pin, uuid)
 
     def _find_mount(self, host: Host) -> MountInfo | None:
-        found = [mount for mount in read_mounts(host) if mount.mountpoint == self.path.rstrip("/")]
+        found = _list_visible_mounts(read_mounts(host), resolve_path(host, self.path))
         return found[-1] if found else None
+
+    def _mount(self, host: Host, device: str) -> None:
+        path = resolve_path(host, self.path)
+        _ensure_mount_point(host, path)
+        # protokube may have mounted etcd's volumes already, and the running Python imports modules on demand.
+        in_use = [mount.mountpoint for mount in read_mounts(host) if is_etcd_mount_point(mount.mountpoint)]
+        kept = select_paths_below(path, (*self.kept, *in_use, sys.prefix))
+        if kept:
+            mount_keeping(host, path, kept, partial(self._mount_or_repair, host, device))
+        else:
+            self._mount_or_repair(host, device, path)
+
+    def _mount_or_repair(self, host: Host, device: str, path: str) -> None:
+        """Mount the file system. If that fails, make the automatic repairs that upstream makes before every mount."""
+        options = ["-o", ",".join(self.mount_options)] if self.mount_options else []
+        arguments = ("-t", self.filesystem, *options, device, path)
+        try:
+            run_mount(host, *arguments)
+        except TransientError:
+            is_repairable = self.filesystem in _volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
+            if not is_repairable or _volume_format.is_in_use(host, device):
+                raise
+            result = host.run(["fsck", "-a", device], timeout=FORMAT_DEADLINE)
+            log.warning("ran fsck on %s after a failed mount: %s", device, result.output_tail)
+            run_mount(host, *arguments)
 
     def _require_device(self, host: Host, device: str) -> None:
         if host.stat(device) is None:
@@ -151,31 +183,43 @@ class FormattedVolume:
     def _format_if_blank(self, host: Host, context: RunContext, device: str) -> None:
         """Format a device that is blank, or that an earlier run did not finish formatting."""
         serial = _read_disk_serial(host, device)
-        formatting = f"{self.id} formats disk {serial or device}"
-        interrupted = context.is_pending(formatting)
-        # Skip the blkid signature probe only if formatting was interrupted and the disk has a serial number. Without
-        # a serial number, the device path may refer to another disk after a reboot.
-        signatures = set() if interrupted and serial else _probe_signatures(host, device)
-        if reliable := signatures - {UNRELIABLE_SIGNATURE}:
+        record = f"format of disk {serial or resolve_path(host, device)}"
+        # Releases up to 0.5.0 recorded a format under the mount path.
+        is_in_journal = context.is_pending(record) or context.is_pending(f"{self.id} formats disk {serial or device}")
+        signatures = _probe_signatures(host, device)
+        reliable = signatures - {UNRELIABLE_SIGNATURE}
+        is_unfinished = _volume_format.is_unfinished_format(
+            _volume_format.read_head(host, device), has_signature=bool(reliable), is_in_journal=is_in_journal
+        )
+        if reliable and not is_unfinished:
             self._refuse_other_content(device, reliable)
             self._refuse_different_disk(host, device)
-            return
-        if not interrupted and (offset := find_data(host, device)) is not None:
-            raise self._build_not_blank_error(device, f"no signature, but data at byte {offset}")
-        context.begin(formatting, f"mkfs of {device}")
-        if interrupted or signatures:
-            # Wipe the device first, because mkfs.xfs and mkfs.btrfs refuse a device with any signature. --force is
-            # needed to erase an Atari partition table inside a partition. It would also wipe a mounted device, so it is
-            # passed only for such a table.
-            force = ["--force"] if signatures else []
-            host.run(["wipefs", "--all", *force, device], timeout=MOUNT_DEADLINE).require_success()
-        host.run([f"mkfs.{self.filesystem}", *self.format_options, device], timeout=FORMAT_DEADLINE).require_success()
-        context.end(formatting)
+        else:
+            if not is_unfinished and (offset := find_data(host, device)) is not None:
+                raise self._build_not_blank_error(device, f"no signature, but data at byte {offset}")
+            # Do this first, or the new file system would look like the wrong disk after a crash.
+            _remove_pins(host, context, self._list_lost_pins(host, device))
+            context.begin(record, f"mkfs of {device}")
+            _volume_format.format_disk(
+                host, device, self.filesystem, self.format_options, has_signature=bool(signatures)
+            )
+        _volume_format.remove_marker(host, device)
+        context.end(record)
+
+    def _list_lost_pins(self, host: Host, device: str) -> list[str]:
+        """Return the drop-ins of all volumes on this disk that name a file system which is not attached."""
+        disk = _resolve_device_id(host, device)
+        return [
+            pin
+            for name, pin in ((self.device, self.pin), *self.other_pins)
+            if _resolve_device_id(host, name) == disk and not find_pinned_device(host, pin)
+        ]
 
     def _refuse_other_content(self, device: str, signatures: set[str]) -> None:
-        # The ext4 driver also mounts ext2 and ext3.
-        mountable = {"ext2", "ext3", "ext4"} if self.filesystem == "ext4" else {self.filesystem}
-        if not signatures & mountable:
+        # One driver mounts ext2, ext3 and ext4, and itself rejects features that the requested type lacks.
+        is_ext = self.filesystem in _volume_format.EXT_FILESYSTEMS
+        mountable = _volume_format.EXT_FILESYSTEMS if is_ext else {self.filesystem}
+        if self.filesystem != "auto" and not signatures & mountable:
             raise self._build_not_blank_error(device, " and ".join(sorted(signatures)))
 
     def _build_not_blank_error(self, device: str, found: str) -> RefusedError:
@@ -240,15 +284,26 @@ def _find_visible_mount(host: Host, path: str) -> MountInfo | None:
     """
     mounts = read_mounts(host)
     found = [mount for mount in mounts if mount.mountpoint == path.rstrip("/")]
-    visible = [
+    return (_list_visible_mounts(mounts, path.rstrip("/")) or found)[-1] if found else None
+
+
+def _list_visible_mounts(mounts: tuple[MountInfo, ...], path: str) -> list[MountInfo]:
+    """Return the mounts at a path that no mount on a parent directory covers."""
+    return [
         mount
-        for mount in found
-        if not any(
-            other.parent_id == mount.parent_id and mount.mountpoint.startswith(f"{other.mountpoint}/")
-            for other in mounts
-        )
+        for mount in mounts
+        if mount.mountpoint == path
+        and not any(other.parent_id == mount.parent_id and path.startswith(f"{other.mountpoint}/") for other in mounts)
     ]
-    return (visible or found)[-1] if found else None
+
+
+def _remove_pins(host: Host, context: RunContext, pins: list[str]) -> None:
+    """Remove drop-ins that name a missing file system. Otherwise systemd would unmount their paths immediately."""
+    existing = [pin for pin in pins if read_pinned_uuid(host, pin)]
+    for pin in existing:
+        host.remove(pin)
+    if existing:
+        context.reload_units(host)
 
 
 def run_mount(host: Host, *arguments: str) -> None:
@@ -294,12 +349,8 @@ def _describe_disks(host: Host) -> str:
 
 def _resolve_device_id(host: Host, path: str) -> tuple[int, int] | str:
     """Return a device's (major, minor) numbers, following symlinks, or the path if it is not a device node."""
+    path = resolve_path(host, path)
     stat = host.stat(path)
-    for _ in range(8):
-        if stat is None or stat.kind is not FileKind.SYMLINK or stat.target is None:
-            break
-        path = stat.target if stat.target.startswith("/") else f"{path.rsplit('/', 1)[0]}/{stat.target}"
-        stat = host.stat(path)
     return path if stat is None or stat.rdev is None else stat.rdev
 
 

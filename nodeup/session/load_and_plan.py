@@ -41,6 +41,7 @@ from nodeup.resources.kinds import AnyResource
 from nodeup.resources.revert import FileRevert, UnitRevert
 from nodeup.run_context import EngineContext
 from nodeup.session._etcd_address import check_etcd_address_ready
+from nodeup.session._volume_facts import add_volume_facts
 from nodeup.session._warnings import report_plan_warnings, warn_about_missing_files, warn_if_addons_not_applied
 from nodeup.session.bootstrap_client import OnWait, create_bootstrap_client
 from nodeup.session.inputs import choose_worker_config_source, load_facts, open_bundle_and_config_source
@@ -92,6 +93,7 @@ def open_session(
     )
     if options.facts is None:
         facts = add_capacity_facts(facts, host)
+    facts = add_volume_facts(facts, host, spec, manifest.names)
     with add_default_hint(FIX_SPEC_HINT):
         plan_context = build_plan_context(spec, facts, options.profile)
         planned = plan(spec, facts, options.profile)

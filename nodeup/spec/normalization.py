@@ -59,12 +59,12 @@ def _normalize_volumes(volumes: Iterable[Section]) -> Iterable[Section]:
     """Resolve each volume's mount path, and keep only the last volume for each path.
 
     The kernel and systemd identify a mount by its real path. Upstream mounts volumes in order, so only the last one at
-    a path is visible.
+    a path is visible. A relative path is resolved from /, as for a file asset.
     """
     by_path: dict[str, Section] = {}
     for volume in volumes:
         configured = volume.text("path")
-        path = canonical_path(configured) if configured.startswith("/") else configured
+        path = canonical_path(configured) if configured else ""
         by_path[path] = _clean_paths(volume, "device").with_fields({"path": path})
     return by_path.values()
 

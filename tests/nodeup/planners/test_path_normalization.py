@@ -122,7 +122,7 @@ def test_file_asset_with_unnormalized_path_still_overrides_generated_scheduler_c
 
 
 def test_volume_is_mounted_once_at_its_real_path() -> None:
-    volumes = [{"device": "/dev//xvdd", "path": path} for path in ("/var/run/data/", "/run/./data")]
+    volumes = [{"device": "/dev//xvdd", "path": path} for path in ("/var/run/data/", "/run/./data", "run/data")]
     planned = _plan(_node("ubuntu2404", VolumeMounts=volumes))
     assert [(found.device, found.path) for found in planned if isinstance(found, FormattedVolume)] == [
         ("/dev/xvdd", "/run/data")

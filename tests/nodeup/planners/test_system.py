@@ -153,7 +153,7 @@ def test_new_volume_restarts_containerd_and_kubelet_in_native_profile() -> None:
     assert found == {Profile.NATIVE: ["containerd.service", "kubelet.service"], Profile.KOPS: []}
 
 
-@pytest.mark.parametrize("mount", [{"path": "/data"}, {"device": "/dev/xvdd", "path": "data"}, {}])
+@pytest.mark.parametrize("mount", [{"path": "/data"}, {"device": "/dev/xvdd"}, {"device": "xvdd", "path": "/data"}])
 def test_volume_without_absolute_device_and_path_is_rejected(mount: dict[str, object]) -> None:
     with pytest.raises(SpecError, match=r"VolumeMounts\[0\]: expected absolute paths"):
         list(plan_volumes(plan_context(config={"VolumeMounts": [mount]})))

@@ -7,6 +7,7 @@ import io
 import json
 import os
 import tarfile
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -18,6 +19,7 @@ from agents.host.protocol import CommandResult
 from agents.host.rooted import RootedHost
 from nodeup.assets.catalog import AssetSource
 from nodeup.engine.diff import diff_resource
+from nodeup.resources._volume_format import MARKER
 from nodeup.resources.archive import ArchiveMembers
 from nodeup.resources.asset import Asset
 from nodeup.resources.content import FromAsset
@@ -141,8 +143,8 @@ def test_bind_mount_check_ignores_propagated_mount_that_is_hidden_by_another_mou
 
 
 @pytest.fixture
-def disk() -> FakeHost:
-    host = FakeHost({"/proc/self/mountinfo": MOUNTINFO.encode(), "/dev/sdc": b"\0" * 4096})
+def disk(tmp_path: Path) -> FakeHost:
+    host = FakeHost({"/proc/self/mountinfo": MOUNTINFO.encode(), "/dev/sdc": b"\0" * 4096}, scratch=tmp_path)
     host.answer(("blkid",), exit_code=2)
     host.answer(("mkfs.ext4",))
     host.answer(("mount",))
@@ -156,7 +158,7 @@ def test_blank_volume_is_formatted_and_mounted(disk: FakeHost) -> None:
     VOLUME.apply(disk, run_context(disk), VOLUME.read(disk, run_context(disk)))
 
     assert [command for command in disk.commands if command[0] not in {"blkid", "lsblk"}] == [
-        ("mkfs.ext4", "/dev/sdc"),
+        ("mkfs.ext4", "-F", "-m0", "-E", "nodiscard", "/dev/sdc"),
         ("mount", "-t", "ext4", "-o", "noatime", "/dev/sdc", "/mnt/data"),
     ]
 
@@ -184,62 +186,69 @@ def test_volume_is_not_formatted_unless_verified_blank(
     assert {command[0] for command in disk.commands} == {"lsblk", "blkid"}
 
 
-def test_interrupted_format_is_repeated_only_on_same_disk(disk: FakeHost) -> None:
-    def cut_off(_: object) -> None:
-        disk.write("/dev/sdc", b"half a file system")
-        raise TransientError("no power")
+UNFINISHED_XFS = b"XFSB".ljust(126, b"\0") + b"\1"
+UNFINISHED_BTRFS = bytes(0x10040) + b"!BHRfS_M"
+NEW_RECORD = "format of disk vol0abc"
+RELEASED_RECORD = "volume:/mnt/data formats disk vol0abc"
 
+
+@pytest.mark.parametrize(
+    ("filesystem", "content", "signature", "record", "outcome"),
+    [
+        ("ext4", MARKER.ljust(4096, b"\0") + b"group descriptors", "", "", "formatted"),
+        ("ext4", MARKER.ljust(1024, b"\0") + b"a damaged superblock", "", NEW_RECORD, "refused"),
+        ("ext4", MARKER, "ext4", NEW_RECORD, "mounted"),
+        ("ext4", b"data", "ext4", RELEASED_RECORD, "mounted"),
+        ("ext4", b"data", "", NEW_RECORD, "refused"),
+        ("ext4", b"data", "", RELEASED_RECORD, "refused"),
+        ("ext4", b"", "", RELEASED_RECORD, "formatted"),
+        ("ext4", b"data", "LVM2_member", RELEASED_RECORD, "refused"),
+        ("ext3", b"data", "ext2", "", "mounted"),
+        ("auto", b"data", "xfs", "", "mounted"),
+        ("xfs", UNFINISHED_XFS, "xfs", NEW_RECORD, "formatted"),
+        ("xfs", UNFINISHED_XFS, "xfs", RELEASED_RECORD, "formatted"),
+        ("xfs", UNFINISHED_XFS, "xfs", "format of disk vol0xyz", "mounted"),
+        ("xfs", b"XFSB", "xfs", NEW_RECORD, "mounted"),
+        ("btrfs", UNFINISHED_BTRFS, "", NEW_RECORD, "formatted"),
+        ("btrfs", UNFINISHED_BTRFS, "", "", "refused"),
+    ],
+    ids=lambda value: "bytes" if isinstance(value, bytes) else value,
+)
+def test_format_is_repeated_only_if_disk_itself_shows_that_it_is_unfinished(
+    disk: FakeHost, filesystem: str, content: bytes, signature: str, record: str, outcome: str
+) -> None:
+    disk.write("/dev/sdc", content)
     disk.answer(("lsblk",), stdout="vol0abc \n")
-    disk.answer(("mkfs.ext4",), effect=cut_off)
-    disk.answer(("wipefs",))
-    with pytest.raises(TransientError, match="no power"):
-        VOLUME.apply(disk, run_context(disk), None)
-    disk.answer(("mkfs.ext4",))
+    disk.answer(("blkid",), stdout=signature, exit_code=0 if signature else 2)
+    disk.answer((f"mkfs.{filesystem}",))
+    context = run_context(disk)
+    context.begin(record, "mkfs of /dev/sdc")
 
-    disk.answer(("lsblk",), stdout="vol0xyz \n")
-    with pytest.raises(RefusedError, match="no signature, but data at byte 0"):
-        VOLUME.apply(disk, run_context(disk), None)
+    with suppress(RefusedError):
+        replace(VOLUME, filesystem=filesystem).apply(disk, context, None)
 
-    disk.answer(("lsblk",), stdout="vol0abc \n")
-    VOLUME.apply(disk, run_context(disk), None)
-    assert [command[0] for command in disk.commands][-3:] == ["wipefs", "mkfs.ext4", "mount"]
-    with pytest.raises(RefusedError):
-        VOLUME.apply(disk, run_context(disk), None)
+    expected = {"formatted": [f"mkfs.{filesystem}", "mount"], "mounted": ["mount"], "refused": []}
+    assert [command[0] for command in disk.commands if command[0] not in {"blkid", "lsblk"}] == expected[outcome]
 
 
-def test_failed_format_is_not_repeated_on_a_disk_that_is_now_mounted_elsewhere(disk: FakeHost) -> None:
-    """wipefs(8) opens the device exclusively, and so refuses a mounted one, unless it is given --force."""
-    disk.answer(("lsblk",), stdout="vol0abc \n")
-    disk.answer(("mkfs.ext4",), exit_code=1, stderr="invalid option")
-    with pytest.raises(TransientError, match="invalid option"):
-        VOLUME.apply(disk, run_context(disk), None)
-    disk.answer(("wipefs", "--all", "--force"))
-    disk.answer(("wipefs", "--all", "/dev/sdc"), exit_code=1, stderr="Device or resource busy")
+def test_format_options_neither_discard_the_marker_nor_force_twice(disk: FakeHost) -> None:
+    replace(VOLUME, format_options=("-F", "-E", "stride=8")).apply(disk, run_context(disk), None)
 
-    with pytest.raises(TransientError, match="busy"):
-        VOLUME.apply(disk, run_context(disk), None)
-
-    assert [command[0] for command in disk.commands].count("mkfs.ext4") == 1
+    assert ("mkfs.ext4", "-m0", "-E", "nodiscard", "-F", "-E", "nodiscard,stride=8", "/dev/sdc") in disk.commands
 
 
-def test_interrupted_mkfs_on_disk_without_serial_number_is_repeated_only_if_blkid_finds_nothing(disk: FakeHost) -> None:
-    disk.answer(("mkfs.ext4",), exit_code=1, stderr="killed")
-    disk.answer(("wipefs",))
-    with pytest.raises(TransientError, match="killed"):
-        VOLUME.apply(disk, run_context(disk), None)
-    disk.write("/dev/sdc", b"half a file system")
-    disk.answer(("mkfs.ext4",))
+def test_volume_is_formatted_without_format_options_that_mkfs_rejects(
+    disk: FakeHost, caplog: pytest.LogCaptureFixture
+) -> None:
+    disk.answer(("mkfs.ext4",), effect=lambda argv: command_result(argv, exit_code=int("--bad" in argv)))
 
-    disk.answer(("blkid",), stdout="xfs\n")
-    with pytest.raises(RefusedError, match="found xfs"):
-        VOLUME.apply(disk, run_context(disk), None)
+    replace(VOLUME, format_options=("--bad",)).apply(disk, run_context(disk), None)
 
-    disk.answer(("blkid",), exit_code=2)
-    VOLUME.apply(disk, run_context(disk), None)
-    assert [command[0] for command in disk.commands][-2:] == ["mkfs.ext4", "mount"]
+    assert [command[0] for command in disk.commands][-3:] == ["mkfs.ext4", "mkfs.ext4", "mount"]
+    assert "without its formatOptions" in caplog.text
 
 
-def test_mount_drop_in_with_stale_disk_uuid_is_removed_before_new_disk_is_mounted(disk: FakeHost) -> None:
+def test_mount_drop_in_with_stale_disk_uuid_is_removed_before_new_disk_is_formatted(disk: FakeHost) -> None:
     pin = "/etc/systemd/system/mnt-data.mount.d/nodeup-disk.conf"
     disk.write(pin, b"[Mount]\nWhat=/dev/disk/by-uuid/gone\n")
 
@@ -251,8 +260,8 @@ def test_mount_drop_in_with_stale_disk_uuid_is_removed_before_new_disk_is_mounte
     replace(VOLUME, pin=pin).apply(disk, run_context(disk), None)
 
     assert [command[0] for command in disk.commands if command[0] in {"mkfs.ext4", "systemctl", "mount"}] == [
-        "mkfs.ext4",
         "systemctl",
+        "mkfs.ext4",
         "mount",
     ]
 
