@@ -38,6 +38,7 @@ from nodeup.engine.hook_edits import (
     write_files_before_hooks,
 )
 from nodeup.resources._follow_up import FollowUpError
+from nodeup.resources._unit_jobs import await_queued_runtime
 from nodeup.resources.asset import Asset
 from nodeup.resources.certificate import BootstrapCertificates, Certificate
 from nodeup.resources.cloud import LifecycleCompletion
@@ -322,18 +323,26 @@ class _GraphExecution:
     def _is_blocked(self, step: Step, dependency: StepDependency, failure: StepOutcome) -> bool:
         if not dependency.must_succeed or isinstance(failure.error, FollowUpError):
             return False
+        is_service = failure.id in {"unit:containerd.service", "unit:protokube.service"}
+        if step.id == "unit:kubelet.service" and is_service and failure.status is StepStatus.FAILED:
+            # As with upstream, systemd keeps restarting the kubelet until the other service works.
+            return False
         if not failure.may_stay_pending or dependency.rule in FOLLOWED_RULES:
             return True
         # As with upstream, an instance does not enter service if one of the operator's hooks cannot be installed.
         return isinstance(step, LifecycleCompletion) and _is_hook(self._graph.get_step(dependency.on))
 
     def _apply(self, step: Step, overwrites: Sequence[Overwrite]) -> StepOutcome:
-        if isinstance(step, Unit) and not step.is_hook:
-            earlier = [other for other in self._graph.steps if other.id in self._needed[step.id]]
-            try:
+        try:
+            if isinstance(step, Unit) and not step.is_hook:
+                earlier = [other for other in self._graph.steps if other.id in self._needed[step.id]]
                 step = await_hooks(step, earlier, overwrites, self._host, self._context)
-            except AgentError as error:
-                return StepOutcome(id=step.id, status=StepStatus.FAILED, error=error, started=self.elapsed())
+            elif isinstance(step, ImageArchive | PulledImage):
+                # Upstream waits for these images too. Any other pull can stay pending.
+                is_patient = isinstance(step, ImageArchive) or "unit:nodeup-warm-pool.service" in self._needs
+                await_queued_runtime(self._host, self._context, is_patient=is_patient)
+        except AgentError as error:
+            return StepOutcome(id=step.id, status=StepStatus.FAILED, error=error, started=self.elapsed())
         return _converge_step(step, self._host, self._context, self._started_at, self._before_change)
 
     def _record_outcome(self, outcome: StepOutcome) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.host.distribution import DistributionFamily
-from nodeup.planners.context import PlanContext
+from nodeup.planners.context import PlanContext, Profile
+from nodeup.planners.hooks import hook_unit_names
 from nodeup.planners.parts import build_running_unit, literal_content
 from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
@@ -50,7 +51,10 @@ def plan_ntp(context: PlanContext) -> Iterator[AnyResource]:
             content=literal_content(_CONFIGURATION.format(pool=_POOLS[context.cloud])),
             mode=0o644,
         )
-    yield build_running_unit("chrony" if distribution.family is DistributionFamily.DEB else "chronyd")
+    name = "chrony" if distribution.family is DistributionFamily.DEB else "chronyd"
+    # A hook that disables or replaces the service wins. Otherwise every run would stop and start it.
+    if context.profile is Profile.KOPS or f"{name}.service" not in hook_unit_names(context):
+        yield build_running_unit(name)
 
 
 def _uses_timesyncd(context: PlanContext) -> bool:

@@ -1,4 +1,4 @@
-"""The error of a command that follows the change of a file."""
+"""The error of something that follows a completed change, and that upstream does not insist on."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from agents.errors import TransientError
 
 
 class FollowUpError(TransientError):
-    """A file is in place, but one of its `on_change` commands has failed.
+    """A file's `on_change` command has failed, or a unit has failed after its start was queued.
 
-    Upstream goes ahead, because its second attempt finds the file unchanged and skips the commands.
+    Upstream goes ahead. Its second attempt finds the file unchanged and skips the commands, and it never checks a unit.
     """

@@ -16,10 +16,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 
-from agents.errors import AgentError, none_on_error
+from agents.errors import AgentError, TransientError, none_on_error
 from agents.host.protocol import Host
+from nodeup.resources._unit_state import is_busy
 from nodeup.resources.protocol import RunContext
-from nodeup.resources.systemctl import query_systemctl
+from nodeup.resources.systemctl import START_DEADLINE, query_systemctl
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,8 @@ GRACE = timedelta(seconds=5)
 #: Most jobs finish sooner, so that a normal boot does not pay for reading the queue.
 _QUEUE_POLL_INTERVAL = timedelta(seconds=1)
 _BOOT_UNIT = "kops-configuration.service"
-_NODE_SERVICES = ("containerd.service", "kubelet.service")
+_RUNTIME = "containerd.service"
+_NODE_SERVICES = (_RUNTIME, "kubelet.service")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +51,11 @@ class JobQueue:
             seen |= earlier
             unvisited.extend(earlier)
         return not self.own.isdisjoint(seen)
+
+    @property
+    def is_awaited(self) -> bool:
+        """True if any job waits for nodeup. It may be one that a failing service needs, such as a late `swapoff`."""
+        return any(earlier & self.own for earlier in self.waiting.values())
 
     @property
     def held_up(self) -> tuple[str, ...]:
@@ -127,6 +134,26 @@ def await_systemd(
 
     context.wait(describe_problem, reason=reason, hint=hint, limit=limit)
     return last
+
+
+def await_queued_runtime(host: Host, context: RunContext, *, is_patient: bool) -> None:
+    """Make sure that containerd's start is not still queued, for a step that needs containerd.
+
+    Raises:
+        TransientError: If the start is queued. With `is_patient`, only after a timeout or if it waits for nodeup.
+    """
+
+    def is_queued() -> bool:
+        return is_busy(context.show_unit(host, _RUNTIME) or {})
+
+    def describe_problem() -> str:
+        return "it is queued" if is_queued() and not read_job_queue(host).waits_for_nodeup(_RUNTIME) else ""
+
+    hint = "systemctl list-jobs"
+    if is_patient:
+        context.wait(describe_problem, reason=f"{_RUNTIME} to start", hint=hint, limit=START_DEADLINE)
+    if is_queued():
+        raise TransientError(f"cannot store the image, because {_RUNTIME} has not started yet", hint=hint)
 
 
 def _query(host: Host, *arguments: str) -> str:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 from agents.errors import DeadlineError, TransientError
 from agents.host.protocol import Host
-from nodeup.resources._unit_jobs import Obstacle, await_systemd
+from nodeup.resources._follow_up import FollowUpError
+from nodeup.resources._unit_jobs import Obstacle, await_systemd, read_job_queue
 from nodeup.resources._unit_records import (
     STAMP_DIRECTORY,
     compute_input_digests,
@@ -96,7 +97,19 @@ def await_start(unit: Unit, digests: Mapping[str, str], host: Host, context: Run
     Raises:
         DeadlineError: If the start has not finished within `limit`. The job stays in systemd's queue.
         TransientError: If the start fails.
+        FollowUpError: Instead of these, if nodeup's own job should end in spite of the failure.
     """
+    try:
+        _follow_start(unit, digests, host, context, limit)
+    except (DeadlineError, TransientError) as error:
+        queue = read_job_queue(host)
+        # A unit that runs may only have moved its endpoint, for example through a drop-in.
+        if queue.is_awaited or (queue.own and error.code == "not-ready"):
+            raise FollowUpError(str(error), code=error.code, hint=error.hint) from error
+        raise
+
+
+def _follow_start(unit: Unit, digests: Mapping[str, str], host: Host, context: RunContext, limit: timedelta) -> None:
     if unit.may_exit:
         host.write(get_ran_marker_path(unit), b"", mode=0o600)
     obstacle = _await_job(unit, host, context, reason=f"{unit.full_name} to start", limit=limit)
@@ -149,7 +162,10 @@ def _await_ready(unit: Unit, host: Host, context: RunContext) -> None:
     """
     endpoint = find_readiness_endpoint(unit.full_name, host)
     if endpoint is not None:
-        before = parse_restart_count(context.show_unit(host, unit.full_name) or {})
+        shown = context.show_unit(host, unit.full_name) or {}
+        before = parse_restart_count(shown)
+        # A Type=notify service has already reported that it is ready.
+        limit = ACTIVE_DEADLINE if shown.get("Type") == "notify" else READY_DEADLINE
 
         def check() -> Obstacle | None:
             problem = context.probe(endpoint)
@@ -173,11 +189,11 @@ def _await_ready(unit: Unit, host: Host, context: RunContext) -> None:
             context,
             reason=f"{unit.full_name} to become ready",
             hint=unit.journal_hint,
-            limit=READY_DEADLINE,
+            limit=limit,
         )
         if obstacle is not None and not obstacle.is_left:
             log_suffix = format_log_suffix(read_last_log_lines(host, unit.full_name))
-            seconds = int(READY_DEADLINE.total_seconds())
+            seconds = int(limit.total_seconds())
             raise DeadlineError(
                 f"{unit.full_name} is running but not ready after {seconds} s: {obstacle.problem}{log_suffix}",
                 code="not-ready",

@@ -99,9 +99,13 @@ def check_stability(result: ConvergeResult, graph: StepGraph, host: Host, contex
             context.end(service.unit.stability_journal_key)
     _report_hooks(graph, host, context)
     elapsed = timedelta(seconds=context.clock.monotonic() - started_at)
+    # Retries must not hold up the jobs that wait for nodeup.
+    must_end = bool(errors) and read_job_queue(host).is_awaited
     outcomes = tuple(
-        replace(outcome, status=StepStatus.FAILED, error=errors[outcome.id]) if outcome.id in errors else outcome
-        for outcome in result.outcomes
+        replace(one, status=StepStatus.FAILED, error=errors[one.id], may_stay_pending=one.may_stay_pending or must_end)
+        if one.id in errors
+        else one
+        for one in result.outcomes
     )
     return ConvergeResult(outcomes=outcomes, duration=result.duration + elapsed)
 

@@ -23,3 +23,9 @@ def test_ntp_is_not_planned_on_distributions_without_packages(distribution: str)
 
 def test_ntp_is_not_planned_if_unmanaged() -> None:
     assert list(plan_ntp(plan_context(config={"NTPUnmanaged": True}))) == []
+
+
+def test_hook_that_disables_chrony_is_not_undone() -> None:
+    context = plan_context(config={"Hooks": [[{"name": "chrony.service", "enabled": False}], None]})
+
+    assert "unit:chrony" not in by_id(plan_ntp(context))

@@ -11,8 +11,11 @@ from nodeup.engine.converge import ConvergeResult, StepStatus, converge
 from nodeup.engine.graph import build_graph
 from nodeup.install import UNIT
 from nodeup.resources._unit_jobs import GRACE, JobQueue, find_reason_to_leave, read_job_queue
+from nodeup.resources.image import ImageArchive, PulledImage
+from nodeup.resources.kinds import AnyResource
 from nodeup.resources.readiness import ReadinessEndpoint
 from nodeup.resources.unit import Unit
+from nodeup.run._pending import is_settled
 from nodeup.run.stability_check import check_stability
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
@@ -38,7 +41,7 @@ class Boot:
         self.clock = FakeClock()
         self.probe_error = ""
 
-    def apply(self, *units: Unit) -> ConvergeResult:
+    def apply(self, *units: AnyResource) -> ConvergeResult:
         graph = build_graph(units)
         context = run_context(self.host, clock=self.clock, ask=self._probe)
         return check_stability(converge(graph, self.host, context), graph, self.host, context)
@@ -106,6 +109,45 @@ def test_unready_kubelet_does_not_hold_up_a_unit_that_is_ordered_after_nodeup() 
     assert boot.apply(KUBELET).is_complete
 
     assert boot.waited < 2 * GRACE
+
+
+@pytest.mark.parametrize("is_awaited", [False, True], ids=["first boot", "reboot"])
+def test_failed_runtime_keeps_neither_kubelet_nor_later_jobs_from_starting(is_awaited: bool) -> None:
+    boot = Boot({"multi-user.target": (UNIT,)}, {"multi-user.target": "waiting" if is_awaited else ""})
+    boot.systemd.unit(CONTAINERD.name).becomes = "failed"
+
+    result = boot.apply(CONTAINERD, KUBELET)
+
+    assert [outcome.id for outcome in result.outcomes if outcome.error] == [CONTAINERD.id]
+    assert boot.systemd.unit(KUBELET.name).active == "active"
+    assert is_settled(result) == is_awaited
+
+
+def test_kubelet_that_runs_but_fails_its_probe_stays_pending_at_boot() -> None:
+    boot = Boot({})
+    boot.probe_error = "Connection refused"
+
+    for _ in range(2):
+        result = boot.apply(KUBELET)
+        assert is_settled(result)
+        assert result.outcomes[0].error.code == "not-ready"
+
+    assert boot.systemd.unit(KUBELET.name).started == 1
+
+
+@pytest.mark.parametrize(
+    ("image", "is_awaited"),
+    [(PulledImage(name="pause"), False), (ImageArchive(sources=("https://a/b.tar",), hash="sha256:00"), True)],
+)
+def test_only_a_needed_image_waits_for_a_runtime_that_is_queued_behind_a_script(
+    image: AnyResource, is_awaited: bool
+) -> None:
+    boot = Boot({CONTAINERD.name: ("script.service",)}, {"script.service": "running"})
+
+    result = boot.apply(CONTAINERD, image)
+
+    assert "containerd.service has not started yet" in str(result.outcomes[-1].error)
+    assert (boot.waited > 2 * GRACE) == is_awaited
 
 
 def test_kubelet_is_restarted_only_for_an_edit_that_followed_its_queued_start() -> None:
