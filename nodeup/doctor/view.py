@@ -259,7 +259,7 @@ class ServicesView:
     nodeup_message: Observed[str] = NOT_CHECKED
     nodeup_hint: Observed[str] = NOT_CHECKED
     #: The id and the last error of each step that the node runs without.
-    pending_steps: tuple[tuple[str, str], ...] = ()
+    pending_steps: Observed[tuple[tuple[str, str], ...]] = ()
     units: Observed[tuple[ObservedUnit, ...]] = NOT_CHECKED
     has_containerd_socket: Observed[bool] = NOT_CHECKED
     #: The reason that kubelet's health check fails, or "" if it passes.

@@ -147,9 +147,8 @@ def _find_unit_need(unit: Unit, ids: Collection[str]) -> Need:
     if unit.full_name.startswith(_OPTIONAL_UNITS):
         return Need.OPTIONAL
     if unit.full_name == "protokube.service":
-        # On most workers it only reports. Elsewhere it mounts etcd's volumes, or forwards the kubelet's requests.
-        has_clients = any(other.startswith(("unit:etcd-manager@", "unit:protokube-spare.")) for other in ids)
-        return Need.NEEDED if has_clients else Need.AWAITED
+        # It mounts etcd's volumes. On a worker, a fallback proxy stands in for its API load balancer.
+        return Need.NEEDED if any(other.startswith("unit:etcd-manager@") for other in ids) else Need.AWAITED
     # The rest are the kubelet, containerd, etcd, their slices and mounts, and the exit from a warm pool.
     return Need.NEEDED
 

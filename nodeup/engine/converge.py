@@ -91,6 +91,9 @@ class StepStatus(Enum):
     SKIPPED = "skipped"
 
 
+_UNFINISHED = frozenset({StepStatus.FAILED, StepStatus.SKIPPED})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepOutcome:
     """The result of running one step."""
@@ -287,6 +290,15 @@ class _GraphExecution:
         del self._waiting[name]
         self._record_outcome(StepOutcome(id=name, status=StepStatus.SKIPPED, reason=reason, started=self.elapsed()))
 
+    def _may_stay_pending(self, outcome: StepOutcome) -> bool:
+        """A step that was skipped for a needed step's failure passes that failure on to the steps after it."""
+        if outcome.status is StepStatus.SKIPPED:
+            edges = self._graph.dependencies[outcome.id]
+            causes = (self._outcomes.get(edge.on) for edge in edges if edge.must_succeed)
+            if any(cause and cause.status in _UNFINISHED and not cause.may_stay_pending for cause in causes):
+                return False
+        return self._needs[outcome.id] is not Need.NEEDED or isinstance(outcome.error, FollowUpError)
+
     def _get_queue(self, name: str) -> tuple[ConcurrencyLane, bool]:
         """Optional steps have limits of their own, so that they cannot fill a lane. All packages share one lock."""
         lane = self._lanes[name]
@@ -312,11 +324,7 @@ class _GraphExecution:
     def _find_skip_reason(self, step: Step) -> str:
         for dependency in self._graph.dependencies[step.id]:
             outcome = self._outcomes.get(dependency.on)
-            if (
-                outcome is not None
-                and outcome.status in {StepStatus.FAILED, StepStatus.SKIPPED}
-                and self._is_blocked(step, dependency, outcome)
-            ):
+            if outcome is not None and outcome.status in _UNFINISHED and self._is_blocked(step, dependency, outcome):
                 return f"{dependency.on} {outcome.status.value} ({dependency.rule})"
         return ""
 
@@ -346,10 +354,9 @@ class _GraphExecution:
         return _converge_step(step, self._host, self._context, self._started_at, self._before_change)
 
     def _record_outcome(self, outcome: StepOutcome) -> None:
-        if self._needs[outcome.id] is not Need.NEEDED or isinstance(outcome.error, FollowUpError):
-            outcome = replace(outcome, may_stay_pending=True)
+        outcome = replace(outcome, may_stay_pending=self._may_stay_pending(outcome))
         self._outcomes[outcome.id] = outcome
-        self._has_failures |= outcome.status in {StepStatus.FAILED, StepStatus.SKIPPED}
+        self._has_failures |= outcome.status in _UNFINISHED
         self._emit_event(outcome.id, outcome)
 
     def _emit_event(self, step_id: str, outcome: StepOutcome | None) -> None:

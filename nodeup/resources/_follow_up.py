@@ -6,7 +6,7 @@ from agents.errors import TransientError
 
 
 class FollowUpError(TransientError):
-    """A file's `on_change` command has failed, or a unit has failed after its start was queued.
+    """A file's `on_change` command or a package's script has failed, or a unit has failed after its start was queued.
 
-    Upstream goes ahead. Its second attempt finds the file unchanged and skips the commands, and it never checks a unit.
+    Upstream goes ahead. Its second attempt finds the file unchanged or the package present, and it never checks a unit.
     """

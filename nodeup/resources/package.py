@@ -17,6 +17,7 @@ from agents.host.protocol import CommandResult, Host
 from agents.host.reading import list_names_if_exists, read_text_if_exists
 from agents.waiting import no_delays, poll
 from nodeup.resources._dpkg_states import is_configured, parse_unfinished, select_half_removed, select_half_unpacked
+from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources.file_locks import find_lock_holder
 from nodeup.resources.protocol import RunContext
 
@@ -236,7 +237,7 @@ def _install_one_at_a_time(names: Sequence[str], manager: _PackageManager, host:
         except TransientError as error:
             errors[name] = error
     if len(errors) == len(names):
-        raise errors[names[0]]
+        raise min(errors.values(), key=lambda error: isinstance(error, FollowUpError))
     if errors:
         _install_one_at_a_time(tuple(errors), manager, host, context)
 
@@ -307,6 +308,9 @@ class _Apt:
         # apt's exit code is not enough. It fails for an unrelated broken package, and accepts a half-unpacked one.
         if missing := sorted(set(names) - set(self.installed(host, names))):
             after = f"{repair_failure}; and then " if repair_failure else ""
+            states = {name.partition(":")[0]: state for name, state in _read_unfinished(host).items()}
+            if not result.ok and all(states.get(name) in {"iF", "iU"} for name in missing):
+                raise FollowUpError(f"{after}{update_failure}{result.failure_message}", code="packages")
             _raise_if_failed(result, host, APT_LOCKS, after=after + update_failure)
             if repair_failure:
                 raise TransientError(f"cannot install {', '.join(missing)}: {repair_failure}", code="packages")

@@ -12,6 +12,7 @@ ROOT = Path(__file__).parents[2]
 #: These modules may mention crictl. They recognize its archive, run or install it if present, or report that it is
 #: kept.
 MAY_MENTION_CRICTL = (
+    "nodeup/engine/_needs.py",
     "nodeup/assets/catalog.py",
     "nodeup/commands/reset.py",
     "nodeup/planners/",

@@ -43,6 +43,8 @@ def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 
 def _check_pending_steps(view: NodeView) -> Iterator[DiagnosedProblem]:
+    if isinstance(view.services.pending_steps, Unknown):
+        return
     for step, error in view.services.pending_steps:
         yield warning_problem(
             f"the node runs without {step}, which is pending",

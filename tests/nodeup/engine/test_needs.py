@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -74,12 +75,27 @@ def test_step_has_the_expected_need(step: Step, need: Need) -> None:
     assert find_need(step) is need
 
 
-def test_protokube_is_needed_only_if_etcd_or_the_kubelet_uses_it() -> None:
+def test_protokube_is_needed_only_if_etcd_uses_it() -> None:
     protokube = Unit(name="protokube.service")
 
     assert find_need(protokube, {"unit:kubelet.service"}) is Need.AWAITED
     assert find_need(protokube, {"unit:etcd-manager@main.service"}) is Need.NEEDED
-    assert find_need(protokube, {"unit:protokube-spare.socket"}) is Need.NEEDED
+
+
+@pytest.mark.parametrize(
+    ("broken", "kubelet"), [("protokube.service", "changed"), ("protokube-spare.socket", "skipped")]
+)
+def test_kubelet_starts_without_protokube_only_if_the_fallback_proxy_exists(
+    host: FakeHost, broken: str, kubelet: str
+) -> None:
+    context = run_context(host)
+    units = [replace(KUBELET, name=name) for name in ("protokube-spare.socket", "protokube.service", KUBELET.name)]
+    host.make_directory(Unit(name=broken).path(context), mode=0o755)
+
+    statuses = list_statuses(converge(build_graph(units), host, context))
+
+    assert statuses[f"unit:{broken}"] == "failed"
+    assert statuses[KUBELET.id] == kubelet
 
 
 def test_kubelet_starts_if_an_optional_file_cannot_be_written(host: FakeHost) -> None:

@@ -14,6 +14,7 @@ from agents.errors import BusyError, SpecError, TransientError
 from agents.host.local import LocalHost
 from agents.host.protocol import CommandResult
 from nodeup.engine.diff import diff_resource
+from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources.file_locks import find_lock_holder
 from nodeup.resources.package import (
     APT_LOCKS,
@@ -507,3 +508,17 @@ def test_conflicting_packages_do_not_replace_each_other_in_every_run(host: FakeH
     assert needed.read(host, context) == needed
     Package(name="chrony", after=needed.names).apply(host, context, None)
     assert needed.read(host, context) == needed
+
+
+@pytest.mark.parametrize(("listing", "may_stay_pending"), [("a\tiF \nb\tiU \n", True), ("a\tiF \n", False)])
+def test_failed_installation_may_stay_pending_only_if_every_package_is_unpacked(
+    host: FakeHost, listing: str, may_stay_pending: bool
+) -> None:
+    host.answer(("dpkg-query",), stdout=listing)
+    host.answer(("dpkg",), exit_code=1)
+    host.answer(("apt-get",), exit_code=100)
+
+    with pytest.raises(TransientError) as raised:
+        PackageSet(names=("a", "b")).apply(host, run_context(host), None)
+
+    assert isinstance(raised.value, FollowUpError) == may_stay_pending
