@@ -208,12 +208,18 @@ def _after_packages(step: Step, step_index: _StepIndex) -> Iterator[str]:
     match step:
         case File(after_packages=True):
             yield from step_index.ids_by_kind(PackageSet, Package)
-        case FormattedVolume():  # Formatting needs mkfs.xfs from a package.
+        case FormattedVolume() if not _holds_package_files(step):  # Formatting needs mkfs.xfs from a package.
             yield from step_index.ids_by_kind(PackageSet)
         case Package():
             yield from step_index.ids_by_kind(AptSource, PackageSet)
         case PackageSet():
             yield from step_index.ids_by_kind(AptSource)
+            yield from (other.id for other in step_index.by_id.values() if _holds_package_files(other))
+
+
+def _holds_package_files(step: Step) -> bool:
+    """Return True for a volume that would hide the files of vendors' packages, and that needs no package itself."""
+    return isinstance(step, FormattedVolume) and step.path == "/opt" and step.filesystem == "ext4"
 
 
 def _units_after_host_setup(step: Step, step_index: _StepIndex) -> Iterator[str]:

@@ -12,6 +12,7 @@ from nodeup.planners.context import PlanContext
 from nodeup.planners.volumes import plan_volumes
 from nodeup.resources.file import File
 from nodeup.resources.mount import FormattedVolume
+from nodeup.resources.package import Package, PackageSet
 from nodeup.resources.unit import Unit
 from nodeup.session._volume_facts import add_volume_facts
 from tests.fakes.host import FakeHost
@@ -91,3 +92,10 @@ def test_agents_are_kept_if_a_symlink_leads_them_below_the_volume() -> None:
     (volume,) = list_planned(build_context("/big", links={"/opt": "/big/opt"}), FormattedVolume)
 
     assert "/big/opt/kops/bin" in volume.kept
+
+
+def test_volume_at_opt_is_mounted_before_packages_install_files_there() -> None:
+    steps = build_graph((Package(name="vendor-agent"), *plan_volumes(build_context("/data", "/opt")))).steps
+
+    ordered = [getattr(step, "path", "packages") for step in steps if isinstance(step, FormattedVolume | PackageSet)]
+    assert ordered == ["/opt", "packages", "/data"]
