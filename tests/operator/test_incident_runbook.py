@@ -74,6 +74,7 @@ NOT_RUN = {
         "fsck -f DEVICE",
         "lsblk -o NAME,SERIAL,LABEL,UUID",
         "rm /etc/node-agents/nodeup-hold; systemctl enable data.mount; reboot",
+        "rm /etc/systemd/system/*.service.d/nodeup-volumes.conf; systemctl daemon-reload",
         "sudo -i",
     ),
     "needs a booted node": (
