@@ -19,6 +19,7 @@ from nodeup.spec.section import Section
 
 #: Default file modes. A file asset may contain secrets, so only root's group can read it. Scripts are also executable.
 _DEFAULT_MODE, _SCRIPT_MODE = 0o440, 0o550
+_PERMISSION_BITS = 0o7777
 _SHEBANG = b"#!"
 #: Matches paths of systemd units and drop-ins. Without a daemon-reload, systemd does not notice changes to a loaded
 #: unit, such as a new drop-in for sshd.
@@ -119,6 +120,7 @@ def _parse_mode(asset: Section, default: int) -> int:
     text = asset.text("mode")
     if not text:
         return default
-    if not re.fullmatch(r"0*[0-7]{1,5}", text):
+    if not re.fullmatch(r"[0-7]+", text):
         raise SpecError(f'{asset.path} ({asset.text("name")}): mode "{text}" is not an octal number such as 0440')
-    return int(text, 8)
+    # A mode that is copied from git or stat, such as 100644, begins with the file's type.
+    return int(text, 8) & _PERMISSION_BITS

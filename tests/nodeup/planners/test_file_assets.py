@@ -29,6 +29,10 @@ def test_file_asset_defaults_to_assets_directory_and_mode_0440() -> None:
     )
 
 
+def test_file_type_in_a_mode_is_ignored() -> None:
+    assert _plan({"name": "a", "path": "/opt/a", "content": "text", "mode": "100755"})["file:/opt/a"].mode == 0o755
+
+
 @pytest.mark.parametrize(("typed", "mode"), [({}, 0o550), ({"mode": "0400"}, 0o400)])
 def test_script_asset_is_executable_by_default_and_gets_unix_line_endings(typed: dict[str, object], mode: int) -> None:
     planned = _plan({"name": "a", "path": "/opt/a", "content": "#!/bin/bash\r\necho\r\n", **typed})
