@@ -13,7 +13,8 @@ the file is invoked selects the program: protokube, etcd-manager, etcd-manager-c
 etcd-dump are links to it. A start that finds damaged files in the unpacked copy replaces them.
 
 The archive has two parts. The first holds Python and all libraries, and is cached for each parts.lock. The second holds
-this project's packages. Both are built by the bundled Python. Either architecture can be built on the other.
+this project's packages. Both are built by the bundled Python, in the format that pack.py describes. Either architecture
+can be built on the other.
 
 Requires apt and dpkg with a Debian mirror (any user) and the project's .venv for pip. No compiler is needed.
 """
@@ -34,6 +35,7 @@ import zipfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
+import zstd_frames
 from parts import ARCHITECTURES, CACHE, PYTHON_MINOR, ROOT
 from runtime import build_runtime_archive, compile_and_pack, get_host_architecture
 
@@ -87,8 +89,15 @@ repair() {
   done && mv -fT "$part/.complete" "$home/.complete" && touch "$home/.complete"
 }
 
-archive() { tail -n +%(lines)d "$self"; }
-extract() { tar -xJf - -C "$part"; }
+read_archive() { tail -n +%(lines)d "$self" 2>/dev/null | head -c "$1"; }
+extract_xz() { tar -xJf - -C "$part"; }
+# tar accepts an archive that ends between two files, so a marker file reports the success of the decompression.
+extract_zstd() {
+  {
+    "$part/lib/ld-linux.so" --argv0 "$part/bin/python3" --library-path "$part/lib" "$part/bin/python3" \\
+      -I -S -B -X utf8 "$part/zstd_frames.pyc" "$self" %(zstd)d && true > "$part/.decompressed"
+  } | { tar -xf - -C "$part" && cat >/dev/null; } && rm "$part/.decompressed" 2>/dev/null
+}
 
 # Unpack the archive into $home. Exit with 1 if that directory is unsuitable, 2 if unpacking fails, and 3 for noexec.
 unpack() (
@@ -100,8 +109,8 @@ unpack() (
   true > "$part/.probe" && chmod 700 "$part/.probe" || { rm -rf "$part"; exit 2; }
   "$part/.probe" 2>/dev/null && rm "$part/.probe" || { rm -rf "$part"; exit 3; }   # BusyBox's test -x ignores noexec
   [ -z "$existed" ] || echo "${0##*/}: found damaged files in $home; unpacking again" >&2
-  archive | head -c %(half)d | extract &   # unpack both halves in parallel
-  archive | tail -c +%(rest)d | extract && wait $! || { wait; rm -rf "$part"; exit 2; }
+  read_archive %(half)d | extract_xz &   # unpack both xz streams in parallel
+  read_archive %(xz)d | tail -c +%(rest)d | extract_xz && wait $! && extract_zstd || { wait; rm -rf "$part"; exit 2; }
   list_files "$part" > "$part/.complete"
   sync -f "$part" 2>/dev/null || sync   # flush the files before they get their final names
   mv -T "$part" "$home" 2>/dev/null && exit
@@ -144,6 +153,8 @@ exec "$loader" --argv0 "$home/bin/python3" --library-path "$home/lib" "$@"
 _PROGRAMS = ("nodeup", "protokube", "etcd-manager", "etcd-manager-ctl", "etcd-backup", "etcd-backup-ctl", "etcd-dump")
 #: The bytes at the boundary between two xz streams (xz file format specification, sections 2.1.1 and 2.1.2).
 XZ_STREAM_BOUNDARY = b"YZ\xfd7zXZ\0"
+#: The end of an xz stream, and the start of a zstd frame (RFC 8878, section 3.1.1).
+_ZSTD_BOUNDARY = b"YZ\x28\xb5\x2f\xfd"
 #: The earliest time that a zip file can store, 1980-01-01, in seconds since the epoch.
 ZIP_EPOCH = 315532800
 
@@ -223,7 +234,7 @@ def build_executable(out: Path, architecture: str = "", *, source: Path = ROOT, 
         (home / "libexec").mkdir()
         for program in _PROGRAMS:
             (home / "libexec" / program).symlink_to("../lib/ld-linux.so")
-        project_archive = compile_and_pack(home, scratch / "own.tar.xz", "--last")
+        project_archive = compile_and_pack(home, scratch / "own.packed", "--last")
         payload = libraries.read_bytes() + project_archive.read_bytes()
     executable = _prepend_stub(payload)
     target = out / "nodeup"
@@ -262,14 +273,27 @@ def build_wheel(out: Path, tree: Path = ROOT) -> Path:
 def open_payload(executable: Path) -> tarfile.TarFile:
     """Open the archive inside a single-file executable."""
     marker = SHELL_STUB.splitlines(keepends=True)[-1].encode()
-    return tarfile.open(fileobj=io.BytesIO(executable.read_bytes().partition(marker)[2]), mode="r:xz")
+    payload = executable.read_bytes().partition(marker)[2]
+    xz_bytes = payload.index(_ZSTD_BOUNDARY) + 2
+    tar = io.BytesIO()
+    tar.write(lzma.decompress(payload[:xz_bytes]))
+    zstd_frames.decompress(payload[xz_bytes:], tar)
+    tar.seek(0)
+    return tarfile.open(fileobj=tar, mode="r:")
 
 
 def _prepend_stub(payload: bytes) -> bytes:
-    """Return the executable for a tar archive that is compressed as two or more xz streams."""
-    digest = hashlib.sha256(payload).hexdigest()[:16]
+    """Return the executable for a tar archive that is compressed as two xz streams, followed by zstd frames."""
     half = payload.index(XZ_STREAM_BOUNDARY) + 2
-    stub = SHELL_STUB % {"digest": digest, "lines": SHELL_STUB.count("\n") + 1, "half": half, "rest": half + 1}
+    xz_bytes = payload.index(_ZSTD_BOUNDARY) + 2
+    stub = SHELL_STUB % {
+        "digest": hashlib.sha256(payload).hexdigest()[:16],
+        "lines": SHELL_STUB.count("\n") + 1,
+        "half": half,
+        "rest": half + 1,
+        "xz": xz_bytes,
+        "zstd": len(payload) - xz_bytes,
+    }
     return stub.encode() + payload
 
 

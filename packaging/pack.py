@@ -1,36 +1,51 @@
 """Compile and pack one part of the single-file executable.
 
-    python3 -S -B -X no_debug_ranges packaging/pack.py TREE ARCHIVE [--x86] [--halves] [--last]
+    python3 -S -B -X no_debug_ranges packaging/pack.py TREE ARCHIVE [--x86] [--last]
 
 The bundled interpreter runs this script, which makes the output reproducible. Each module in TREE is replaced by its
 bytecode, and tracebacks show its path relative to TREE. Column information is useless without the source, so -X
 no_debug_ranges omits it.
 
-ARCHIVE is a sorted tar.xz with fixed timestamps and owners.
+ARCHIVE is a sorted tar archive with fixed timestamps and owners. Most of it is a zstd frame, because xz takes ten times
+as long to decompress, while a new node waits. Not every machine has zstd, so the files that decompress the frame come
+first, in two xz streams that can be unpacked in parallel.
 
-    --x86       compress with xz's x86 filter, for a tree that is mostly x86 machine code
-    --halves    write two xz streams, which can be unpacked in parallel
+    --x86       use xz's x86 filter, for a tree with x86 machine code
     --last      write the end-of-archive marker; without it, another archive can be appended
 """
 
 from __future__ import annotations
 
 import ast
-import bisect
 import importlib.util
-import itertools
+import io
 import lzma
 import marshal
 import sys
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import CodeType
 
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+import zstd_frames
+
 #: The .pyc header after the magic number: the flags for an unchecked hash-based .pyc, and an unused 8-byte hash.
 UNCHECKED_PYC_HEADER = (1).to_bytes(4, "little") + bytes(8)
-#: Use a 32 MB dictionary, which xz also needs in memory to unpack. Preset 6's default of 8 MB compresses worse.
-XZ_FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 6, "dict_size": 32 << 20}]
+XZ_FILTERS = [{"id": lzma.FILTER_LZMA2, "preset": 6}]
+#: Patterns for the files that zstd_frames.py needs, for each of the two xz streams. Python finds its library by os.pyc.
+#: A library in /etc/ld.so.preload may need libdl, libpthread or librt, which must match the bundled libc.
+DECOMPRESSOR_FILES = (
+    ("bin/python3",),
+    (
+        "zstd_frames.pyc",
+        "lib/ld-linux.so",
+        *(f"lib/lib{name}.so.*" for name in ("c", "dl", "expat", "ffi", "m", "pthread", "rt", "z", "zstd")),
+        *(f"lib/python3.*/{name}.pyc" for name in ("os", "struct", "types", "ctypes/__init__", "ctypes/_endian")),
+        *(f"lib/python3.*/encodings/{name}.pyc" for name in ("__init__", "aliases", "utf_8")),
+        "lib/python3.*/lib-dynload/_ctypes.*",
+    ),
+)
 #: Size of the zero-filled tar record that ends an archive.
 TAR_RECORD_BYTES = 10240
 OWN_PACKAGES = frozenset({"agents", "nodeup", "protokube", "etcdmanager"})
@@ -112,39 +127,33 @@ def iter_names_and_constants(code: CodeType) -> Iterator[object]:
             rest += constant
 
 
-def write_archive(tree: Path, archive: Path, *, x86: bool, halves: bool, last: bool) -> None:
-    """Write the tree to a reproducible tar.xz archive."""
+def write_archive(tree: Path, archive: Path, *, x86: bool, last: bool) -> None:
+    """Write the tree to a reproducible archive. A tree without `DECOMPRESSOR_FILES` gets no xz streams."""
+    filters = [*([{"id": lzma.FILTER_X86}] if x86 else []), *XZ_FILTERS]
+    rest = set(tree.rglob("*"))
+    with archive.open("wb") as file:
+        for patterns in DECOMPRESSOR_FILES:
+            if paths := {path for pattern in patterns for path in tree.glob(pattern)}:
+                file.write(lzma.compress(build_tar(tree, paths), filters=filters))
+                rest -= paths
+        file.write(zstd_frames.compress(build_tar(tree, rest) + bytes(TAR_RECORD_BYTES if last else 0)))
+
+
+def build_tar(tree: Path, paths: Iterable[Path]) -> bytes:
+    """Return a sorted tar archive of these paths in the tree, without the end-of-archive marker."""
 
     def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.mtime, member.uid, member.gid, member.uname, member.gname = 0, 0, 0, "root", "root"
         member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
         return member
 
-    paths = sorted(tree.rglob("*"))
-    middle = find_split_index([path.stat().st_size for path in paths]) if halves else len(paths)
-    with archive.open("wb") as file:
-        for part in filter(None, (paths[:middle], paths[middle:])):
-            with lzma.open(file, "wb", filters=[*([{"id": lzma.FILTER_X86}] if x86 else []), *XZ_FILTERS]) as out:
-                # Do not close the tar file, because that would write the end-of-archive marker.
-                tar = tarfile.open(fileobj=out, mode="w", format=tarfile.GNU_FORMAT)  # noqa: SIM115
-                for path in part:
-                    tar.add(path, str(path.relative_to(tree)), recursive=False, filter=normalize)
-                if last and part[-1] == paths[-1]:
-                    out.write(bytes(TAR_RECORD_BYTES))
-
-
-def find_split_index(sizes: list[int]) -> int:
-    """Return the number of leading sizes that add up to half of the total."""
-    sums = list(itertools.accumulate(sizes))
-    return bisect.bisect_left(sums, sums[-1] / 2) + 1
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.GNU_FORMAT) as tar:
+        for path in sorted(paths):
+            tar.add(path, str(path.relative_to(tree)), recursive=False, filter=normalize)
+        return buffer.getvalue()  # Closing the tar file writes the marker.
 
 
 if __name__ == "__main__":
     compile_tree(Path(sys.argv[1]))
-    write_archive(
-        Path(sys.argv[1]),
-        Path(sys.argv[2]),
-        x86="--x86" in sys.argv,
-        halves="--halves" in sys.argv,
-        last="--last" in sys.argv,
-    )
+    write_archive(Path(sys.argv[1]), Path(sys.argv[2]), x86="--x86" in sys.argv, last="--last" in sys.argv)

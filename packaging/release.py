@@ -25,10 +25,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 sys.path.insert(1, str(Path(__file__).resolve().parent.parent))
 import kops_files
 from bill_of_materials import build_spdx_document, collect_license_texts, read_component
-from bundle import build_executable, build_wheel
+from bundle import build_executable, build_wheel, open_payload
 from oci_image import Revision, write_image
 from parts import ARCHITECTURES, CACHE, LOCK, ROOT, LockedFileUnavailableError, fetch_locked_files, parse_lock
-from runtime import build_runtime_archive, extract_trusted
+from runtime import extract_trusted
 
 from agents.errors import AgentError, SpecError
 from agents.host.atomic import durable_copy
@@ -141,9 +141,10 @@ def write_sbom_and_licenses(target: Path, architecture: str, *, commit: str, tim
     (target / "nodeup.spdx.json").write_text(json.dumps(bill, indent=1) + "\n")
     with (
         tempfile.TemporaryDirectory(dir=CACHE) as directory,
-        tarfile.open(build_runtime_archive(architecture, exact=True), ignore_zeros=True) as inside,
+        open_payload(target / "nodeup") as inside,
     ):
-        notices = (entry for entry in inside if entry.name.startswith("licences") or ".dist-info/" in entry.name)
+        others = (entry for entry in inside if not entry.name.startswith("site/node_agents-"))
+        notices = (entry for entry in others if entry.name.startswith("licences") or ".dist-info/" in entry.name)
         extract_trusted(inside, Path(directory), notices)
         text = collect_license_texts(Path(directory))
     (target / "nodeup.licences.txt").write_text((ROOT / "LICENSE").read_text().rstrip() + "\n\n" + text)

@@ -46,21 +46,22 @@ BOTOCORE_SERVICES = ("ec2", "autoscaling", "elbv2", "route53", "s3", "sqs", "ssm
 def build_runtime_archive(architecture: str, *, exact: bool = False) -> Path:
     """Return the archive with Python and all libraries. It is cached by a digest of its inputs."""
     files = fetch_locked_files(architecture, exact=exact)
-    build_scripts = (Path(__file__), ROOT / "packaging/pack.py", ROOT / "packaging/strip_elf.py")
+    build_scripts = (ROOT / "packaging" / name for name in ("runtime.py", "pack.py", "strip_elf.py", "zstd_frames.py"))
     inputs = hashlib.sha256(
         b"".join(path.read_bytes() for path in build_scripts) + " ".join(path.name for path in files).encode()
     )
-    packed = CACHE / f"runtime-{architecture}-{inputs.hexdigest()[:16]}.tar.xz"
+    packed = CACHE / f"runtime-{architecture}-{inputs.hexdigest()[:16]}.packed"
     if not packed.exists():
         with tempfile.TemporaryDirectory(dir=CACHE) as directory:
             home = Path(directory) / "home"
             copy_python(unpack_debs(files, Path(directory) / "tree"), home, architecture)
             unpack_wheels(files, home / "site")
+            shutil.copy(ROOT / "packaging/zstd_frames.py", home)
             for library in (path for path in home.rglob("*") if ".so" in path.name and path.is_file()):
                 library.write_bytes(strip_library(library.read_bytes()))
             # xz also has an arm64 filter, but the version in RHEL 8 does not support it.
             options = ("--x86",) if architecture == "amd64" else ()
-            compile_and_pack(home, Path(directory) / "packed", "--halves", *options).rename(packed)
+            compile_and_pack(home, Path(directory) / "packed", *options).rename(packed)
     return packed
 
 

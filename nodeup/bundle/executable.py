@@ -1,4 +1,4 @@
-"""Detect the CPU architecture of a single-file nodeup, which is a shell script followed by a tar.xz archive."""
+"""Detect the CPU architecture of a single-file nodeup, which is a shell script followed by a compressed archive."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from agents.host.os_errors import translate_os_errors
 
 #: The last line of the script that packaging/bundle.py writes.
 _ARCHIVE_MARKER = b"\n#=== archive ===\n"
-#: The script has a few kilobytes, and the interpreter is the first file in the archive.
+#: The script has a few kilobytes, and the archive starts with the interpreter in an xz stream.
 _HEAD_BYTES = 1 << 20
 #: The values of e_machine, at offset 18 of an ELF header: EM_X86_64 and EM_AARCH64 in little-endian order.
 _ELF_MACHINES = {b"\x3e\x00": "amd64", b"\xb7\x00": "arm64"}

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import ast
+import io
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
-from bundle import XZ_STREAM_BOUNDARY
+import zstd_frames
+from bundle import _prepend_stub, open_payload
 from pack import shorten_other_docstrings, strip_function_docstrings
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,17 +23,20 @@ def path(self, name, value={"left", "right"}):
 """
 
 
-def pack_sample_tree(directory: Path, name: str, seed: str, prelude: str, *options: str) -> Path:
+def pack_sample_tree(directory: Path, name: str, seed: str, prelude: str) -> Path:
     """Pack a sample tree in a subprocess that first imports the modules in `prelude`, and return the archive."""
     tree = directory / name
     (tree / "package").mkdir(parents=True)
     (tree / "package/__init__.py").write_text(MODULE)
     (tree / "package/data.txt").write_text("data")
-    archive = directory / f"{name}.tar.xz"
+    (tree / "bin").mkdir()
+    for file in ("bin/python3", "zstd_frames.py"):
+        (tree / file).touch()
+    archive = directory / f"{name}.packed"
     script = ROOT / "packaging/pack.py"
     code = f"import runpy, sys, {prelude}; sys.argv.pop(0); runpy.run_path(sys.argv[0], run_name='__main__')"
     subprocess.run(
-        [sys.executable, "-c", code, script, tree, archive, "--last", *options],
+        [sys.executable, "-c", code, script, tree, archive, "--last"],
         check=True,
         env={"PYTHONHASHSEED": seed},
     )
@@ -48,21 +52,24 @@ def test_packing_is_reproducible_across_hash_seeds_and_imports(tmp_path: Path) -
 
 @pytest.mark.extended
 def test_archive_contains_bytecode_without_source(tmp_path: Path) -> None:
-    with tarfile.open(pack_sample_tree(tmp_path, "one", "1", "os")) as archive:
-        assert sorted(archive.getnames()) == ["package", "package/__init__.pyc", "package/data.txt"]
+    (tmp_path / "nodeup").write_bytes(_prepend_stub(pack_sample_tree(tmp_path, "one", "1", "os").read_bytes()))
+
+    with open_payload(tmp_path / "nodeup") as archive:
+        files = [member.name for member in archive if member.isfile()]
+
+    assert files == ["bin/python3", "zstd_frames.pyc", "package/__init__.pyc", "package/data.txt"]
 
 
-@pytest.mark.extended
-def test_split_archive_unpacks_as_two_halves_or_as_whole(tmp_path: Path) -> None:
-    whole = pack_sample_tree(tmp_path, "one", "1", "os", "--halves").read_bytes()
-    middle = whole.index(XZ_STREAM_BOUNDARY) + 2
-    for name, archives in {"halves": (whole[:middle], whole[middle:]), "whole": (whole,)}.items():
-        (tmp_path / name).mkdir()
-        for archive in archives:
-            subprocess.run(["tar", "-xJf", "-", "-C", tmp_path / name], input=archive, check=True)
+@pytest.mark.parametrize("size", [0, 1, 1 << 17, (1 << 18) + 1])
+def test_zstd_frames_are_decompressed_in_order_unless_truncated(size: int) -> None:
+    frames = zstd_frames.compress(bytes(size)) + zstd_frames.compress(b"end")
+    out = io.BytesIO()
 
-        found = {path.relative_to(tmp_path / name).as_posix() for path in (tmp_path / name).rglob("*")}
-        assert found == {"package", "package/__init__.pyc", "package/data.txt"}
+    zstd_frames.decompress(frames, out)
+
+    assert out.getvalue() == bytes(size) + b"end"
+    with pytest.raises(ValueError, match="truncated"):
+        zstd_frames.decompress(frames[:-1], out)
 
 
 def test_docstring_stripping_affects_only_functions_and_keeps_assertions() -> None:

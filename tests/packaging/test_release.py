@@ -14,8 +14,10 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from bundle import open_payload
 from kops_files import OPTIONAL_IMAGES, REQUIRED_IMAGES
 from parts import ARCHITECTURES, LOCK, parse_lock
+from runtime import extract_trusted
 
 from agents.host.elf import HEAD_BYTES, parse_elf_architecture
 from tests.packaging.test_kops_files import QuietFileHandler
@@ -116,9 +118,6 @@ def test_license_file_covers_bundled_components(release: Path) -> None:
 
 def unpack_executable(nodeup: Path, directory: Path) -> Path:
     """Unpack the archive in a single-file executable, as its first start would, and return the directory."""
-    whole = nodeup.read_bytes()
-    marker = b"#=== archive ===\n"
-    payload = whole[whole.index(marker) + len(marker) :]
-    (directory / "home").mkdir()
-    subprocess.run(["tar", "-xJf", "-", "-C", directory / "home"], input=payload, check=True)
+    with open_payload(nodeup) as archive:
+        extract_trusted(archive, directory / "home")
     return directory / "home"

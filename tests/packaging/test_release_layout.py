@@ -30,7 +30,7 @@ def executables(tmp_path):
         for name in ("bin/python3", "lib/ld-linux.so", "site/certifi/cacert.pem"):
             (home / name).parent.mkdir(parents=True)
             (home / name).write_text(architecture)
-        write_archive(home, tmp_path / "payload", x86=False, halves=True, last=True)
+        write_archive(home, tmp_path / "payload", x86=False, last=True)
         (tmp_path / architecture).write_bytes(_prepend_stub((tmp_path / "payload").read_bytes()))
     return {architecture: tmp_path / architecture for architecture in ("arm64", "amd64")}
 

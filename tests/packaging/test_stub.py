@@ -5,6 +5,7 @@ Every test also runs with BusyBox and Rust coreutils if BUSYBOX and RUST_COREUTI
 
 from __future__ import annotations
 
+import functools
 import io
 import lzma
 import os
@@ -19,11 +20,31 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+import zstd_frames
 from bundle import _prepend_stub
 
-COREUTILS = ("chmod", "cksum", "head", "id", "mkdir", "mv", "readlink", "rm", "rmdir", "stat", "sync", "tail", "touch")
+COREUTILS = (
+    "cat",
+    "chmod",
+    "cksum",
+    "head",
+    "id",
+    "mkdir",
+    "mv",
+    "readlink",
+    "rm",
+    "rmdir",
+    "stat",
+    "sync",
+    "tail",
+    "touch",
+)
 NOBODY = 65534
-LOADER = b'#!/bin/sh\necho "${0%/libexec/*}"; umask\n'
+#: The stub calls the loader by its own name to decompress, and through a link to start the program.
+LOADER = b"""#!/bin/sh
+case $0 in */ld-linux.so) shift 5 && exec /usr/bin/python3 -I -S "${0%/lib/*}/zstd_frames.py" "$7" "$8" ;; esac
+echo "${0%/libexec/*}"; umask
+"""
 MODULE = "site/package/a module.pyc"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount or to act as a second user")
 
@@ -62,20 +83,22 @@ class Installation:
         return Path(done.stdout.splitlines()[0])
 
 
+@functools.cache
 def build_payload() -> bytes:
-    """Return an archive in two xz streams, each of which is a complete tar archive."""
-    streams = []
-    for names in (("lib/ld-linux.so", "libexec/nodeup"), ("start.py", MODULE)):
+    """Return two xz streams and a zstd frame, each of which is a complete tar archive."""
+    parts = []
+    for names in (("lib/ld-linux.so", "libexec/nodeup"), ("zstd_frames.py",), ("start.py", MODULE)):
         buffer = io.BytesIO()
         with tarfile.open(fileobj=buffer, mode="w") as archive:
             for member in map(tarfile.TarInfo, names):
+                content = Path(zstd_frames.__file__).read_bytes() if member.name == "zstd_frames.py" else LOADER
                 if member.name == "libexec/nodeup":
                     member.type, member.linkname = tarfile.SYMTYPE, "../lib/ld-linux.so"
                 else:
-                    member.size, member.mode = len(LOADER), 0o755
-                archive.addfile(member, io.BytesIO(LOADER))
-        streams.append(lzma.compress(buffer.getvalue()))
-    return b"".join(streams)
+                    member.size, member.mode = len(content), 0o755
+                archive.addfile(member, io.BytesIO(content))
+        parts.append(buffer.getvalue())
+    return lzma.compress(parts[0]) + lzma.compress(parts[1]) + zstd_frames.compress(parts[2])
 
 
 @pytest.fixture(
@@ -231,6 +254,15 @@ def test_damaged_copy_is_still_used_if_unpacking_fails(installation: Installatio
 def test_truncated_executable_fails_and_leaves_no_unpacked_files(installation: Installation) -> None:
     executable = installation.root / "opt/bin/nodeup"
     executable.write_bytes(executable.read_bytes()[:-100])
+
+    assert installation.run().returncode == 1
+    assert not list(installation.root.glob("**/agents/*"))
+
+
+def test_damaged_frame_fails_and_leaves_no_unpacked_files(installation: Installation) -> None:
+    executable = installation.root / "opt/bin/nodeup"
+    # The last four bytes are the checksum, so tar gets a complete archive.
+    executable.write_bytes(executable.read_bytes()[:-4] + bytes(4))
 
     assert installation.run().returncode == 1
     assert not list(installation.root.glob("**/agents/*"))
