@@ -19,6 +19,7 @@ PROGRAMS = (
     "start.py",
     "downloads.py",
     "apply.py",
+    "time_to_ready.py",
     "fleet.py",
     "balancer.py",
     "formation.py",

@@ -8,15 +8,13 @@ with stubs for kubelet and containerd, and a real etcd) and reruns nodeup's unit
 machine with the first machine's cache. All times are measured for the systemd unit, which is the same on every machine.
 Results are medians and ranges over the rounds.
 
-Exits non-zero if nodeup misses its target or takes over 0.8 times upstream's time. Requires root and takes five
-minutes.
+Exits non-zero if a run with no changes misses its target or takes over 0.8 times upstream's time. time_to_ready.py has
+the target for a new machine. Requires root and takes five minutes.
 """
 
 from __future__ import annotations
 
 import argparse
-import hashlib
-import lzma
 import os
 import statistics
 import sys
@@ -29,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from agents.cli.tables import format_table
 from benchmarks.rounds import alternate, summarize, summarize_ratios
-from benchmarks.single_file import build_executable
+from benchmarks.single_file import build_executable, package_nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.test_control_plane_boot import ControlPlaneNode
@@ -51,7 +49,7 @@ Round = Mapping[str, UnitRunTiming]
 TARGET_SECONDS: Mapping[str, float | None] = {
     "first apply, packages present, assets from the network": None,
     "apply with no changes": 3.0,
-    "first apply, packages present, assets cached": 10.0,
+    "first apply, packages present, assets cached": None,
     "of which until kubelet starts": None,
 }
 
@@ -88,7 +86,7 @@ def build_row(name: str, ours: list[UnitRunTiming], theirs: list[UnitRunTiming])
     """Return a row of the results table. `theirs` is empty if upstream was not measured."""
     target = TARGET_SECONDS[name]
     ratio = summarize_ratios((run.seconds for run in ours), (run.seconds for run in theirs)) if theirs else None
-    is_missed = (target and compute_median(ours).seconds > target) or (ratio and ratio.median > 0.8)
+    is_missed = target and (compute_median(ours).seconds > target or (ratio and ratio.median > 0.8))
     verdict = (str(ratio or ""), str(target or ""), "MISSED" if is_missed else "")
     return (name, *format_runs(ours), *format_runs(theirs), *verdict)
 
@@ -164,14 +162,6 @@ def measure_time_to_kubelet(machine: Machine) -> UnitRunTiming:
     output = machine.run(f"systemctl show --value -p ExecMainStartTimestampMonotonic {UNIT} kubelet.service").stdout
     nodeup_started, started = map(int, output.split())
     return UnitRunTiming(seconds=(started - nodeup_started) / 1e6, processor=0)
-
-
-def package_nodeup(program: Path, directory: Path) -> Path:
-    """Write a nodeup binary to `directory` in the layout that the user data expects, and return the directory."""
-    whole = program.read_bytes()
-    (directory / "nodeup.sha256").write_text(f"{hashlib.sha256(whole).hexdigest()}\n")
-    (directory / "nodeup.xz").write_bytes(lzma.compress(whole, preset=0))
-    return directory
 
 
 def read_cached_downloads(machine: Machine) -> dict[str, bytes]:

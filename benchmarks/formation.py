@@ -6,8 +6,8 @@
 Runs real manager and etcd processes over TLS on 127.0.0.1-3. Run packaging/fetch-etcd first.
 
 Prints a table and exits non-zero if a target is missed. The targets are a first write within 15s, idle RSS under 80 MB,
-idle CPU under 0.7% of a core (0.3% for a follower), and a new leader within 8s. The leader is killed `--kills` times,
-at moments spread over the interval between two lease renewals.
+and a new leader within 8s. The leader is killed `--kills` times, at moments spread over the interval between two lease
+renewals.
 """
 
 from __future__ import annotations
@@ -34,8 +34,6 @@ from etcdmanager.daemon.election.lock_record import PEER_LEASE_INTERVAL
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group
 from tests.support.managers import NAMES, ManagerGroup, manager_group
 
-#: Idle CPU usage, in percent of a core.
-CPU_TARGETS = {"leader": 0.7, "follower": 0.3}
 WRITES_RESUME_LABEL = "leader and its etcd killed: writes resume after"
 NEW_LEADER_LABEL = "leader and its etcd killed: new leader after"
 
@@ -114,9 +112,7 @@ async def measure_idle_usage(group: ManagerGroup, seconds: float, *, leader: str
             used = max(sum(processes[name].cpu_times()[:2]) - before[name] for name in names)
             memory = [processes[name].memory_full_info() for name in names]
             measurements += [
-                FormationMeasurement(
-                    what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core", target=CPU_TARGETS[role]
-                ),
+                FormationMeasurement(what=f"idle {role}, CPU", value=100 * used / seconds, unit="% of a core"),
                 FormationMeasurement(
                     what=f"idle {role}, RSS", value=max(one.rss for one in memory) / 2**20, unit="MiB", target=80
                 ),

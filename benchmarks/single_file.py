@@ -5,6 +5,8 @@ Benchmarking the checkout directly would measure the Python of `.venv` instead o
 
 from __future__ import annotations
 
+import hashlib
+import lzma
 import shutil
 import subprocess
 import sys
@@ -30,3 +32,11 @@ def install_executable(name: str, into: Path) -> Path:
     program.symlink_to("nodeup")
     subprocess.run([program, "--version"], check=True, capture_output=True)
     return program
+
+
+def package_nodeup(program: Path, directory: Path) -> Path:
+    """Write a nodeup binary to `directory` in the layout that the user data expects, and return the directory."""
+    whole = program.read_bytes()
+    (directory / "nodeup.sha256").write_text(f"{hashlib.sha256(whole).hexdigest()}\n")
+    (directory / "nodeup.xz").write_bytes(lzma.compress(whole))
+    return directory

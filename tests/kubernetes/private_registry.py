@@ -63,8 +63,10 @@ def list_file_assets(directory: Path) -> list[dict[str, str]]:
     ]
 
 
-def make_handler(binaries: Path, archives: Sequence[Path]) -> Callable[[Request], FakeResponse]:
-    """Return a handler for the pull requests of the OCI distribution specification."""
+def make_handler(
+    binaries: Path, archives: Sequence[Path], *, gzip: Callable[[bytes], bytes] | None = None
+) -> Callable[[Request], FakeResponse]:
+    """Return a handler for the pull requests of the OCI distribution specification. `gzip` compresses the layers."""
     blobs: dict[str, bytes] = {}
 
     def store(kind: str, blob: bytes) -> dict[str, object]:
@@ -72,7 +74,8 @@ def make_handler(binaries: Path, archives: Sequence[Path]) -> Callable[[Request]
         return {"mediaType": f"{OCI}.{kind}", "digest": name, "size": len(blob)}
 
     def store_image(config: bytes, layer: bytes) -> str:
-        parts = {"config": store("config.v1+json", config), "layers": [store("layer.v1.tar", layer)]}
+        stored = store("layer.v1.tar+gzip", gzip(layer)) if gzip else store("layer.v1.tar", layer)
+        parts = {"config": store("config.v1+json", config), "layers": [stored]}
         manifest = json.dumps({"schemaVersion": 2, "mediaType": f"{OCI}.{MANIFEST}", **parts}).encode()
         return str(store(MANIFEST, manifest)["digest"])
 

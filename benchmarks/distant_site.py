@@ -1,0 +1,106 @@
+"""A cluster's state store, and its downloads and images behind one slow link."""
+
+from __future__ import annotations
+
+import os
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from isal import igzip
+
+from agents.codec.documents import load_yaml
+from agents.stores.url import open_store
+from benchmarks.slow_link import run_slow_link
+from examples.state_store.nodeup_config import serialize_document
+from nodeup.bootstrap.state import compute_config_hash
+from tests.kubernetes import private_registry
+from tests.kubernetes.assets import REGISTRY, kubernetes_version, make_assets
+from tests.kubernetes.control_plane import ADDRESS, KubernetesSite
+from tests.kubernetes.images import pack
+from tests.machines.harness.network import GATEWAY
+from tests.machines.harness.site import BUCKET, CLUSTER, S3_ENVIRONMENT, WEB_PORT
+from tests.support.http import FakeResponse, Request, http_server
+
+LINK_PORT = 8001
+LINK_URL = f"http://{GATEWAY}:{LINK_PORT}"
+REQUEST_SECONDS = 0.1
+#: The size of the official cni-plugins-linux-amd64-v1.6.2.tgz. Debian's plugins have less than half of that.
+CNI_ARCHIVE_BYTES = 52_794_236
+_STORE = f"s3://{BUCKET}/{CLUSTER}"
+_GROUPS = {"control-plane-main": "control-plane", "nodes-main": "node"}
+
+
+class DistantSite(KubernetesSite):
+    """A site whose nodes download nodeup and the assets, and pull their images, through the link."""
+
+    def _write_state_store(self, etcd: Path) -> None:
+        assets = self._web / "assets"
+        assets.mkdir()
+        archives = [assets / name for name in make_assets(assets, None)]
+        _pad_plugins(next(assets.glob("cni-plugins-*")))
+        self._registry = private_registry.make_handler(etcd, archives, gzip=igzip.compress)
+        for archive in archives:
+            archive.unlink()
+        #: The size of every response so far.
+        self.response_bytes: list[int] = []
+        self._python(
+            "-m", "tests.kubernetes.write_state_store", _STORE, ADDRESS, kubernetes_version(), etcd.name, assets,
+            f"{LINK_URL}/assets", self._bed.directory / "boot", self.volumes,
+        )  # fmt: skip
+        with self._bed.network.entered():
+            for group, role in _GROUPS.items():
+                self._add_registry_mirror(group, role)
+
+    @contextmanager
+    def run_link(self, megabits_per_second: float) -> Iterator[None]:
+        """Serve the downloads and images. The caller must be in the test bed's network namespace."""
+        with (
+            http_server(self._respond) as server,
+            run_slow_link(
+                int(server.url.rpartition(":")[2]),
+                bytes_per_second=megabits_per_second * 1e6 / 8,
+                request_seconds=REQUEST_SECONDS,
+                address=(GATEWAY, LINK_PORT),
+            ),
+        ):
+            yield
+
+    def user_data(self, before: str = "", *, group: str = "control-plane-main") -> str:
+        """Return user data that writes the time of its start to /run/user-data-started."""
+        script = super().user_data(f"date +%s.%N > /run/user-data-started\n{before}", group=group)
+        return script.replace(f"http://{GATEWAY}:{WEB_PORT}", LINK_URL)
+
+    def _respond(self, request: Request) -> FakeResponse:
+        if request.path.startswith("/v2/"):
+            response = self._registry(request)
+        else:
+            response = FakeResponse(body=(self._web / request.path.lstrip("/")).read_bytes())
+        if request.method == "GET":
+            self.response_bytes.append(len(response.body))
+        return response
+
+    def _add_registry_mirror(self, group: str, role: str) -> None:
+        store = open_store(_STORE, environment=S3_ENVIRONMENT)
+        key = f"igconfig/{role}/{group}/nodeupconfig.yaml"
+        before = store.read(key)
+        config = load_yaml(before, where=key)
+        config["containerdConfig"]["registryMirrors"] = {REGISTRY: [LINK_URL]}
+        del config["images"]
+        after = serialize_document(config)
+        store.write(key, after)
+        boot = self._bed.directory / f"boot/{group}/kube_env.yaml"
+        boot.write_text(boot.read_text().replace(compute_config_hash(before), compute_config_hash(after)))
+
+
+def _pad_plugins(archive: Path) -> None:
+    """Append random bytes to each CNI plugin, so that the archive has the size of the official one."""
+    with TemporaryDirectory() as directory, tarfile.open(archive) as tar:
+        members = {member.name: Path(directory, member.name) for member in tar if member.isfile()}
+        padding = max(0, CNI_ARCHIVE_BYTES - archive.stat().st_size) // len(members)
+        for name, path in members.items():
+            path.write_bytes(tar.extractfile(name).read() + os.urandom(padding))
+            path.chmod(0o755)
+        pack(archive, members)

@@ -1,0 +1,164 @@
+"""Measure the time from the start of a new machine's user data until its Node is Ready.
+
+    sudo KOPS_NODEUP=… python benchmarks/time_to_ready.py [--rounds 3] [--megabits 200] [--executable DIRECTORY]
+
+One control plane boots with this nodeup and stays up. New workers then join it one at a time, and this nodeup and
+upstream's take turns. Kubernetes, containerd, runc and etcd are real, and the cluster uses kubenet on bare metal.
+kops-controller is a fake, and the state store is moto. The user data comes from packaging/user_data.py, which downloads
+and runs nodeup as kops' script does.
+
+nodeup, the assets and the images come through one link, whose bandwidth all connections share, and which delays each
+request by 100 ms. Requests to the control plane and to the state store are not delayed.
+
+Exits non-zero if a worker takes over 0.6 times upstream's time. Requires root and takes about five minutes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from agents.cli.tables import format_table
+from benchmarks.distant_site import DistantSite
+from benchmarks.rounds import alternate, summarize, summarize_ratios
+from benchmarks.single_file import build_executable, package_nodeup
+from tests.aws.kubernetes_api import ApiError, KubernetesApi, is_ready
+from tests.kubernetes import addons
+from tests.kubernetes.control_plane import ADDRESS, ControlPlane
+from tests.kubernetes.joining import GROUP
+from tests.machines.harness.bed import Bed
+from tests.machines.harness.controller import Controller
+from tests.machines.harness.machine import Machine
+from tests.machines.harness.shell import eventually
+from tests.machines.harness.site import BUCKET, CLUSTER, S3_ENVIRONMENT
+
+READY = "Node is Ready, s"
+TARGET_RATIO = 0.6
+_UNITS = {"nodeup's service starts, s": "kops-configuration.service", "kubelet starts, s": "kubelet.service"}
+_FIRST_WORKER_NUMBER = 20
+
+#: The figures of one boot, by measurement.
+Boot = Mapping[str, float]
+
+
+def main() -> int:
+    """Run the benchmark, print the results and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3, help="number of workers for each nodeup (default 3)")
+    parser.add_argument("--megabits", type=float, default=200, help="bandwidth of the link in Mbit/s (default 200)")
+    parser.add_argument("--executable", type=Path, help="output directory of `make build` (default: build one)")
+    options = parser.parse_args()
+    if os.geteuid() != 0:
+        print("skipped: booting test machines requires root")
+        return 0
+    executable = (options.executable or build_executable()).resolve()
+    ours: list[Boot] = []
+    theirs: list[Boot] = []
+    with tempfile.TemporaryDirectory() as directory, Bed("ready") as bed:
+        sides = [(executable, ours)]
+        if upstream := os.environ.get("KOPS_NODEUP"):
+            sides.append((package_nodeup(Path(upstream), Path(directory)), theirs))
+        site = DistantSite(bed, executable)
+        with bed.network.entered(), site.run_link(options.megabits):
+            cluster = Cluster(bed, site)
+            control_plane = cluster.boot_control_plane()
+            for number, (program, boots) in enumerate(alternate(sides, options.rounds), _FIRST_WORKER_NUMBER):
+                boots.append(cluster.boot_worker(program, number))
+    print(format_table(("control plane", "ours"), [(name, f"{value:.2f}") for name, value in control_plane.items()]))
+    rows = [build_row(name, ours, theirs) for name in ours[0]]
+    print(format_table(("worker", "ours", "upstream", "ratio", "target", ""), rows))
+    return sum(row[-1] == "MISSED" for row in rows)
+
+
+def build_row(name: str, ours: Sequence[Boot], theirs: Sequence[Boot]) -> tuple[str, ...]:
+    """Return a row of the workers' table. `theirs` is empty if upstream was not measured."""
+    own = [boot[name] for boot in ours]
+    other = [boot[name] for boot in theirs]
+    if not other:
+        return name, str(summarize(own)), "", "", "", ""
+    ratio = summarize_ratios(own, other)
+    target = str(TARGET_RATIO) if name == READY else ""
+    verdict = "MISSED" if target and ratio.median > TARGET_RATIO else ""
+    return name, str(summarize(own)), str(summarize(other)), str(ratio), target, verdict
+
+
+class Cluster:
+    """A control plane, and the workers that join it. Use it in the test bed's network namespace."""
+
+    def __init__(self, bed: Bed, site: DistantSite) -> None:
+        self._bed = bed
+        self._site = site
+        self._api = KubernetesApi(ADDRESS, site.administrator)
+        store = f"s3://{BUCKET}/{CLUSTER}"
+        self._controller = Controller(bed, cluster=CLUSTER, store=store, group=GROUP, environment=S3_ENVIRONMENT)
+
+    def boot_control_plane(self) -> Boot:
+        """Boot the control plane, wait until it is idle, and return its figures."""
+        node = ControlPlane(self._bed, self._site)
+        node.boot()
+        node.wait_for_api(within=400)
+        figures = self._read_figures(node.machine, {"API server is ready, s": time.time()})
+        self._controller.start(ADDRESS, machine=node.machine)
+        node.wait_for_addons(addons.names())
+        self._wait_for_pod(node.machine)
+        return figures
+
+    def boot_worker(self, executable: Path, number: int) -> Boot:
+        """Boot a new worker with the nodeup build in `executable`, remove it again, and return its figures."""
+        machine = self._bed.machine(f"worker-{number}", number)
+        self._controller.enroll(machine)
+        self._site.serve(executable)
+        self._site.response_bytes.clear()
+        machine.boot(
+            user_data=self._site.user_data(group=GROUP), hosts={f"kops-controller.internal.{CLUSTER}": ADDRESS}
+        )
+        path = f"/api/v1/nodes/{machine.name}"
+        events = {READY: _wait_until(lambda: is_ready(self._api.get(path)), f"{machine.name} to be Ready")}
+        events["a DaemonSet's pod is ready, s"] = self._wait_for_pod(machine)
+        figures = {"nodeup.xz, MB": (executable / "nodeup.xz").stat().st_size / 1e6}
+        figures |= self._read_figures(machine, events)
+        journal = machine.run("journalctl --no-pager --output short-unix").stdout
+        (self._bed.directory / f"{machine.name}.log").write_text(journal)  # KEEP_MACHINES=1 keeps this file.
+        machine.close()
+        self._api.request("DELETE", path)
+        return figures
+
+    def _wait_for_pod(self, machine: Machine) -> float:
+        path = f"/api/v1/namespaces/default/pods?fieldSelector=spec.nodeName={machine.name}"
+        return _wait_until(lambda: any(map(is_ready, self._api.items(path))), f"a pod on {machine.name}")
+
+    def _read_figures(self, machine: Machine, events: Mapping[str, float]) -> Boot:
+        """Return the downloaded size, and the seconds from the start of the user data to each unit and event."""
+        started = float(machine.run("cat /run/user-data-started").stdout)
+        times = {name: _read_first_start(machine, unit) for name, unit in _UNITS.items()} | dict(events)
+        downloaded = {"all downloads, MB": sum(self._site.response_bytes) / 1e6}
+        return downloaded | {name: at - started for name, at in times.items()}
+
+
+def _wait_until(condition: Callable[[], bool], what: str) -> float:
+    """Poll the API until the condition holds, and return that time."""
+
+    def holds() -> bool:
+        with suppress(ApiError):
+            return condition()
+        return False
+
+    eventually(holds, within=300, what=what, every=0.1)
+    return time.time()
+
+
+def _read_first_start(machine: Machine, unit: str) -> float:
+    """Return the time of systemd's first message about the unit, which reports its start."""
+    return float(machine.run(f"journalctl --quiet --output short-unix _PID=1 UNIT={unit}").stdout.split()[0])
+
+
+if __name__ == "__main__":
+    sys.exit(main())
