@@ -48,6 +48,8 @@ UNIT_ORDER = (
     ("protokube.service", "etcd-manager@"),
     ("protokube-spare.", "protokube.service"),
 )
+#: Prefixes of the names of the assets that containerd can start without.
+_ASSETS_FOR_KUBELET = ("kubelet", "cni-plugins-", "ecr-credential-provider-", "auth-provider-gcp")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -237,8 +239,23 @@ def _units_after_their_files(step: Step, step_index: _StepIndex) -> Iterator[str
     for other in step_index.by_id.values():
         match other:
             case File() | Directory() | ArchiveMembers() | ImageFiles():
-                if not other.before_services or names & set(other.before_services):
+                if names & set(other.before_services) or not (other.before_services or _can_start_without(step, other)):
                     yield other.id
+
+
+def _can_start_without(unit: Unit, step: Step) -> bool:
+    """Return True if the step installs a downloaded program that the unit never runs.
+
+    Downloads take most of a first boot. The other units start meanwhile, so that only the kubelet is left at the end.
+    """
+    if unit.is_hook or unit.full_name == "kubelet.service":
+        return False
+    match step:
+        case File(content=FromAsset(key, _)) | ArchiveMembers(key=key):
+            # containerd runs the CNI plugins only at the kubelet's request.
+            return unit.full_name != "containerd.service" or key.startswith(_ASSETS_FOR_KUBELET)
+        case _:
+            return False
 
 
 def _units_after_other_units(step: Step, step_index: _StepIndex) -> Iterator[str]:

@@ -311,6 +311,25 @@ def test_file_for_other_service_does_not_block_kubelet() -> None:
     assert dependency_ids(build_graph([file, KUBELET]), KUBELET.id) == set()
 
 
+@pytest.mark.parametrize(
+    ("unit", "expected"),
+    [
+        (KUBELET, {"kubelet", "cni", "runc"}),
+        (Unit(name="hook.service", is_hook=True), {"kubelet", "cni", "runc"}),
+        (CONTAINERD, {"runc"}),
+        (Unit(name="protokube.service"), set()),
+    ],
+)
+def test_unit_waits_only_for_downloaded_programs_that_it_may_run(unit: Unit, expected: set[str]) -> None:
+    programs = {
+        "kubelet": File(path="/kubelet", content=FromAsset("kubelet", "https://a/kubelet")),
+        "cni": ArchiveMembers(key="cni-plugins-1.tgz", url="https://a/cni-plugins-1.tgz", pattern="", directory="/cni"),
+        "runc": File(path="/runc", content=FromAsset("runc.amd64", "https://a/runc.amd64")),
+    }
+
+    assert dependency_ids(build_graph([*programs.values(), unit]), unit.id) == {programs[name].id for name in expected}
+
+
 def test_static_pod_is_added_after_obsolete_pods_are_removed() -> None:
     old = FileRevert(path="/etc/kubernetes/manifests/placeholder-etcd-main.manifest")
     new = File(path="/etc/kubernetes/manifests/etcd-main-a.manifest", content=EMPTY)
