@@ -299,6 +299,8 @@ class AssetCache:
         path, expected = self._cached_path(source), _require_hash(source)
         if self._host.stat(path) is None:
             return False
+        if path in self._verified_paths:
+            return True  # Hashing a fresh download again would delay the kubelet.
         # Only SHA-256 digests are cached between runs, so other hashes require reading the file.
         return self._matches_hash(path, expected) if ":" in expected else self._digest(path) == expected
 

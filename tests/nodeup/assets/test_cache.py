@@ -38,6 +38,15 @@ def test_asset_is_verified_with_the_listed_algorithm(tmp_path: Path, algorithm: 
     assert not _build_cache(tmp_path, algorithm, CONTENT)[0].is_cached(url)
 
 
+def test_fresh_download_is_not_hashed_again(tmp_path: Path) -> None:
+    sources = _build_cache(tmp_path, "sha256", CONTENT)[0].sources
+    cache = AssetCache(RootedHost(tmp_path), "/cache", sources, digest=pytest.fail)
+
+    cache.ensure_cached(sources[0].urls[0])
+
+    assert cache.is_cached(sources[0].urls[0])
+
+
 @pytest.mark.parametrize("algorithm", ["md5", "sha1", "sha256"])
 def test_asset_with_hash_mismatch_is_rejected(tmp_path: Path, algorithm: str) -> None:
     cache, url = _build_cache(tmp_path, algorithm, b"other")
