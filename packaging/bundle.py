@@ -43,7 +43,7 @@ from runtime import build_runtime_archive, compile_and_pack, get_host_architectu
 SHELL_STUB = """\
 #!/bin/sh
 # nodeup, protokube, etcd-manager and etcd-manager-ctl in one file: a shell script, then an archive after the marker.
-self=$(readlink -f "$0") && here=${self%%/*} && uid= && noexec= || exit 1
+self=$(readlink -f "$0") && here=${self%%/*} && uid= && noexec= && command=${1-} || exit 1
 
 # Succeed if only root and this user can replace the directory $1 or any of its parents. Symlinks are rejected.
 is_trusted() {
@@ -99,6 +99,16 @@ extract_zstd() {
   } | { tar -xf - -C "$part" && cat >/dev/null; } && rm "$part/.decompressed" 2>/dev/null
 }
 
+# Flush the files before they get their final names. A new node does not wait for that: the old timestamp makes the next
+# start compare all checksums, and its service compares them again at every boot.
+flush() {
+  if [ "$command" = --install-systemd-unit ] && [ ! -e "$home" ]; then
+    touch -t 200001010000 "$part/.complete" && sync "$part/.complete" 2>/dev/null
+  else
+    sync -f "$part" 2>/dev/null
+  fi
+}
+
 # Unpack the archive into $home. Exit with 1 if that directory is unsuitable, 2 if unpacking fails, and 3 for noexec.
 unpack() (
   umask 022
@@ -112,7 +122,7 @@ unpack() (
   read_archive %(half)d | extract_xz &   # unpack both xz streams in parallel
   read_archive %(xz)d | tail -c +%(rest)d | extract_xz && wait $! && extract_zstd || { wait; rm -rf "$part"; exit 2; }
   list_files "$part" > "$part/.complete"
-  sync -f "$part" 2>/dev/null || sync   # flush the files before they get their final names
+  flush || sync
   mv -T "$part" "$home" 2>/dev/null && exit
   is_home_trusted && repair   # $home is damaged, or another process unpacked the same digest first
   failed=$? && rm -rf "$part" && [ "$failed" = 0 ]

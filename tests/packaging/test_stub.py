@@ -57,7 +57,7 @@ class Installation:
     sh: str
 
     def run(
-        self, *, user: int | None = None, umask: int = 0o022, noexec: tuple[Path, ...] = ()
+        self, *arguments: str, user: int | None = None, umask: int = 0o022, noexec: tuple[Path, ...] = ()
     ) -> subprocess.CompletedProcess[str]:
         """Run the executable. The `noexec` directories are remounted in a private mount namespace."""
         environment = {
@@ -66,7 +66,7 @@ class Installation:
             "TMPDIR": str(self.root / "tmp"),
             "uid": str(NOBODY),  # The stub must not take its own variables from the environment.
         }
-        argv = [self.sh, self.root / "opt/bin/nodeup"]
+        argv = [self.sh, self.root / "opt/bin/nodeup", *arguments]
         if noexec:
             mounts = "".join(
                 f"mount --bind -o noexec {shlex.quote(str(path))} {shlex.quote(str(path))} && " for path in noexec
@@ -241,6 +241,14 @@ def test_damage_that_timestamps_hide_is_repaired_when_init_starts_the_program(in
     subprocess.run([*init, installation.sh, installation.root / "opt/bin/nodeup"], check=True)
 
     assert (copy / MODULE).read_bytes() == LOADER
+
+
+def test_start_after_user_data_compares_checksums_because_nothing_was_flushed(installation: Installation) -> None:
+    copy = Path(installation.run("--install-systemd-unit").stdout.splitlines()[0])
+
+    assert (copy / ".complete").stat().st_mtime < copy.stat().st_mtime - 3600
+    assert installation.start() == copy
+    assert (copy / ".complete").stat().st_mtime >= copy.stat().st_mtime
 
 
 def test_damaged_copy_is_still_used_if_unpacking_fails(installation: Installation) -> None:
