@@ -182,7 +182,7 @@ def _suggest_commands(
     if not _is_in_live_history(history, wanted):
         if parse_record_number(wanted) >= parse_record_number(_find_newest(history.live)):
             # The release was installed again, and the old records would cover all new ones.
-            yield " ".join(("etcd-manager undelete --release", name, "--namespace", namespace, *at, "--replace"))
+            yield " ".join((f"etcd-manager undelete --release {name}", "--namespace", namespace, *at, "--replace"))
             return
         yield format_command([wanted], *at, *["--replace"] if wanted in history.live else [])
     for each in members:

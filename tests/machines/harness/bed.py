@@ -19,6 +19,9 @@ from tests.machines.harness.rootfs import CACHE, debian_tree
 from tests.machines.harness.shell import eventually, host
 from tests.machines.harness.volume import Volume
 
+#: PROC_PID_INIT_INO in Linux.
+_INITIAL_PID_NAMESPACE = 0xEFFFFFFC
+
 
 class Bed:
     """The network, machines and volumes of one test. Set KEEP_MACHINES=1 to keep the files for inspection."""
@@ -62,6 +65,8 @@ class Bed:
 
 def remove_stale_beds() -> None:
     """Remove the machines, namespaces, loop devices and files of test beds whose process has exited."""
+    if Path("/proc/self/ns/pid").stat().st_ino != _INITIAL_PID_NAMESPACE:
+        return  # The processes of other test beds are not visible from here.
     for directory in CACHE.glob("bed-*-*"):
         pid = directory.name.split("-")[1]
         if Path(f"/proc/{pid}").exists():
