@@ -112,7 +112,8 @@ class PackageSet:
         try:
             manager.install(host, context, missing)
         except TransientError as error:
-            if len(missing) == 1:
+            # If every package is unpacked, separate transactions would only repeat the script that has failed.
+            if len(missing) == 1 or isinstance(error, FollowUpError):
                 raise
             log.warning("cannot install the packages together, so installing one at a time: %s", error)
             _install_one_at_a_time(missing, manager, host, context)

@@ -512,7 +512,7 @@ def test_conflicting_packages_do_not_replace_each_other_in_every_run(host: FakeH
 
 @pytest.mark.parametrize(("listing", "may_stay_pending"), [("a\tiF \nb\tiU \n", True), ("a\tiF \n", False)])
 def test_failed_installation_may_stay_pending_only_if_every_package_is_unpacked(
-    host: FakeHost, listing: str, may_stay_pending: bool
+    host: FakeHost, caplog: pytest.LogCaptureFixture, listing: str, may_stay_pending: bool
 ) -> None:
     host.answer(("dpkg-query",), stdout=listing)
     host.answer(("dpkg",), exit_code=1)
@@ -522,3 +522,4 @@ def test_failed_installation_may_stay_pending_only_if_every_package_is_unpacked(
         PackageSet(names=("a", "b")).apply(host, run_context(host), None)
 
     assert isinstance(raised.value, FollowUpError) == may_stay_pending
+    assert ("one at a time" in caplog.text) != may_stay_pending
