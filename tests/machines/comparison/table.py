@@ -190,8 +190,13 @@ FILES = (
 FAILING_UNITS = (
     Situation(
         name="chrony_fails_to_start",
-        prepare=add_drop_in("chrony.service", "[Unit]\nConditionCapability=\n[Service]\nExecStartPre=/bin/false"),
-        check=has_property("chrony", "ActiveState=failed"),
+        # In a container, systemd would otherwise skip the unit.
+        files={
+            "/etc/systemd/system/chrony.service.d/image.conf": (
+                "[Unit]\nConditionCapability=\n[Service]\nExecStartPre=/bin/false\n"
+            )
+        },
+        check="journalctl -b -u chrony | grep -c 'Failed to start' | grep -qvx '[01]'",
     ),
     Situation(
         name="unit_that_only_we_install_fails_to_start",
@@ -255,7 +260,7 @@ HANGING_UNITS = (
     ),
     Situation(
         name="hook_never_ends_before_a_unit_of_kops",
-        hooks=(hook("early", "sleep infinity", unit="Before=chrony.service"),),
+        hooks=(hook("early", "sleep infinity", unit="Before=logrotate.timer kubernetes-iptables-setup.service"),),
         check=has_property("early", "ActiveState=activating"),
     ),
     Situation(
