@@ -51,6 +51,9 @@ UNIT_ORDER = (
 #: Prefixes of the names of the assets that containerd can start without.
 _ASSETS_FOR_KUBELET = ("kubelet", "cni-plugins-", "ecr-credential-provider-", "auth-provider-gcp")
 
+_MKFS_PACKAGES = {"xfs": "xfsprogs", "btrfs": "btrfs-progs"}
+_PACKAGE_MANAGER_DIRECTORIES = frozenset({"/var", "/var/lib", "/var/cache", "/var/log"})
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepDependency:
@@ -210,18 +213,32 @@ def _after_packages(step: Step, step_index: _StepIndex) -> Iterator[str]:
     match step:
         case File(after_packages=True):
             yield from step_index.ids_by_kind(PackageSet, Package)
-        case FormattedVolume() if not _holds_package_files(step):  # Formatting needs mkfs.xfs from a package.
+        case FormattedVolume() if _waits_for_packages(step, step_index):
             yield from step_index.ids_by_kind(PackageSet)
         case Package():
             yield from step_index.ids_by_kind(AptSource, PackageSet)
+            yield from _list_volumes_before_packages(step_index)
         case PackageSet():
             yield from step_index.ids_by_kind(AptSource)
-            yield from (other.id for other in step_index.by_id.values() if _holds_package_files(other))
+            yield from _list_volumes_before_packages(step_index)
 
 
-def _holds_package_files(step: Step) -> bool:
-    """Return True for a volume that would hide the files of vendors' packages, and that needs no package itself."""
-    return isinstance(step, FormattedVolume) and step.path == "/opt" and step.filesystem == "ext4"
+def _list_volumes_before_packages(step_index: _StepIndex) -> Iterator[str]:
+    """Yield the volumes that are mounted first, as upstream mounts all. They would hide a package's files otherwise."""
+    for step in step_index.by_id.values():
+        if isinstance(step, FormattedVolume) and not _waits_for_packages(step, step_index):
+            yield step.id
+
+
+def _waits_for_packages(volume: FormattedVolume, step_index: _StepIndex) -> bool:
+    """Return True if the volume, or one above it, needs a package for its mkfs or hides the package manager's data."""
+    steps = step_index.by_id.values()
+    planned = {name for step in steps if isinstance(step, PackageSet) for name in step.names}
+    return any(
+        _MKFS_PACKAGES.get(other.filesystem) in planned or other.path in _PACKAGE_MANAGER_DIRECTORIES
+        for other in steps
+        if isinstance(other, FormattedVolume) and f"{volume.path}/".startswith(f"{other.path.rstrip('/')}/")
+    )
 
 
 def _units_after_host_setup(step: Step, step_index: _StepIndex) -> Iterator[str]:

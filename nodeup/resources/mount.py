@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 import sys
 import threading
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 
-from agents.errors import NotFoundError, RefusedError, TransientError
+from agents.errors import AgentError, NotFoundError, RefusedError, TransientError
 from agents.host.disk_data import UNRELIABLE_SIGNATURE, find_data
 from agents.host.protocol import Host
 from agents.host.reading import read_bytes_if_exists, read_text_if_exists
@@ -128,7 +129,11 @@ class FormattedVolume:
             device = find_pinned_device(host, self.pin) or self.device
             self._require_device(host, device)
             with _DISK_LOCKS.setdefault(_resolve_device_id(host, device), threading.Lock()):
-                self._format_if_blank(host, context, device)
+                # Like upstream, never write to a read-only volume. Its mount fails if it has no file system.
+                if "ro" not in self.mount_options:
+                    self._format_if_blank(host, context, device)
+                else:
+                    self._refuse_different_disk(host, device)
                 if device == self.device:
                     _remove_pins(host, context, [self.pin])
                 if actual is not None:
@@ -159,18 +164,16 @@ class FormattedVolume:
             self._mount_or_repair(host, device, path)
 
     def _mount_or_repair(self, host: Host, device: str, path: str) -> None:
-        """Mount the file system. If that fails, make the automatic repairs that upstream makes before every mount."""
+        """Make the automatic repairs that upstream makes before every mount, and mount the file system."""
         options = ["-o", ",".join(self.mount_options)] if self.mount_options else []
-        arguments = ("-t", self.filesystem, *options, device, path)
-        try:
-            run_mount(host, *arguments)
-        except TransientError:
-            is_repairable = self.filesystem in _volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
-            if not is_repairable or _volume_format.is_in_use(host, device):
-                raise
-            result = host.run(["fsck", "-a", device], timeout=FORMAT_DEADLINE)
-            log.warning("ran fsck on %s after a failed mount: %s", device, result.output_tail)
-            run_mount(host, *arguments)
+        is_repairable = self.filesystem in _volume_format.EXT_FILESYSTEMS and "ro" not in self.mount_options
+        if is_repairable and not _volume_format.is_in_use(host, device):
+            # The kernel mounts a file system that is marked as having errors. The mount reports what fsck cannot fix.
+            with suppress(AgentError):
+                log.info(
+                    "fsck of %s: %s", device, host.run(["fsck", "-a", device], timeout=FORMAT_DEADLINE).output_tail
+                )
+        run_mount(host, "-t", self.filesystem, *options, device, path)
 
     def _require_device(self, host: Host, device: str) -> None:
         if host.stat(device) is None:

@@ -94,8 +94,10 @@ def test_agents_are_kept_if_a_symlink_leads_them_below_the_volume() -> None:
     assert "/big/opt/kops/bin" in volume.kept
 
 
-def test_volume_at_opt_is_mounted_before_packages_install_files_there() -> None:
-    steps = build_graph((Package(name="vendor-agent"), *plan_volumes(build_context("/data", "/opt")))).steps
+def test_volume_is_mounted_before_packages_unless_it_hides_the_package_manager() -> None:
+    steps = build_graph(
+        (Package(name="vendor-agent"), *plan_volumes(build_context("/var", "/var/lib/vendor", "/srv")))
+    ).steps
 
     ordered = [getattr(step, "path", "packages") for step in steps if isinstance(step, FormattedVolume | PackageSet)]
-    assert ordered == ["/opt", "packages", "/data"]
+    assert ordered == ["/srv", "packages", "/var", "/var/lib/vendor"]

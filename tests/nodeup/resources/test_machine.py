@@ -159,6 +159,7 @@ def test_blank_volume_is_formatted_and_mounted(disk: FakeHost) -> None:
 
     assert [command for command in disk.commands if command[0] not in {"blkid", "lsblk"}] == [
         ("mkfs.ext4", "-F", "-m0", "-E", "nodiscard", "/dev/sdc"),
+        ("fsck", "-a", "/dev/sdc"),
         ("mount", "-t", "ext4", "-o", "noatime", "/dev/sdc", "/mnt/data"),
     ]
 
@@ -228,7 +229,9 @@ def test_format_is_repeated_only_if_disk_itself_shows_that_it_is_unfinished(
         replace(VOLUME, filesystem=filesystem).apply(disk, context, None)
 
     expected = {"formatted": [f"mkfs.{filesystem}", "mount"], "mounted": ["mount"], "refused": []}
-    assert [command[0] for command in disk.commands if command[0] not in {"blkid", "lsblk"}] == expected[outcome]
+    assert [command[0] for command in disk.commands if command[0] not in {"blkid", "lsblk", "fsck"}] == expected[
+        outcome
+    ]
 
 
 def test_format_options_neither_discard_the_marker_nor_force_twice(disk: FakeHost) -> None:
@@ -244,7 +247,7 @@ def test_volume_is_formatted_without_format_options_that_mkfs_rejects(
 
     replace(VOLUME, format_options=("--bad",)).apply(disk, run_context(disk), None)
 
-    assert [command[0] for command in disk.commands][-3:] == ["mkfs.ext4", "mkfs.ext4", "mount"]
+    assert [command[0] for command in disk.commands][-4:] == ["mkfs.ext4", "mkfs.ext4", "fsck", "mount"]
     assert "without its formatOptions" in caplog.text
 
 

@@ -107,3 +107,10 @@ def test_volume_is_mounted_through_a_symlink_and_again_if_a_parent_covers_it(mac
 
     assert machine.apply(volume) == "mounted"
     assert machine("ls", "/mnt/real/data") == "lost+found"
+
+
+def test_read_only_volume_is_never_formatted(machine: Machine) -> None:
+    device = machine.create_device()
+
+    assert machine.apply({"device": device, "path": "/mnt/a", "mount_options": ["ro"]}).strip() != "mounted"
+    assert machine("sh", "-c", f"blkid --probe {device} || true").strip() == ""
