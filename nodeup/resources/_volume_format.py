@@ -57,9 +57,9 @@ def build_mkfs_command(device: str, filesystem: str, options: Sequence[str], *, 
     if filesystem in EXT_FILESYSTEMS:
         # These are upstream's options. With a second -F, mke2fs would also format a disk that is in use.
         defaults = ["-m0"] if "-F" in options else ["-F", "-m0"]
-        # A discard would erase the marker. mke2fs reads only the last -E.
+        # A discard would erase the marker. mke2fs reads only the last -E, and the last value in it wins.
         defaults += ["-E", "nodiscard"]
-        options = [f"nodiscard,{text}" if flag == "-E" else text for flag, text in pairwise(("", *options))]
+        options = [f"{text},nodiscard" if flag == "-E" else text for flag, text in pairwise(("", *options))]
     elif filesystem in {"xfs", "btrfs"} and has_signature:
         defaults = ["-f"]
     return [f"mkfs.{filesystem}", *defaults, *options, device]

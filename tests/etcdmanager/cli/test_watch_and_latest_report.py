@@ -108,7 +108,7 @@ def test_diagnostic_subcommands_tolerate_non_http_service_on_configured_ports(
 
         assert run_command_line([verb, *words]) == (ExitCode.FINDING if verb == "doctor" else ExitCode.OK)
     output = capsys.readouterr().out
-    assert ("cannot fetch etcd metrics" if verb == "doctor" else "from-here") in output
+    assert ("EM021" if verb == "doctor" else "from-here") in output
 
 
 def test_watch_command_run_outside_cluster_shows_leader_report_from_store(

@@ -237,7 +237,7 @@ def test_format_is_repeated_only_if_disk_itself_shows_that_it_is_unfinished(
 def test_format_options_neither_discard_the_marker_nor_force_twice(disk: FakeHost) -> None:
     replace(VOLUME, format_options=("-F", "-E", "stride=8")).apply(disk, run_context(disk), None)
 
-    assert ("mkfs.ext4", "-m0", "-E", "nodiscard", "-F", "-E", "nodiscard,stride=8", "/dev/sdc") in disk.commands
+    assert ("mkfs.ext4", "-m0", "-E", "nodiscard", "-F", "-E", "stride=8,nodiscard", "/dev/sdc") in disk.commands
 
 
 def test_volume_is_formatted_without_format_options_that_mkfs_rejects(
