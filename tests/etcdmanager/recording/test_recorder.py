@@ -297,6 +297,7 @@ def test_recorder_merges_old_deltas_and_then_expires_them(site: RecordingSite) -
     assert "after 3 h" in _get(site, "/key", "latest")
 
 
+@pytest.mark.slow
 def test_recorder_adopts_a_copy_and_starts_a_new_chain_when_that_store_is_deleted(site: RecordingSite) -> None:
     etcd = UnmanagedEtcd(site, "one").start()
     recorder = site.record(etcd.url)

@@ -43,6 +43,7 @@ async def wait_for_leader_report(group: ManagerGroup) -> None:
     )
 
 
+@pytest.mark.slow
 def test_restore_requires_clone_flag_only_for_backup_of_another_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -65,12 +65,8 @@ class Bed:
 
 def remove_stale_beds() -> None:
     """Remove the machines, namespaces, loop devices and files of test beds whose process has exited."""
-    if Path("/proc/self/ns/pid").stat().st_ino != _INITIAL_PID_NAMESPACE:
-        return  # The processes of other test beds are not visible from here.
-    for directory in CACHE.glob("bed-*-*"):
+    for directory in filter(_is_stale, CACHE.glob("bed-*-*")):
         pid = directory.name.split("-")[1]
-        if Path(f"/proc/{pid}").exists():
-            continue
         for group in (cgroup_root() / "node-agents").glob(f"na-{pid}-*"):
             (group / "cgroup.kill").write_text("1")
             eventually(partial(_is_empty, group), within=60, what=f"the processes in {group} to exit")
@@ -81,6 +77,12 @@ def remove_stale_beds() -> None:
             if line.startswith(f"na-{pid}-"):
                 host("ip", "netns", "del", line.split()[0], check=False)
         shutil.rmtree(directory, ignore_errors=True)
+
+
+def _is_stale(directory: Path) -> bool:
+    """Return True if the test bed's process has exited. Inside a PID namespace, that cannot be known."""
+    sees_all_processes = Path("/proc/self/ns/pid").stat().st_ino == _INITIAL_PID_NAMESPACE
+    return sees_all_processes and not Path("/proc", directory.name.split("-")[1]).exists()
 
 
 def _is_empty(group: Path) -> bool:

@@ -156,6 +156,7 @@ def test_tools_manage_recreated_objects(cluster: Cluster, tmp_path: Path) -> Non
     migrated.assert_manageable("--server-side=true")
 
 
+@pytest.mark.slow
 def test_tools_manage_replaced_objects(cluster: Cluster, tmp_path: Path) -> None:
     applications = define_applications(cluster, tmp_path, "replaced")
     migrated = Application(cluster, tmp_path / "migrated", "replaced", "migrated", "client-side")
