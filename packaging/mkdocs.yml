@@ -89,6 +89,7 @@ nav:
           - docs/design/decisions/0014-approve-rollouts-through-the-kubernetes-api.md
           - docs/design/decisions/0015-outlast-the-controllers-leases.md
           - docs/design/decisions/0016-keep-the-facts.md
+          - docs/design/decisions/0017-start-without-what-the-kubelet-does-not-need.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -11,7 +12,10 @@ import pytest
 from nodeup.engine.graph import StepGraph, build_graph
 from nodeup.planners import run_planners
 from nodeup.planners.table import PLANNERS
+from nodeup.resources.content import FromAsset
+from nodeup.resources.file import File
 from nodeup.resources.package import Package
+from nodeup.resources.unit import Unit
 from tests.conformance.corpus import CorpusCase, list_cases
 from tests.conformance.dump import get_task_key
 from tests.conformance.run import build_case_context
@@ -26,6 +30,7 @@ GROUPS = {
 #: Upstream makes every service wait for these tasks, through its fallback rule for unlisted task kinds. nodeup does
 #: not, because an unreachable discovery service on the internet must not keep containerd from starting.
 IGNORED_DEPENDENCIES = frozenset({"DiscoveryServiceRegisterTask"})
+RUNTIME_PROGRAM = re.compile(r"(?!/opt/cni/).*/s?bin/(containerd.*|ctr|runc)")
 
 
 def iter_upstream_dependencies(case: CorpusCase) -> Iterator[tuple[str, str]]:
@@ -48,6 +53,14 @@ def compute_transitive_dependencies(graph: StepGraph) -> dict[str, frozenset[str
     return found
 
 
+def starts_during_download(later: object, earlier: object) -> bool:
+    """Return True for a service that deliberately does not wait for a downloaded program, because it never runs it."""
+    is_download = isinstance(earlier, File) and isinstance(earlier.content, FromAsset)
+    if not is_download or not isinstance(later, Unit) or later.is_hook or later.full_name == "kubelet.service":
+        return False
+    return later.full_name != "containerd.service" or not RUNTIME_PROGRAM.fullmatch(earlier.path)
+
+
 def find_missing_dependencies(case: CorpusCase) -> list[str]:
     pairs = run_planners(build_case_context(case), PLANNERS)
     before = compute_transitive_dependencies(build_graph([one for _, one in pairs]))
@@ -57,10 +70,12 @@ def find_missing_dependencies(case: CorpusCase) -> list[str]:
         for _, one in pairs
         if get_task_key(one)
     }
+    resources = {get_task_key(one): one for _, one in pairs}
     known = [
         (later, earlier)
         for later, earlier in iter_upstream_dependencies(case)
         if later in ids and earlier in ids and earlier.split("/")[0] not in IGNORED_DEPENDENCIES
+        if not starts_during_download(resources[later], resources[earlier])
     ]
     return [
         f"{case.name}: {later} after {earlier}"
