@@ -293,4 +293,6 @@ def test_task_starts_after_the_api_server_was_killed_and_the_kubeconfig_replaced
         started = time.monotonic()
         wait_until(lambda: machine.starts == [TASK_UNIT.name])
         print(f"reconnected after {time.monotonic() - started:.1f} s")
+        # The list may have shown the task before the watch began.
+        wait_until(lambda: cluster.list_requests("survivor").count("watch nodes") >= 2)
     assert cluster.list_requests("survivor").count("watch nodes") == 2
