@@ -32,7 +32,7 @@ _TEXT_VARIABLE = re.compile(r".*_(ACCOUNT|DOMAIN|ID|KEY|NAME|PASSWORD|PROFILE|RE
 
 
 class Leaf(Enum):
-    """How to read a value that has no keys."""
+    """The way in which a value without keys is read."""
 
     #: The text as it was typed, even if YAML would read a number or a boolean.
     TEXT = auto()

@@ -32,7 +32,7 @@ Step = AnyResource | Asset | PackageSet | FileRevert | UnitRevert | ContainerRes
 
 
 class Need(Enum):
-    """What a step means for the start of the node."""
+    """The effect of a step on the start of the node."""
 
     #: If the step fails, the steps that depend on it are skipped, and the whole run is repeated.
     NEEDED = "needed"

@@ -77,7 +77,7 @@ LANE_LIMITS = {
 #: unpacks or hashes releases the GIL for every chunk and waits this long to reacquire it, thousands of times per
 #: archive.
 SWITCH_INTERVAL_SECONDS = 0.0005
-#: How long optional steps may hold up a run. Hooks wait for them because a hook may use a tool or need apt's lock, and
+#: The longest wait for optional steps. Hooks wait for them because a hook may use a tool or need apt's lock, and
 #: restarts of the network wait because they would break a download.
 _PATIENCE = timedelta(minutes=2)
 

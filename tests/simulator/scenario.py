@@ -165,7 +165,7 @@ _DISK_FAULTS = {
     "disk-well": "{}'s disk recovers",
     "disk-stall": "{}'s disk stops completing writes for 30 s",
 }
-#: What makes a member's false health dangerous: operations that take another member away.
+#: Events that follow a disk fault. Most take another member out of service.
 _AFTER_DISK_FAULT = ("upgrade", "upgrade", "defragment", "members", "remove", "replace", "wipe", "disk-well", "write")
 #: Faults of the restores that keep objects. They are never repaired.
 _KEEPING_FAULTS = {

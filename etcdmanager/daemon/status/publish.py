@@ -225,7 +225,7 @@ def _shorten_if_store_is_slow(interval: timedelta, lock: LockRecord | None) -> t
 
 
 def _summarize_members(picture: ObservedState) -> str:
-    """Summarize which members are serving, whom they follow, and their running, configured and installed versions.
+    """Summarize which members are serving, their raft leader, and their running, configured and installed versions.
 
     The status is published promptly whenever this summary changes, because commands such as `upgrade` wait for those
     changes.

@@ -139,7 +139,7 @@ NO_REPORT = WriterReport()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """What is known about a chain apart from the content of its deltas."""
+    """The facts about a chain that do not depend on the content of its deltas."""
 
     chain: DeltaChainId
     #: The first and last revision of the chain's listed deltas.
