@@ -6,15 +6,19 @@ import argparse
 import os
 import re
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 from agents.cli.kops_defaults import current_context_cluster, default_state_store
-from agents.cli.options import get_common_options
+from agents.cli.options import get_common_options, require_nonempty
 from agents.cli.output import print_result
 from agents.codec.encode import encode
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from nodeup.cluster.preflight.report import Verdict
 from nodeup.cluster.preflight.restore_test import RestoreTest
+
+if TYPE_CHECKING:
+    from nodeup.cluster.preflight._release import OfferedRelease
 
 _EXIT_CODES = {
     Verdict.BLOCKED: ExitCode.REFUSED,
@@ -43,6 +47,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="SYSTEM",
         help="assume this system, such as ubuntu-24.04, for images whose name shows no supported one",
     )
+    parser.add_argument(
+        "--agents",
+        type=require_nonempty,
+        metavar="URL",
+        help="check the release that is published here, and print the edit that switches an instance group to it",
+    )
+    parser.add_argument("--public-key", metavar="FILE", help="require that the --agents release is signed by this key")
     group = parser.add_argument_group("test restore")
     group.add_argument(
         "--restore-test", action="store_true", help="restore the newest backups into a temporary etcd on this machine"
@@ -56,17 +67,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the verdicts, and return the exit code of the worst one."""
+    from nodeup.cluster.preflight._nodes import list_cluster_nodes
     from nodeup.cluster.preflight.check import Preflight
     from nodeup.cluster.preflight.text import format_report, format_summary
 
+    state = _select_state_store(arguments)
+    name = _select_cluster(arguments)
     preflight = Preflight(
-        state=_select_state_store(arguments),
+        state=state,
         environment=os.environ,
         now=datetime.now(UTC),
         assumed_image=arguments.os,
         restore_test=_select_restore_test(arguments),
+        release=_inspect_release(vars(arguments).get("agents"), vars(arguments).get("public_key")),
+        list_nodes=list_cluster_nodes,
     )
-    name = _select_cluster(arguments)
     reports = (preflight.check_cluster(name),) if name else preflight.check_all()
     worst = min((report.verdict for report in reports), key=list(Verdict).index)
     items = [{"verdict": report.verdict, **encode(report)} for report in reports]
@@ -111,3 +126,13 @@ def _select_restore_test(arguments: argparse.Namespace) -> RestoreTest | None:
             hint="add --restore-test",
         )
     return test if arguments.restore_test else None
+
+
+def _inspect_release(url: str | None, key_file: str | None) -> OfferedRelease | None:
+    from agents.pki.signatures import read_public_key
+    from nodeup.cluster.preflight._release import inspect_release
+
+    if url is None and key_file is not None:
+        raise SpecError("--public-key verifies a release of the agents, so it needs --agents URL", code="usage")
+    key = None if key_file is None else read_public_key(key_file)
+    return None if url is None else inspect_release(url, os.environ, key=key)

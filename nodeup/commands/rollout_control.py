@@ -18,7 +18,6 @@ from agents.exit_codes import ExitCode
 from agents.kube.api import KubeApi
 from agents.kube.options import open_cluster_api
 from nodeup.cluster.rollout.client.follow import Follower, has_coordinator
-from nodeup.cluster.rollout.client.other_agents import describe_nodes_without_agents, find_nodes_without_agents
 from nodeup.cluster.rollout.client.record import require_rollout, update_rollout
 from nodeup.cluster.rollout.client.status import build_status_document, describe_failure, format_status
 from nodeup.cluster.rollout.client.text import join_lines
@@ -28,6 +27,7 @@ from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.coordinator.progress import GroupProgress, summarize_groups
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.store import StoredRollout
+from nodeup.commands._agent_warnings import warn_about_agents
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
     clock, expected = SystemClock(), get_named_cluster(arguments)
     with open_cluster_api(arguments) as api:
         if arguments.what == "status":
-            _warn_about_other_agents(api, clock)
+            warn_about_agents(list_nodes(api), clock.now(), state=arguments.state)
         stored = require_rollout(api)
         verify_cluster_name(expected, stored.rollout)
         if not expected and not get_common_options(arguments).json:
@@ -99,11 +99,6 @@ def _show_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stor
         return _choose_exit_code(_follow(arguments, clock, stored))
     print_status(arguments, api, clock, stored.rollout)
     return _choose_exit_code(stored.rollout)
-
-
-def _warn_about_other_agents(api: KubeApi, clock: Clock) -> None:
-    if nodes := find_nodes_without_agents(list_nodes(api), clock.now()):
-        log.warning("%s", describe_nodes_without_agents(nodes))
 
 
 def _choose_exit_code(rollout: Rollout) -> ExitCode:

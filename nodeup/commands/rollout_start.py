@@ -33,6 +33,7 @@ from agents.pki.signatures import PublicKey, read_public_key
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
+from nodeup.cluster._installed_agents import describe_stale_parts
 from nodeup.cluster.removal.identity import require_named_cluster
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
@@ -184,6 +185,8 @@ def _make_proposal(
     timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
     if agents is not None:
         survey = _confirm_unsealed_groups(arguments, draft, survey)
+        specs = {name: group.spec for name, group in survey.groups.items()}
+        survey = replace(survey, warnings=(*survey.warnings, *describe_stale_parts(specs, agents)))
     # Treat SIGTERM and a closed terminal like Ctrl-C, so that the previews are withdrawn.
     with interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)

@@ -1,7 +1,7 @@
 """File contents that are too long to embed in code, such as scripts, udev rules and licenses.
 
-The contents are byte-identical to upstream's, so that switching a node between this nodeup and upstream's does not
-rewrite these files.
+Files that upstream also writes are byte-identical to upstream's, so that switching a node between this nodeup and
+upstream's does not rewrite them.
 """
 
 from __future__ import annotations

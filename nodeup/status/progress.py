@@ -26,6 +26,8 @@ from nodeup.bootstrap.failure import BootstrapFailure
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
 from nodeup.engine.report import build_timeline, format_result_summary
 from nodeup.facts.machine_identity import read_boot_id
+from nodeup.paths import _FALLBACK_SCRIPT
+from nodeup.status._grace import GracePeriod
 from nodeup.status.latest import LAST_RUN
 
 log = logging.getLogger(__name__)
@@ -51,6 +53,8 @@ class ProgressReporter:
         self._writes_status = is_kept
         self._clock = clock
         self._consoles = () if console is None else (console, *_find_other_serial_consoles(host))
+        #: Only nodeup's own unit has a console, and only that unit can be handed to upstream's nodeup.
+        self._grace = GracePeriod(host, clock) if console and host.stat(_FALLBACK_SCRIPT) else None
         self._boot_id = read_boot_id(host)
         self._lock = threading.Lock()
         self._attempt = 0
@@ -107,6 +111,8 @@ class ProgressReporter:
             self._log_outcome(outcome)
             if outcome.status is StepStatus.FAILED and outcome.error is not None:
                 self._last_error, self._hint = f"{outcome.id}: {outcome.error}", outcome.error.hint
+        if self._grace:
+            self._grace.record_step(step, tuple(self._running))
         due = self._clock.monotonic() - self._last_write_time >= STATUS_WRITE_INTERVAL.total_seconds()
         if due or (outcome is not None and outcome.status is StepStatus.FAILED):
             self._write_status(
@@ -132,6 +138,8 @@ class ProgressReporter:
         message = f"attempt {self._attempt} failed: {error}"
         log.warning("%s; retrying at %s", message, until.isoformat(timespec="seconds"))
         self._write_to_consoles(message)
+        if self._grace:
+            self._grace.record_retry(error, until - self._clock.now())
         waiting = WaitingEntry(
             reason="the next attempt", since=self._clock.now(), until=until, hint=error.hint, last_error=str(error)
         )
@@ -143,6 +151,8 @@ class ProgressReporter:
             self._write_to_consoles(f"waiting: {refusal.message}")
             self._waiting_since = self._clock.now()
         self._refusal = refusal.message
+        if self._grace:
+            self._grace.record_controller_wait(refusal.reason, until - self._clock.now())
         waiting = WaitingEntry(
             reason=f"kops-controller ({refusal.reason.value})",
             since=self._waiting_since,

@@ -24,7 +24,8 @@ TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
 APPLY_FIRST = "apply the spec (`kops update cluster --yes`, or Terraform) and replace the machines before you migrate"
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
-_GUIDE = "docs/getting-started/migration.md"
+_GUIDE = "docs/getting-started/switch.md"
+_BASE_URL_GUIDE = "docs/how-to/base-url.md"
 _NEWER_RELEASE = "use a newer release of these agents"
 #: The lists that kops copies unchanged into the completed spec.
 _COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")
@@ -47,14 +48,12 @@ def check_cluster(cluster: StoredCluster, configurations: Sequence[bytes]) -> It
         message = f"the cloud provider {cluster.cloud_name!r} is not supported"
         yield Finding(severity=Severity.BLOCKER, check="cloud-unsupported", message=message, fix=_NEWER_RELEASE)
     yield from _check_kubernetes_version(cluster.spec.text("kubernetesVersion"))
-    yield from _check_terraform((cluster.edited.section("spec"), cluster.spec))
-    yield from _check_user_data(cluster)
     if not cluster.completed:
         yield Finding(
             severity=Severity.UNKNOWN,
             check="not-applied",
             message="the cluster has never been applied, so there is no configuration to plan",
-            fix="run `kops update cluster --yes`; for a new cluster, see docs/getting-started/installing.md",
+            fix="run `kops update cluster --yes`; for a new cluster, edit its instance groups first",
         )
         return
     if is_cluster_edited(cluster.edited, cluster.completed) or _has_unapplied_settings(cluster):
@@ -114,20 +113,23 @@ def check_etcd_members(spec: Section, groups: Collection[str]) -> Iterator[Findi
         )
 
 
-def _check_user_data(cluster: StoredCluster) -> Iterator[Finding]:
+def check_base_url_effects(cluster: StoredCluster, pinned: frozenset[str]) -> Iterator[Finding]:
+    """Yield the findings that apply if a group needs KOPS_BASE_URL. `pinned` is the result of `find_pinned_images`."""
+    yield from _check_terraform((cluster.edited.section("spec"), cluster.spec))
+    yield from _check_digests(cluster.spec, pinned)
     if cluster.spec.section("assets").text("fileRepository"):
         yield Finding(
             severity=Severity.WARNING,
             check="file-repository",
             message="new machines cannot boot between a change of nodeup in the file repository and the next update",
-            fix=f"migrate from a separate URL, and change the repository last ({_GUIDE}#a-file-repository)",
+            fix=f"migrate from a separate URL, and change the repository last ({_BASE_URL_GUIDE}#a-file-repository)",
         )
     if cluster.cloud is CloudProvider.GCE:
         yield Finding(
             severity=Severity.WARNING,
             check="user-data-reruns",
             message="GCE can run user data at every boot, which reinstalls upstream's nodeup on a migrated machine",
-            fix=f"replace the machines instead of migrating them in place ({_GUIDE}#gce)",
+            fix=f"replace the machines instead of migrating them in place ({_BASE_URL_GUIDE}#gce)",
         )
 
 
@@ -166,7 +168,7 @@ def _check_kubernetes_version(text: str) -> Iterator[Finding]:
         severity, fix = Severity.UNKNOWN, _NEWER_RELEASE
         message = f"Kubernetes {_format_minor(minor)} is newer than any version that these agents know"
     elif minor not in TESTED_KUBERNETES:
-        severity, fix = Severity.NOTE, f"migrate one worker first ({_GUIDE})"
+        severity, fix = Severity.NOTE, f"switch one group of workers first ({_GUIDE})"
         tested = ", ".join(map(_format_minor, TESTED_KUBERNETES))
         message = f"whole clusters are tested with Kubernetes {tested}, but not with {_format_minor(minor)}"
     else:
@@ -200,7 +202,7 @@ def _check_terraform(specs: Iterable[Section]) -> Iterator[Finding]:
             severity=Severity.WARNING,
             check="terraform",
             message="Terraform manages the cluster, and any run without KOPS_BASE_URL reverts to upstream's agents",
-            fix=f"set KOPS_BASE_URL wherever `kops update cluster --target terraform` runs ({_GUIDE}#terraform)",
+            fix=f"set KOPS_BASE_URL wherever kops writes the Terraform files ({_BASE_URL_GUIDE}#terraform)",
         )
 
 
@@ -215,11 +217,14 @@ def describe_karpenter(groups: Sequence[str], addon: bytes) -> Finding:
     if re.search(rb"^kind: Provisioner\r?$", addon, re.MULTILINE):
         severity = Severity.NOTE
         message = "this Karpenter version uses kops' launch templates, so only its new nodes get these agents"
-        fix = f"migrate the running nodes in place, or replace them ({_GUIDE}#karpenter)"
+        fix = f"replace the running nodes ({_GUIDE}#karpenter)"
     elif re.search(rb"^kind: EC2NodeClass\r?$", addon, re.MULTILINE) or (groups and not addon):
-        message = "Karpenter starts to replace all of its nodes as soon as you apply KOPS_BASE_URL"
+        message = "Karpenter starts to replace all nodes of a group as soon as you apply its edit"
     else:
-        message = "Karpenter starts to replace all of its nodes as soon as you put the new user data in an EC2NodeClass"
+        message = (
+            "after the edit, new nodes need the group's new user data in their EC2NodeClass, and Karpenter starts to "
+            "replace all nodes as soon as you put the new user data there"
+        )
     return Finding(severity=severity, check="karpenter", message=message, fix=fix, groups=tuple(groups))
 
 
@@ -231,14 +236,14 @@ def find_pinned_images(cluster: StoredCluster, specs: Iterable[NodeSpec]) -> fro
     return frozenset(pinned.difference(_iter_pinned(cluster.edited.fields)))
 
 
-def check_digests(spec: Section, pinned: frozenset[str]) -> Iterator[Finding]:
+def _check_digests(spec: Section, pinned: frozenset[str]) -> Iterator[Finding]:
     """Yield a finding if KOPS_BASE_URL would unpin images (kops' pkg/assets/builder.go)."""
     if pinned and not spec.section("assets").text("fileRepository"):
         yield Finding(
             severity=Severity.NOTE,
             check="image-digests",
             message="with KOPS_BASE_URL, kops stops pinning images by digest, and the addons' pods restart",
-            fix="to keep the digests, use a file repository instead (docs/getting-started/installing.md)",
+            fix=f"to keep the digests, use a file repository instead ({_BASE_URL_GUIDE}#a-file-repository)",
         )
 
 

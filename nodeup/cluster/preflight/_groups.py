@@ -9,8 +9,10 @@ from dataclasses import dataclass, replace
 from agents.errors import AccessError, AgentError, SpecError, TransientError, none_on_error
 from agents.stores.protocol import StoreEntry
 from nodeup.bootstrap.messages import NodeConfig
+from nodeup.cluster._spec_part import PinnedRelease, find_parts
 from nodeup.cluster.preflight._cluster_checks import APPLY_FIRST, is_reported_for_cluster
 from nodeup.cluster.preflight._images import DEFAULT_DISTRIBUTION, check_image, rate_testing, recognize_image
+from nodeup.cluster.preflight._install import Way, check_bucket_access, check_parts, choose_way
 from nodeup.cluster.preflight._node_spec import LoadedGroup, build_boot_config, load_group
 from nodeup.cluster.preflight._plan import build_typical_facts, compare_with_upstream, plan_strictly
 from nodeup.cluster.preflight._reader import ClusterReader, describe_permission
@@ -65,6 +67,8 @@ class GroupChecker:
     existing: frozenset[str]
     #: The image name to assume if a group's own does not indicate a supported operating system.
     assumed_image: str
+    #: The release that the operator wants to install, if any.
+    offered: PinnedRelease | None = None
 
     def check(self, name: str, configured_roles: tuple[str, ...]) -> GroupResult:
         """Check one group. An error becomes a finding, so that it does not hide the other groups."""
@@ -97,11 +101,21 @@ class GroupChecker:
         guess = recognize_image(image)
         effective_image = image if guess and guess.distribution else self.assumed_image or image
         system = recognize_image(effective_image)
+        way = choose_way(self.cluster, group, system)
+        installed = next((part.release for part in find_parts(group.spec)), None)
         report = replace(
-            report, image=image, operating_system=system.title if system else "", tested=rate_testing(system, cloud)
+            report,
+            image=image,
+            operating_system=system.title if system else "",
+            tested=rate_testing(system, cloud),
+            install=way.value,
+            release=installed.url if installed else "",
         )
         result = self._plan(GroupResult(group=group, report=report), effective_image)
-        return replace(result, findings=(*result.findings, *check_image(effective_image, cloud)))
+        findings = [*result.findings, *check_image(effective_image, cloud), *check_parts(self.cluster, group, way)]
+        if (release := self.offered or installed) and way in {Way.USER_DATA, Way.FILE_ASSETS}:
+            findings += check_bucket_access(self.cluster, group, system, release)
+        return replace(result, findings=tuple(findings))
 
     def _plan(self, result: GroupResult, image: str) -> GroupResult:
         group, cluster = result.group, self.cluster

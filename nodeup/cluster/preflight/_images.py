@@ -57,7 +57,7 @@ _PLANNED = {
     CloudProvider.GCE: {"ubuntu2404", "debian13", "containeros", "flatcar", "rhel10", "rocky9"},
 }
 _MOCKED = frozenset({"rhel8", "rocky8", "alma8"})
-_TRY_ONE = "migrate one worker first (docs/getting-started/migration.md)"
+_TRY_ONE = "switch one group of workers first (docs/getting-started/switch.md)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

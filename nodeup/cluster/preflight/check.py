@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -12,16 +12,20 @@ from agents.stores.bucket_features import BucketFeatures, read_bucket_features
 from agents.stores.protocol import Store
 from agents.stores.url import open_store
 from agents.values.backup_layout import KOPS_STORES
+from nodeup.cluster._spec_part import build_file_assets, build_user_data_item
 from nodeup.cluster.grouping import group_by
 from nodeup.cluster.kops_base_url import STALE_URL_FIX, check_base_url
 from nodeup.cluster.preflight import _backups, _cluster_checks
 from nodeup.cluster.preflight._backups import BackupStore
 from nodeup.cluster.preflight._groups import GroupChecker, GroupResult, list_groups
 from nodeup.cluster.preflight._images import recognize_image
+from nodeup.cluster.preflight._install import Way, check_control_plane, check_nodes
 from nodeup.cluster.preflight._reader import TIMEOUT, ClusterReader
+from nodeup.cluster.preflight._release import OfferedRelease
 from nodeup.cluster.preflight._stored_cluster import StoredCluster
 from nodeup.cluster.preflight.report import ClusterReport, EtcdReport, Finding, Severity, build_unknown, merge_findings
 from nodeup.cluster.preflight.restore_test import RestoreTest
+from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.spec.boot import CloudProvider, Role
 from nodeup.spec.section import Section
 
@@ -41,6 +45,10 @@ class Preflight:
     assumed_image: str = ""
     #: None if no backup is to be restored.
     restore_test: RestoreTest | None = None
+    #: The release for which the reports contain the part of the spec.
+    release: OfferedRelease | None = None
+    #: Lists the Nodes, given the state store and a cluster. It is called only if a group's spec installs the agents.
+    list_nodes: Callable[[str, str], Sequence[ClusterNode]] | None = None
 
     def __post_init__(self) -> None:
         if self.assumed_image and recognize_image(self.assumed_image) is None:
@@ -104,11 +112,11 @@ class Preflight:
             *(finding for result in groups for finding in result.findings),
             *_check_karpenter(reader, cluster, groups),
             *_cluster_checks.check_cas(expiries, self.now),
-            *_cluster_checks.check_digests(cluster.spec, pinned),
+            *self._check_installation(cluster, groups, pinned),
             *report.findings,
         )
         return replace(
-            report,
+            self._add_parts(report, groups),
             name=name,
             findings=merge_findings(findings),
             cloud=cluster.cloud_name,
@@ -118,6 +126,32 @@ class Preflight:
             pinned_images=len(pinned),
             ca_expiry=min(filter(None, expiries.values()), default=None),
             groups=tuple(result.report for result in groups),
+        )
+
+    def _check_installation(
+        self, cluster: StoredCluster, results: Sequence[GroupResult], pinned: frozenset[str]
+    ) -> Iterator[Finding]:
+        """Yield the findings about the ways in which the groups get the agents, and about the agents that run."""
+        groups = [result.group for result in results if not result.is_skipped]
+        has_switched = any(result.report.release for result in results)
+        if any(result.report.install == Way.BASE_URL.value for result in results):
+            yield from _cluster_checks.check_base_url_effects(cluster, pinned)
+        if self.release:
+            yield from self.release.findings
+        nodes: Sequence[ClusterNode] | AgentError = ()
+        if has_switched and (list_nodes := self.list_nodes):
+            nodes = capture_error(lambda: list_nodes(self.state, cluster.name))
+            yield from check_nodes(groups, nodes)
+        if has_switched or self.release:
+            yield from check_control_plane(groups, () if isinstance(nodes, AgentError) else nodes)
+
+    def _add_parts(self, report: ClusterReport, results: Sequence[GroupResult]) -> ClusterReport:
+        if self.release is None:
+            return report
+        needs_assets = any(result.report.install == Way.FILE_ASSETS.value for result in results)
+        script = self.release.script
+        return replace(
+            report, part=build_user_data_item(script), file_assets=build_file_assets(script) if needs_assets else ()
         )
 
     def _check_groups(
@@ -134,6 +168,7 @@ class Preflight:
             cluster=cluster,
             existing=frozenset(entry.key for entry in objects),
             assumed_image=self.assumed_image,
+            offered=self.release.pinned if self.release else None,
         )
         results = tuple(pool.map(checker.check, roles, roles.values()))
         if any(result.group.role is Role.CONTROL_PLANE and not result.is_skipped for result in results):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import Enum
@@ -69,6 +69,10 @@ class GroupReport:
     plan: str
     #: None if the group has no plan to compare.
     differences: Differences | None = None
+    #: How the group gets the agents: "additionalUserData", "fileAssets", "KOPS_BASE_URL" or "manual".
+    install: str = ""
+    #: The URL of the release that the group's spec installs, or "".
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,6 +129,10 @@ class ClusterReport:
     buckets: tuple[BucketReport, ...] = ()
     monthly_cost: MonthlyCost | None = None
     groups: tuple[GroupReport, ...] = ()
+    #: The item of `additionalUserData` that installs the offered release, or None if no release was offered.
+    part: Mapping[str, str] | None = None
+    #: The items of `fileAssets` that do the same. Empty unless a group needs them.
+    file_assets: tuple[Mapping[str, str], ...] = ()
 
     @property
     def verdict(self) -> Verdict:

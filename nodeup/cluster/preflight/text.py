@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 import textwrap
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from agents.cli.tables import format_table
 from agents.values.durations import format_age
 from agents.values.names import format_names
+from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA
 from nodeup.cluster.grouping import group_by
 from nodeup.cluster.preflight.report import ClusterReport, Differences, EtcdReport, Finding, Severity, Verdict
 
@@ -33,6 +34,7 @@ def format_report(report: ClusterReport, now: datetime) -> str:
         [line for label, text in _list_facts(report, now) for line in _wrap(label, text)],
         [_format_groups(report)] if report.groups else [],
         list(_format_differences(report)),
+        list(_format_next_steps(report)) if report.verdict is not Verdict.BLOCKED else [],
     )
     return "\n\n".join("\n".join(block) for block in blocks if block)
 
@@ -91,10 +93,42 @@ def _describe_backups(etcd: EtcdReport, now: datetime) -> str:
 
 def _format_groups(report: ClusterReport) -> str:
     rows = [
-        (group.name, group.role, group.operating_system or group.image or None, group.tested or None, group.plan)
+        (
+            group.name,
+            group.role,
+            group.operating_system or group.image or None,
+            group.tested or None,
+            group.plan,
+            f"{group.install} (set)" if group.release else group.install or None,
+        )
         for group in report.groups
     ]
-    return format_table(("GROUP", "ROLE", "SYSTEM", "TESTED", "PLAN"), rows)
+    return format_table(("GROUP", "ROLE", "SYSTEM", "TESTED", "PLAN", "INSTALL WITH"), rows)
+
+
+def _format_next_steps(report: ClusterReport) -> Iterator[str]:
+    """Yield the items to paste, indented as `kops edit instancegroup` shows the fields of a spec."""
+    ways = {group.install for group in report.groups}
+    fields = {USER_DATA: (report.part,) if report.part else (), FILE_ASSETS: report.file_assets}
+    needed = {field: items for field, items in fields.items() if items and field in ways}
+    if needed:
+        yield "To switch a group, add the field from its column INSTALL WITH to its spec. If the spec has that field"
+        yield "already, add only the list items, in place of those of an earlier release."
+        yield "    kops edit instancegroup GROUP"
+        yield "    kops update cluster --yes && kops rolling-update cluster --yes"
+    elif ways & fields.keys() and not any(group.release for group in report.groups):
+        yield "For the edit that switches a group, add --agents with the URL of a release."
+    for field, items in needed.items():
+        yield ""
+        yield f"  {field}:"
+        yield from (f"  {line}" for item in items for line in _format_item(item))
+
+
+def _format_item(item: Mapping[str, str]) -> Iterator[str]:
+    plain = [f"{key}: {value}" for key, value in item.items() if key != "content"]
+    yield f"- {plain[0]}"
+    yield from (f"  {line}" for line in (*plain[1:], "content: |"))
+    yield from (f"    {line}" for line in item["content"].splitlines())
 
 
 def _format_differences(report: ClusterReport) -> Iterator[str]:

@@ -19,7 +19,7 @@ _ARCHITECTURES = ("amd64", "arm64")
 #: A digest alone, as in kops' releases, or followed by a file name, as sha256sum prints it.
 _CHECKSUM = re.compile(rb"\s*([0-9a-fA-F]{64})(\s.*)?", re.DOTALL)
 _MAX_CHECKSUM_BYTES = 4096
-_HINT = "give the URL of a directory that `make release` wrote, which is the value of KOPS_BASE_URL"
+_HINT = "give the URL of a directory that `make release` wrote, which contains linux/amd64/nodeup"
 
 
 def resolve_agents_release(url: str, environment: Mapping[str, str], *, key: PublicKey | None = None) -> AgentsRelease:

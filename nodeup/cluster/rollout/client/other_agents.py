@@ -1,4 +1,4 @@
-"""Notice the nodes that do not run these agents, such as those created after KOPS_BASE_URL was forgotten. No I/O."""
+"""Notice the nodes that do not run these agents, because their instance group does not install them. No I/O."""
 
 from __future__ import annotations
 
@@ -23,6 +23,6 @@ def describe_nodes_without_agents(nodes: Sequence[ClusterNode]) -> str:
     """Return the warning for a non-empty result of `find_nodes_without_agents`."""
     names = format_names([f"{node.name} (created {node.created})" for node in nodes])
     return (
-        f"upstream's agents, or a release without rollouts, run on {names}. If kops update cluster ran without "
-        "KOPS_BASE_URL, run it again with that variable, then migrate or replace these machines"
+        f"upstream's agents, or a release without rollouts, run on {names}. To switch them, edit their groups as "
+        "nodeup preflight --agents URL shows, or set KOPS_BASE_URL again if you use it, and replace the machines"
     )

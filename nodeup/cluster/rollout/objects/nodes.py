@@ -38,6 +38,8 @@ UNAVAILABLE_PROBLEMS = frozenset({"NotReady", "NetworkUnavailable"})
 _ABNORMAL_CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure")
 #: The taints with which the cluster autoscaler and Karpenter start to remove a node.
 _SCALE_DOWN_TAINTS = frozenset({"ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"})
+#: Set by nodeup/data/node-agents.sh. It remains if the machine is migrated later.
+_HANDOVER_ANNOTATION = "node-agents.kops.k8s.io/handed-over"
 _EC2_NODE_NAME = re.compile(r"i-[0-9a-f]{8,17}")
 
 
@@ -80,6 +82,8 @@ class ClusterNode:
     volumes_in_use: int = 0
     #: Whether installed updates wait for a reboot, or None if the node does not know or does not report it.
     is_reboot_pending: bool | None = None
+    #: Why the machine was handed to upstream's nodeup, or "" if it was not.
+    handover_reason: str = ""
 
     @property
     def has_api_server(self) -> bool:
@@ -161,6 +165,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         is_scaling_down="deletionTimestamp" in metadata or not _SCALE_DOWN_TAINTS.isdisjoint(taints),
         volumes_in_use=len(status.get("volumesInUse") or ()),
         is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
+        handover_reason="" if applied else re.sub(r"[^ -~]", "?", get_annotation(node, _HANDOVER_ANNOTATION)[:200]),
     )
 
 

@@ -55,7 +55,7 @@ def test_healthy_cluster_is_ready_and_its_report_fits_on_a_screen(cluster: Path)
     lines = format_report(report, NOW).splitlines()
     assert (report.verdict, report.findings) == (Verdict.READY, ())
     assert lines[0] == f"{CLUSTER}: READY (the cluster can move)"
-    assert len(lines) <= 26
+    assert len(lines) <= 28
     assert max(map(len, lines)) <= 120
     control_plane, worker = (group.differences for group in report.groups)
     assert "unit:etcd-manager@main.service" in control_plane.added
@@ -212,7 +212,7 @@ def test_cluster_that_was_never_applied_is_unknown(cluster: Path) -> None:
 @pytest.mark.parametrize(
     ("addon", "severity", "text"),
     [
-        ("kind: EC2NodeClass\n", Severity.WARNING, "as soon as you apply KOPS_BASE_URL"),
+        ("kind: EC2NodeClass\n", Severity.WARNING, "as soon as you apply its edit"),
         ("names:\n  kind: EC2NodeClass\n", Severity.WARNING, "as soon as you put the new user data"),
         ("kind: Provisioner\n", Severity.NOTE, "only its new nodes"),
     ],
@@ -228,12 +228,19 @@ def test_karpenter_finding_depends_on_the_addon(cluster: Path, addon: str, sever
     assert text in finding.message
 
 
-def test_loss_of_digests_is_reported_unless_there_is_a_file_repository(cluster: Path) -> None:
+def test_effects_of_the_base_url_are_reported_only_if_a_group_needs_it(cluster: Path) -> None:
+    def list_checks() -> set[str]:
+        return {finding.check for finding in check(cluster).findings} - {"os-untested"}
+
     edit(find_worker_config(cluster), "KubeProxy", image=f"registry.k8s.io/kube-proxy:v1.34.0@sha256:{'a' * 64}")
-    assert [finding.check for finding in check(cluster).findings] == ["image-digests"]
+    edit(cluster / "cluster-completed.spec", "spec", target={"terraform": {}})
+    assert list_checks() == set()
+
+    edit(find_worker_group(cluster), "spec", image="075585003325/Flatcar-stable-4230.2.0-hvm")
+    assert list_checks() == {"image-digests", "terraform"}
 
     edit(cluster / "cluster-completed.spec", "spec", assets={"fileRepository": "https://mirror.example.com"})
-    assert [finding.check for finding in check(cluster).findings] == ["file-repository"]
+    assert list_checks() == {"file-repository", "terraform"}
 
 
 def test_forgotten_restore_command_is_a_blocker(cluster: Path) -> None:
@@ -242,12 +249,6 @@ def test_forgotten_restore_command_is_a_blocker(cluster: Path) -> None:
     command.write_text("{}")
 
     assert list_problems(check(cluster)) == ["blocker restore-queued"]
-
-
-def test_terraform_settings_give_a_warning(cluster: Path) -> None:
-    edit(cluster / "cluster-completed.spec", "spec", target={"terraform": {}})
-
-    assert list_problems(check(cluster)) == ["warning terraform"]
 
 
 @pytest.mark.slow

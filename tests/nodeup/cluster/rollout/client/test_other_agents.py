@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import yaml
 
 from agents.kube.node_annotations import AppliedConfiguration
+from nodeup.cluster._spec_part import PinnedRelease, build_user_data_item, render_script
 from nodeup.cluster.rollout.client.other_agents import describe_nodes_without_agents, find_nodes_without_agents
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.commands._agent_warnings import warn_about_agents
 from tests.fakes.kube_api import KubeCluster
 from tests.support.http import http_server
 
@@ -47,6 +50,8 @@ def test_rollout_status_warns_even_if_the_cluster_has_had_no_rollout(tmp_path):
     cluster.put(
         "/api/v1/nodes/i-0123", {"metadata": metadata, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
     )
+    annotations = {"node-agents.kops.k8s.io/handed-over": "nodeup failed repeatedly"}
+    cluster.put("/api/v1/nodes/i-4567", {"metadata": {"name": "i-4567", "annotations": annotations}})
     with http_server(cluster.answer) as server:
         entries = {"cluster": {"server": server.url}, "context": {"cluster": "c", "user": "c"}, "user": {}}
         lists = {f"{kind}s": [{"name": "c", kind: value}] for kind, value in entries.items()}
@@ -55,3 +60,17 @@ def test_rollout_status_warns_even_if_the_cluster_has_had_no_rollout(tmp_path):
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
 
     assert "upstream's agents, or a release without rollouts, run on i-0123" in done.stderr
+    assert "upstream's nodeup took over on i-4567: nodeup failed repeatedly" in done.stderr
+
+
+def test_rollout_status_compares_the_nodes_with_the_release_in_their_group(tmp_path, caplog):
+    script = render_script(PinnedRelease(url="https://example.com/2", digests={"amd64": "2" * 64}))
+    (tmp_path / "c/instancegroup").mkdir(parents=True)
+    spec = {"additionalUserData": [build_user_data_item(script)]}
+    (tmp_path / "c/instancegroup/g").write_text(yaml.safe_dump({"spec": spec}))
+    nodes = [node(f"runs-{digit}", applied=replace(APPLIED, agents_digest=digit * 64)) for digit in "12"]
+
+    warn_about_agents(nodes, NOW, state=str(tmp_path))
+
+    (warning,) = caplog.messages
+    assert "names the release https://example.com/2, but another release runs on runs-1;" in warning

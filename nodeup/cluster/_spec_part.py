@@ -1,0 +1,151 @@
+"""Write and recognize the part of an instance group's spec that installs these agents. No I/O.
+
+The part is a script (nodeup/data/node-agents.sh). It is an item of `additionalUserData`, or of `fileAssets` for
+Karpenter, to which kops does not pass `additionalUserData` since 1.34 (pkg/model/bootstrapscript.go).
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from urllib.parse import quote, unquote
+
+from agents.clouds.aws_partitions import get_partition_domain
+from agents.errors import SpecError
+from nodeup.data import read_data_file
+from nodeup.paths import _FALLBACK_SCRIPT
+from nodeup.spec.section import Section
+
+USER_DATA = "additionalUserData"
+FILE_ASSETS = "fileAssets"
+#: cloud-init runs scripts in the order of their names, and this one must precede kops' own.
+_PART_NAME = "00-node-agents.sh"
+_KOPS_PART_NAME = "nodeup.sh"
+_PART_TYPE = "text/x-shellscript"
+_KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/node-agents.conf"
+_SCHEMES = ("https", "http", "s3", "gs", "azureblob")
+_ARCHITECTURES = ("amd64", "arm64")
+#: Every release starts and ends its part like this, so that later releases recognize it.
+_HEADING = re.compile(r"^# node-agents release: (\S+)", re.MULTILINE)
+_LAST_WORD = '"${1:-set_up}"'
+
+#: An item of `additionalUserData` or `fileAssets`.
+SpecItem = Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PinnedRelease:
+    """The release that a part installs."""
+
+    #: The release's directory, as the operator gave it.
+    url: str
+    #: The hexadecimal SHA-256 of the executable, by architecture.
+    digests: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FoundPart:
+    """A part in an instance group's spec."""
+
+    release: PinnedRelease
+    #: `USER_DATA` or `FILE_ASSETS`.
+    field: str
+    #: The reason why the part would not run, or "".
+    defect: str
+
+
+def parse_scheme(url: str) -> str:
+    """Return the scheme of a release's URL. Raise SpecError if a new machine cannot download from it."""
+    scheme = url.partition("://")[0]
+    if scheme not in _SCHEMES or not re.fullmatch(r"\w+://[^/][!-~]*", url) or re.search(r"[?#{}]", url):
+        raise SpecError(
+            f"machines cannot download the agents from {url!r}",
+            code="usage",
+            hint="use an https://, http://, s3://, gs:// or azureblob:// URL without a query or spaces",
+        )
+    return scheme
+
+
+def render_script(release: PinnedRelease, *, region: str = "") -> str:
+    """Return the script that installs a release. `region` is that of the bucket, for an s3:// URL."""
+    scheme = parse_scheme(release.url)
+    settings = {"source": _build_download_url(release.url, region), "region": region, **release.digests}
+    lines = [
+        "#!/bin/bash",
+        f"# node-agents release: {release.url}",
+        *(f"{name}={shlex.quote(value)}" for name, value in settings.items() if value),
+        *_select_code("fetch_http" if scheme.startswith("http") else f"fetch_{scheme}"),
+    ]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def build_user_data_item(script: str) -> SpecItem:
+    """Return the item of `additionalUserData` that runs the script."""
+    return {"name": _PART_NAME, "type": _PART_TYPE, "content": script}
+
+
+def build_file_assets(script: str) -> tuple[SpecItem, ...]:
+    """Return the items of `fileAssets` that run the script."""
+    drop_in = f"[Service]\nExecStartPre=-/bin/bash {_FALLBACK_SCRIPT} take_over\n"
+    return (
+        {"name": "node-agents", "path": _FALLBACK_SCRIPT, "content": script},
+        {"name": "node-agents-kubelet", "path": _KUBELET_DROP_IN, "content": drop_in},
+    )
+
+
+def find_parts(spec: Section) -> tuple[FoundPart, ...]:
+    """Return the parts in the spec of an InstanceGroup."""
+    return tuple(
+        FoundPart(release=release, field=field, defect=_find_defect(spec, field, item))
+        for field in (USER_DATA, FILE_ASSETS)
+        for item in spec.sections(field)
+        if (release := _parse_release(item.text("content")))
+    )
+
+
+def _build_download_url(url: str, region: str) -> str:
+    """Return the HTTP URL of a release. The endpoints are those of kops' own script (pkg/model/resources/nodeup.go)."""
+    scheme, _, rest = url.partition("://")
+    path = quote(unquote(rest))
+    match scheme:
+        case "s3":
+            return f"https://s3.{region}.{get_partition_domain(region)}/{path}"
+        case "gs":
+            return f"https://storage.googleapis.com/{path}"
+        case "azureblob":
+            account, _, blob = path.partition("/")
+            return f"https://{account}.blob.core.windows.net/{blob}"
+        case _:
+            return url
+
+
+def _select_code(fetch: str) -> Iterator[str]:
+    """Yield the script's lines without comments, and without the paragraphs that name only other fetch functions."""
+    for paragraph in read_data_file("node-agents.sh").split("\n\n"):
+        if fetch in (re.findall(r"\bfetch_\w+", paragraph) or [fetch]):
+            lines = paragraph.replace(fetch, "fetch").splitlines()
+            yield from (line for line in lines if not line.startswith("#"))
+
+
+def _parse_release(content: str) -> PinnedRelease | None:
+    if (heading := _HEADING.search(content)) is None:
+        return None
+    digests = re.findall(rf"^({'|'.join(_ARCHITECTURES)})=([0-9a-f]{{64}})$", content, re.MULTILINE)
+    return PinnedRelease(url=heading[1], digests=dict(digests))
+
+
+def _find_defect(spec: Section, field: str, item: Section) -> str:
+    content = item.text("content")
+    if not content.startswith("#!/bin/bash\n") or not content.rstrip().endswith(_LAST_WORD):
+        return "its content is incomplete"
+    if field == FILE_ASSETS:
+        paths = {asset.text("path") for asset in spec.sections(FILE_ASSETS)}
+        missing = sorted({_FALLBACK_SCRIPT, _KUBELET_DROP_IN} - paths)
+        return f"the file asset for {missing[0]} is missing" if missing else ""
+    if item.text("type") != _PART_TYPE:
+        return f"its type is not {_PART_TYPE}"
+    if item.text("name") >= _KOPS_PART_NAME:
+        return f"its name does not sort before {_KOPS_PART_NAME}"
+    return ""

@@ -1,0 +1,140 @@
+"""Choose how each instance group gets these agents, and check what that way needs. No I/O."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from enum import Enum
+
+from agents.errors import AgentError
+from nodeup.cluster import _installed_agents
+from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts
+from nodeup.cluster.preflight._images import OperatingSystem
+from nodeup.cluster.preflight._stored_cluster import InstanceGroup, StoredCluster
+from nodeup.cluster.preflight.report import Finding, Severity
+from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from nodeup.spec.boot import CloudProvider, Role
+
+_PASTE_AGAIN = "replace it with what `nodeup preflight --agents URL` prints for this group"
+#: The cloud whose machines have an identity for each kind of private bucket.
+_BUCKET_CLOUDS = {"s3": CloudProvider.AWS, "gs": CloudProvider.GCE, "azureblob": CloudProvider.AZURE}
+#: Systems with a curl older than 7.86, which signs neither the session token nor the payload's hash.
+_OLD_CURL = frozenset(
+    {"ubuntu2004", "ubuntu2204", "debian10", "debian11", "rhel8", "rhel9", "rocky8", "rocky9", "alma8", "alma9"}
+    | {"centos9"}
+)
+
+
+class Way(Enum):
+    """A way to install the agents. The first two values are fields of an instance group's spec."""
+
+    USER_DATA = USER_DATA
+    FILE_ASSETS = FILE_ASSETS
+    BASE_URL = "KOPS_BASE_URL"
+    MANUAL = "manual"
+
+
+def choose_way(cluster: StoredCluster, group: InstanceGroup, system: OperatingSystem | None) -> Way:
+    """Return the way for a group. An unknown image is assumed to have cloud-init, as almost all have."""
+    if cluster.cloud is CloudProvider.METAL:
+        return Way.MANUAL
+    if group.spec.text("manager") == "Karpenter":
+        return Way.FILE_ASSETS
+    if _uses_startup_script(cluster) or _get_system_id(system) == "flatcar":
+        return Way.BASE_URL
+    return Way.USER_DATA
+
+
+def check_parts(cluster: StoredCluster, group: InstanceGroup, way: Way) -> Iterator[Finding]:
+    """Yield a finding for each part in a group's spec that would not work."""
+    parts = find_parts(group.spec)
+    for part in parts:
+        if part.field == USER_DATA and _uses_startup_script(cluster):
+            message = "with useStartupScript, additionalUserData keeps new machines from booting"
+            yield Finding(severity=Severity.BLOCKER, check="agents-part", message=message, fix="remove the item")
+        elif defect := part.defect or ("" if part.field == way.value else f"this group needs {way.value}"):
+            message = f"the item of {part.field} may not install the agents: {defect}"
+            yield Finding(severity=Severity.WARNING, check="agents-part", message=message, fix=_PASTE_AGAIN)
+    if len(parts) > 1:
+        message = "more than one item installs the agents"
+        yield Finding(severity=Severity.WARNING, check="agents-part", message=message, fix="keep only one")
+
+
+def check_bucket_access(
+    cluster: StoredCluster, group: InstanceGroup, system: OperatingSystem | None, release: PinnedRelease
+) -> Iterator[Finding]:
+    """Yield the reasons why a group's machines may not get a release from a private bucket."""
+    scheme, _, path = release.url.partition("://")
+    if scheme not in _BUCKET_CLOUDS:
+        return
+    severity = Severity.WARNING
+    fix = "use an https:// URL"
+    if cluster.cloud is not _BUCKET_CLOUDS[scheme]:
+        severity = Severity.BLOCKER
+        message = f"machines on {cluster.cloud_name} have no identity for {release.url}"
+    elif scheme != "s3":
+        severity = Severity.NOTE
+        message = f"the machines' identity must be allowed to read {release.url}"
+        fix = "check the bucket's permissions"
+    elif system and _get_system_id(system) in _OLD_CURL:
+        message = f"the curl of {system.title} cannot download from a private S3 bucket"
+    elif path.partition("/")[0] not in cluster.edited.section("spec").section("additionalPolicies").text(
+        role := _get_policy_key(group)
+    ):
+        statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{path}/*"}
+        message = f"kops does not allow the machines to read {release.url}"
+        fix = (
+            f"unless another policy allows it, add this to additionalPolicies.{role} of the cluster: "
+            f"{json.dumps([statement], separators=(',', ':'))}"
+        )
+    else:
+        return
+    yield Finding(severity=severity, check="agents-access", message=message, fix=fix)
+
+
+def check_control_plane(groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode]) -> Iterator[Finding]:
+    """Yield a note about the features that wait for the control plane, unless it runs these agents."""
+    running = [node.applied is not None for node in nodes if node.is_control_plane]
+    planned = [bool(find_parts(group.spec)) for group in groups if group.role is Role.CONTROL_PLANE]
+    if not all(running or planned):
+        yield Finding(
+            severity=Severity.NOTE,
+            check="upstream-control-plane",
+            message=(
+                "workers run under upstream's control plane, but rollouts, reboots, key rotation, the renewal of their "
+                "certificates without a reboot, and restores to a point in time wait for the control plane's agents"
+            ),
+            fix="switch a group of workers first, and then the control-plane groups",
+        )
+
+
+def check_nodes(groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode] | AgentError) -> Iterator[Finding]:
+    """Yield the findings about the running nodes, or a note if they could not be listed."""
+    if isinstance(nodes, AgentError):
+        yield Finding(
+            severity=Severity.NOTE,
+            check="nodes-unreadable",
+            message=f"cannot check which agents the nodes run: {nodes}",
+            fix="run `kops export kubeconfig --admin`, or set KUBECONFIG",
+        )
+        return
+    for message in _installed_agents.describe_handovers(nodes):
+        fix = _installed_agents.HANDOVER_FIX
+        yield Finding(severity=Severity.WARNING, check="handed-over", message=message, fix=fix)
+    for message in _installed_agents.describe_other_releases({group.name: group.spec for group in groups}, nodes):
+        fix = _installed_agents.OTHER_RELEASE_FIX
+        yield Finding(severity=Severity.WARNING, check="other-release", message=message, fix=fix)
+
+
+def _uses_startup_script(cluster: StoredCluster) -> bool:
+    """Return True if GCE runs the user data as a script, without cloud-init."""
+    return bool(cluster.spec.section("cloudConfig").boolean("gceUseStartupScript"))
+
+
+def _get_system_id(system: OperatingSystem | None) -> str:
+    return system.distribution.id if system and system.distribution else ""
+
+
+def _get_policy_key(group: InstanceGroup) -> str:
+    """Return the key of `additionalPolicies` for a group's role, as the state store's API version spells it."""
+    return {Role.CONTROL_PLANE: "master", Role.API_SERVER: "apiserver"}.get(group.role or Role.NODE, "node")

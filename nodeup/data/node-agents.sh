@@ -1,0 +1,144 @@
+#!/bin/bash
+# Install these agents in place of upstream's nodeup, and hand the machine back if they cannot start it.
+#
+# nodeup/cluster/_spec_part.py turns this file into the script that an operator pastes into an instance group. It puts
+# the release's URL and digests first, and removes the comments and the unused fetch_ functions, because AWS limits user
+# data to 16 KiB. The script must work without the agents, with systemd 219, and contain no double braces, which
+# `kops toolbox template` would expand.
+# shellcheck disable=SC2154
+
+unit=kops-configuration
+self=/etc/systemd/system/$unit.service.d/node-agents.sh
+grace=/run/nodeup-grace-seconds
+bin=/opt/kops/bin
+[ -d /var/lib/toolbox ] && bin=/var/lib/toolbox/kops/bin
+
+# curl uses the cluster's proxy, which kops has put into the unit's environment.
+get() { curl -gfsSL --connect-timeout 10 --max-time 120 -o nodeup.pinned "$@"; }
+
+fetch_http() { get "$source/$1"; }
+
+# fetch_s3 fetch_gs fetch_azureblob
+imds() { curl -fsS --noproxy '*' --max-time 30 "http://169.254.169.254/$1" "${@:2}"; }
+field() { sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
+
+# Credentials go through stdin, to stay out of the process list. Before 8.0, curl omits the hash of the empty payload,
+# which S3 requires.
+fetch_s3() {
+  token="X-aws-ec2-metadata-token: $(imds latest/api/token -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60')"
+  roles=latest/meta-data/iam/security-credentials/
+  keys=$(imds "$roles$(imds $roles -H "$token")" -H "$token") &&
+    get --aws-sigv4 "aws:amz:$region:s3" -K - "$source/$1" <<END
+user "$(field AccessKeyId <<<"$keys"):$(field SecretAccessKey <<<"$keys")"
+header "x-amz-content-sha256: $(sha256sum </dev/null | cut -c -64)"
+header "x-amz-security-token: $(field Token <<<"$keys")"
+END
+}
+
+fetch_gs() {
+  token=$(imds computeMetadata/v1/instance/service-accounts/default/token -H 'Metadata-Flavor: Google')
+  echo "header \"Authorization: Bearer $(field access_token <<<"$token")\"" | get -K - "$source/$1"
+}
+
+fetch_azureblob() {
+  token=$(imds 'metadata/identity/oauth2/token?api-version=2018-02-01&resource=https://storage.azure.com/' -H Metadata:true)
+  echo "header \"Authorization: Bearer $(field access_token <<<"$token")\"" | get -K - -H x-ms-version:2017-11-09 "$source/$1"
+}
+
+show() { systemctl show -p "$2" "$1" | cut -d = -f 2; }
+is_upstream() { [ nodeup -ef nodeup.upstream ]; }
+# Succeed if the node may have been Ready, or if an etcd-manager may have started.
+is_in_use() { [ -e .started ] || compgen -G '/var/log/pods/*' || compgen -G '/etc/node-agents/etcd-manager-*'; } >/dev/null
+is_pinned() { [ -e nodeup.pinned ] && echo "${!arch}  nodeup.pinned" | sha256sum -c >&2; }
+give_up() {
+  echo "$1" >.handed-over && sync
+  echo "node-agents: $1; handing this machine to upstream's nodeup" | timeout 5 tee /dev/console
+}
+
+# kops' script installs and starts the unit afterwards. systemd before 244 rejects Restart= in a oneshot unit.
+set_up() {
+  mkdir -p ${self%/*}
+  [ "$0" = $self ] || cp "$0" $self
+  rm -f $bin/nodeup.upstream
+  [ "$(systemctl --version | awk '{print $2 + 0; exit}')" -ge 244 ] && restart=on-failure
+  printf '%s\n' '[Unit]' {Wants,After}=network-online.target '[Service]' "ExecStartPre=/bin/bash $self prepare" \
+    KillMode=mixed OOMScoreAdjust=-900 "Restart=${restart:-no}" RestartSec=5 'RestartPreventExitStatus=3 4' >${self%sh}conf
+  sync ${self%sh}*
+}
+
+# Container-Optimized OS runs user data at every boot, and kops' script then puts upstream's nodeup back. So the
+# download is kept, and a release that a rollout has approved since comes first.
+install_agents() {
+  [ "$(uname -m)" = x86_64 ] && arch=amd64 || arch=arm64
+  for pause in 0 10 20; do
+    is_pinned && break
+    sleep $pause && fetch linux/$arch/nodeup
+  done
+  approved=/var/lib/node-agents/nodeup/agents/nodeup
+  [ -e $approved ] || { is_pinned && approved=nodeup.pinned; } &&
+    install -m 755 $approved nodeup.new && sync nodeup.new && mv nodeup.new nodeup
+}
+
+# Upstream's nodeup overwrites the files that both programs write, but would leave the agents' own units and drop-ins.
+restore_upstream() {
+  systemctl stop kubelet 'protokube*' 'nodeup-*'
+  rm -f protokube /etc/systemd/system/*/{protokube,nodeup-}*
+  systemctl daemon-reload
+  DEBIAN_FRONTEND=noninteractive dpkg --configure -a
+  ln -f nodeup.upstream nodeup
+}
+
+# This runs before every start of nodeup's unit, so it also completes a handover that a power failure has interrupted.
+prepare() {
+  [ -e nodeup.upstream ] || ln nodeup nodeup.upstream
+  if [ -e .handed-over ]; then
+    is_upstream || is_in_use || restore_upstream
+  elif is_upstream && ! install_agents; then
+    [ -e .started ] && exit 1
+    give_up 'the release could not be downloaded, or has the wrong SHA-256'
+  fi
+  systemd-run -q --unit node-agents-fallback /bin/bash $self watch 2>/dev/null || true
+}
+
+# Fail if nodeup crashes three times, or if its time runs out. nodeup sets the remaining time whenever it makes progress
+# or waits for something that upstream would wait for too (nodeup/status/_grace.py).
+supervise() {
+  left=180 why='nodeup did not start the kubelet in time'
+  while sleep 5; do
+    last=$pid pid=$(show kubelet MainPID)
+    is_in_use || [[ $pid != 0 && $pid = "$last" ]] && touch .started && return
+    [[ $pid = 0 && $(show $unit ActiveState) = inactive ]] && return
+    [ -e $grace ] && left=$(<$grace) && rm $grace
+    [[ $(show $unit NRestarts) -ge 3 ]] && why='nodeup failed repeatedly' && return 1
+    ((left -= 5, left > 0)) || return 1
+  done
+}
+
+kube() { HOME=/root PATH=$PATH:$bin:/home/kubernetes/bin kubectl --kubeconfig /var/lib/kubelet/kubeconfig "$@" 2>&1; }
+# After a handover, report the reason on the Node as soon as it exists.
+watch() {
+  if [ ! -e .handed-over ] && ! supervise; then
+    systemctl stop $unit
+    journalctl -q -u $unit -n 10 -o cat | cut -c -300 | timeout 5 tee /dev/console >/dev/null
+    is_in_use || give_up "$why"
+    systemctl reset-failed $unit
+    systemctl start --no-block $unit
+  fi
+  [ -e .handed-over ] || return 0
+  until user=$(kube auth whoami -o 'jsonpath={.status.userInfo.username}') &&
+    kube annotate --overwrite node "${user##*:}" "node-agents.kops.k8s.io/handed-over=$(<.handed-over)" >/dev/null; do
+    sleep 10
+  done
+}
+
+# kops leaves additionalUserData out for Karpenter, so this file is a file asset there, which upstream's nodeup writes.
+# A second asset runs this function before the kubelet's first start: kops-controller serves no Node that is Ready.
+take_over() {
+  [ -e ${self%sh}conf ] || is_in_use && return
+  set_up
+  systemctl daemon-reload
+  systemctl restart --no-block $unit
+  systemctl stop kubelet
+}
+
+mkdir -p $bin && cd $bin && "${1:-set_up}"

@@ -1,0 +1,256 @@
+"""Boot workers whose instance group installs these agents, with upstream's nodeup as the fallback.
+
+The tests with the marker `upstream` need upstream's nodeup in KOPS_PROGRAMS. The test for CI uses a stand-in.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import lzma
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import pytest
+import yaml
+
+from nodeup.cluster._spec_part import PinnedRelease, build_file_assets, build_user_data_item, render_script
+from tests.kubernetes.programs import kops_programs
+from tests.machines.harness.bed import Bed
+from tests.machines.harness.network import GATEWAY
+from tests.machines.harness.shell import eventually
+from tests.machines.harness.worker_site import CONTROLLER, GROUP, WEB_PORT, WorkerSite
+
+pytestmark = [pytest.mark.machine, pytest.mark.timeout(900)]
+
+BIN = "/opt/kops/bin"
+#: Longer than the time that nodeup gets without progress.
+PAST_GRACE_SECONDS = 220
+#: The unit is that of kops' nodeup/pkg/bootstrap/install.go. Run as that unit, the stand-in only leaves a trace.
+STAND_IN = rb"""#!/bin/sh
+[ "$1" = --install-systemd-unit ] || exec touch /run/upstream-ran
+mkdir -p /etc/sysconfig && touch /etc/sysconfig/kops-configuration
+printf '%s\n' '[Service]' EnvironmentFile=/etc/sysconfig/kops-configuration EnvironmentFile=/etc/environment \
+  "ExecStart=$PWD/nodeup $2 $3" Type=oneshot '[Install]' WantedBy=multi-user.target \
+  > /lib/systemd/system/kops-configuration.service
+systemctl daemon-reload && systemctl restart --no-block kops-configuration && systemctl enable kops-configuration
+"""
+USER_PART = {
+    "name": "mine.txt",
+    "type": "text/cloud-config",
+    "content": "#cloud-config\nwrite_files: [{path: /etc/written, content: mine}]\nruncmd: [touch /etc/ran]\n",
+}
+
+
+def with_upstream(test):
+    skip = pytest.mark.skipif(not kops_programs(), reason="set KOPS_PROGRAMS to the directory with upstream's nodeup")
+    return pytest.mark.upstream(skip(test))
+
+
+class Worker:
+    """A worker whose user data downloads upstream's nodeup, and the web server with a release of these agents."""
+
+    def __init__(self, bed: Bed, upstream: bytes) -> None:
+        directory = bed.directory / "upstream"
+        directory.mkdir()
+        self._upstream_digest = hashlib.sha256(upstream).hexdigest()
+        (directory / "nodeup.xz").write_bytes(lzma.compress(upstream, preset=0))
+        (directory / "nodeup.sha256").write_text(self._upstream_digest)
+        self.bed = bed
+        self.site = WorkerSite(bed, directory)
+        self.machine = bed.machine("worker-a", 21)
+        self.site.controller.enroll(self.machine)
+        self.release = bed.directory / "web/release/linux/amd64/nodeup"
+
+    def publish(self, content: bytes, url: str = f"http://{GATEWAY}:{WEB_PORT}/release") -> str:
+        """Publish a release, and return the script that installs it."""
+        self.release.parent.mkdir(parents=True)
+        self.release.write_bytes(content)
+        return render_script(PinnedRelease(url=url, digests={"amd64": hashlib.sha256(content).hexdigest()}))
+
+    def boot(self, script: str = "", *, before: str = "") -> None:
+        """Boot with the MIME archive of kops' AWSMultipartMIME. `before` runs at the start of kops' own script."""
+        shebang, rest = self.site.user_data().split("\n", 1)
+        parts: list[Mapping[str, str]] = [
+            {"name": "nodeup.sh", "type": "text/x-shellscript", "content": f"{shebang}\n{before}\n{rest}"},
+            USER_PART,
+            *([build_user_data_item(script)] if script else []),
+        ]
+        body = "".join(
+            f'--MIMEBOUNDARY\r\nContent-Disposition: attachment; filename="{part["name"]}"\r\n'
+            f"Content-Transfer-Encoding: 7bit\r\nContent-Type: {part['type']}\r\nMime-Version: 1.0\r\n\r\n"
+            f"{part['content']}\r\n"
+            for part in parts
+        )
+        header = 'Content-Type: multipart/mixed; boundary="MIMEBOUNDARY"\r\nMIME-Version: 1.0\r\n\r\n'
+        self.machine.boot(user_data=f"{header}{body}--MIMEBOUNDARY--\r\n", hosts={CONTROLLER: GATEWAY})
+        assert self.machine.wait_for_boot(300)["errors"] == [], self.machine.read("/var/log/cloud-init-output.log")
+
+    def wait_for(self, condition: str, within: float = 300) -> None:
+        try:
+            eventually(lambda: self.holds(condition), within=within, what=condition, every=1)
+        except Exception:
+            print(
+                self.machine.run(
+                    "journalctl -b -u kops-configuration -u 'node-agents*' | cut -c -240 | tail -n 80"
+                ).stdout
+            )
+            raise
+
+    def holds(self, condition: str) -> bool:
+        return self.machine.run(condition, check=False).returncode == 0
+
+    def runs_upstream(self) -> bool:
+        return self.machine.run(f"sha256sum {BIN}/nodeup").stdout.split()[0] == self._upstream_digest
+
+    def assert_joins(self, *, with_agents: bool, within: float = 300) -> None:
+        self.wait_for(
+            "systemctl is-active kubelet && systemctl is-active containerd && "
+            "systemctl show kops-configuration -p ActiveState | grep =inactive",
+            within,
+        )
+        assert self.runs_upstream() != with_agents
+        assert self.holds("systemctl is-active protokube") == with_agents
+        assert self.holds("systemctl is-enabled protokube") == with_agents
+
+    def assert_handed_over(self, reason: str, within: float = 300) -> None:
+        self.wait_for(f"test {BIN}/nodeup -ef {BIN}/nodeup.upstream -a -e {BIN}/.handed-over", within)
+        self.assert_joins(with_agents=False)
+        assert f"node-agents: {reason}" in self.machine.console()
+
+    def reboot(self) -> None:
+        self.machine.reboot()
+        self.machine.wait_for_boot(300)
+        self.wait_for("journalctl -b -u kops-configuration | grep Finished")
+
+
+@pytest.fixture
+def worker() -> Iterator[Worker]:
+    with Bed("fallback") as bed:
+        yield Worker(bed, (kops_programs() / "nodeup").read_bytes())
+
+
+@pytest.fixture
+def ours(executable: Path) -> bytes:
+    return (executable / "nodeup").read_bytes()
+
+
+def test_nodeup_that_always_fails_is_replaced_and_the_users_parts_run() -> None:
+    with Bed("fallback") as bed:
+        worker = Worker(bed, STAND_IN)
+        worker.boot(worker.publish(b"#!/bin/sh\necho no luck; exit 1\n"))
+
+        worker.wait_for("test -e /run/upstream-ran", within=90)
+
+        assert "no luck" in worker.machine.console()
+        assert "node-agents: nodeup failed repeatedly" in worker.machine.console()
+        assert worker.holds("grep mine /etc/written && test -e /etc/ran")
+
+
+@with_upstream
+def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(worker: Worker, ours: bytes) -> None:
+    # Only the proxy resolves this name. It responds from the web server's directory.
+    script = worker.publish(ours, "http://release.invalid/release")
+    proxy = (
+        "import http.server as h, os, sys, urllib.parse as u\n"
+        "class Proxy(h.SimpleHTTPRequestHandler):\n"
+        "    def translate_path(self, path): return sys.argv[1] + u.urlsplit(path).path\n"
+        f"h.HTTPServer(('{GATEWAY}', 3128), Proxy).serve_forever()"
+    )
+    worker.bed.network.serve(sys.executable, "-c", proxy, worker.bed.directory / "web", log="proxy.log")
+    variables = f"http_proxy=http://{GATEWAY}:3128\nno_proxy={GATEWAY},127.0.0.1,{CONTROLLER}"
+    worker.boot(script, before=f"echo '{variables}' >> /etc/environment")
+    worker.assert_joins(with_agents=True)
+
+    worker.release.unlink()
+    worker.reboot()
+    worker.assert_joins(with_agents=True)
+
+    # Container-Optimized OS runs the user data at every boot.
+    worker.machine.run("cd /var/lib/cloud/instance/scripts && ./00-node-agents.sh && ./nodeup.sh", timeout=120)
+    worker.assert_joins(with_agents=True)
+
+    worker.wait_for(f"test -e {BIN}/.started")
+    worker.machine.run(
+        f"rm {BIN}/nodeup && cp /bin/false {BIN}/nodeup && systemctl stop kubelet && "
+        "systemctl start --no-block kops-configuration"
+    )
+    worker.wait_for("test $(systemctl show kops-configuration -p NRestarts --value) -ge 6")
+    assert not worker.holds(f"test -e {BIN}/.handed-over")
+
+
+@with_upstream
+@pytest.mark.parametrize("fault", ["server is down", "wrong digest"])
+def test_worker_without_the_release_joins_with_upstream_and_keeps_it(worker: Worker, ours: bytes, fault: str) -> None:
+    script = worker.publish(ours, f"http://{GATEWAY}:{WEB_PORT + (fault == 'server is down')}/release")
+    worker.release.write_text("#!/bin/sh\ntouch /run/tampered\n")
+    worker.boot(script)
+    worker.assert_handed_over("the release could not be downloaded")
+    assert not worker.holds("test -e /run/tampered")
+
+    worker.release.write_bytes(ours)
+    worker.reboot()
+    worker.assert_joins(with_agents=False)
+
+
+@with_upstream
+def test_nodeup_that_hangs_is_replaced(worker: Worker) -> None:
+    worker.boot(worker.publish(b"#!/bin/sh\nexec sleep infinity\n"))
+
+    worker.assert_handed_over("nodeup did not start the kubelet in time")
+
+
+@with_upstream
+def test_upstream_completes_a_machine_that_nodeup_has_half_configured(worker: Worker, ours: bytes) -> None:
+    # This kubelet starts only for upstream.
+    condition = f"[Service]\nExecStartPre=/bin/test {BIN}/nodeup -ef {BIN}/nodeup.upstream\n"
+    worker.machine.put("/etc/systemd/system/kubelet.service.d/only-upstream.conf", condition)
+    worker.boot(worker.publish(ours))
+    worker.wait_for("systemctl is-active protokube")
+
+    worker.assert_handed_over("nodeup did not start the kubelet in time", within=480)
+
+
+@with_upstream
+def test_worker_waits_for_a_missing_control_plane(worker: Worker, ours: bytes) -> None:
+    worker.site.controller.stop()
+    worker.boot(worker.publish(ours))
+    time.sleep(PAST_GRACE_SECONDS)
+
+    worker.site.controller.start(GATEWAY)
+
+    worker.assert_joins(with_agents=True)
+
+
+@with_upstream
+def test_configuration_with_the_wrong_hash_is_not_passed_to_upstream(worker: Worker, ours: bytes) -> None:
+    with worker.site.node_config().open("a") as file:
+        file.write("# changed\n")
+    worker.boot(worker.publish(ours))
+    time.sleep(PAST_GRACE_SECONDS)
+
+    assert "nodeup config hash mismatch" in worker.machine.console()
+    assert not worker.runs_upstream()
+    assert not worker.holds("systemctl is-active kubelet")
+
+
+@with_upstream
+@pytest.mark.parametrize("is_published", [True, False])
+def test_file_assets_switch_a_worker_without_a_part(worker: Worker, ours: bytes, *, is_published: bool) -> None:
+    assets = [dict(asset) for asset in build_file_assets(worker.publish(ours))]
+    if not is_published:
+        worker.release.unlink()
+    config = worker.site.node_config()
+    config.write_text(yaml.safe_dump(yaml.safe_load(config.read_text()) | {"FileAssets": assets}))
+    digest = base64.b64encode(hashlib.sha256(config.read_bytes()).digest()).decode()
+    boot = worker.bed.directory / f"boot/{GROUP}/kube_env.yaml"
+    boot.write_text(yaml.safe_dump(yaml.safe_load(boot.read_text()) | {"NodeupConfigHash": digest}))
+
+    worker.boot()
+
+    worker.wait_for(f"test -e {BIN}/{'.started' if is_published else '.handed-over'}")
+    worker.assert_joins(with_agents=is_published)
+    worker.reboot()
+    worker.assert_joins(with_agents=is_published)

@@ -1,0 +1,81 @@
+"""Tests of the time that nodeup claims before a new machine is handed to upstream's nodeup."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from agents.errors import TransientError
+from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
+from nodeup.engine.converge import StepOutcome, StepStatus
+from nodeup.paths import _FALLBACK_SCRIPT
+from nodeup.status._grace import GRACE_FILE
+from nodeup.status.progress import ProgressReporter
+from tests.fakes.clock import FakeClock
+from tests.fakes.host import FakeHost
+
+
+class Boot:
+    """nodeup's unit, and the script that reads its claims."""
+
+    def __init__(self, console) -> None:
+        self.host = FakeHost()
+        self.clock = FakeClock()
+        self.host.write(_FALLBACK_SCRIPT, b"")
+        self.progress = ProgressReporter(self.host, self.clock, console=console)
+
+    def poll(self) -> int | None:
+        """Return the seconds that nodeup has claimed since the last poll."""
+        self.clock.sleep(timedelta(seconds=5))
+        seconds = int(self.host.read(GRACE_FILE)) if self.host.stat(GRACE_FILE) else None
+        self.host.remove(GRACE_FILE)
+        return seconds
+
+    def fail(self, step: str) -> None:
+        self.progress.on_step_event(step, StepOutcome(id=step, status=StepStatus.FAILED, error=TransientError("no")))
+
+
+@pytest.fixture
+def boot(tmp_path) -> Boot:
+    return Boot(tmp_path / "console")
+
+
+def test_step_counts_as_progress_only_the_first_time(boot: Boot) -> None:
+    claims = []
+    for _attempt in range(2):
+        boot.progress.on_step_event("packages:all", None)
+        boot.progress.on_step_event("file:/a", None)
+        claims.append(boot.poll())
+        boot.fail("file:/a")
+        boot.fail("packages:all")
+        claims.append(boot.poll())
+
+    assert claims == [1200, 180, None, None]
+
+
+@pytest.mark.parametrize(
+    ("reason", "seconds"),
+    [("unreachable", 480), ("name", 480), ("throttled", 480), ("denied", None), ("untrusted", None)],
+)
+def test_only_a_missing_control_plane_postpones_the_handover(boot: Boot, reason: str, seconds: int | None) -> None:
+    failure = BootstrapFailure(reason=BootstrapFailureReason(reason), message="no")
+
+    boot.progress.report_controller_wait(failure, boot.clock.now() + timedelta(minutes=5))
+
+    assert boot.poll() == seconds
+
+
+@pytest.mark.parametrize(("code", "seconds"), [("config-hash", 210), ("asset-hash", None)])
+def test_only_errors_that_upstream_shares_postpone_the_handover(boot: Boot, code: str, seconds: int | None) -> None:
+    boot.progress.report_retry(TransientError("no", code=code), boot.clock.now() + timedelta(seconds=30))
+
+    assert boot.poll() == seconds
+
+
+def test_operators_apply_claims_no_time() -> None:
+    boot = Boot(None)
+
+    boot.progress.on_step_event("file:/a", None)
+
+    assert boot.poll() is None
