@@ -41,7 +41,7 @@ test: test-unit test-compat  ## run the quick unit and compatibility tests, and 
 	@echo "To run the slow suites as well: sudo make test-all"
 
 aws-trial: $(VENV)  ## create, test and delete a small cluster in your AWS account (costs money; asks first); OPTIONS=…
-	version=$$(kops version --short) && $(MAKE) release RELEASE=build/aws-release KOPS="$$version"
+	$(MAKE) release RELEASE=build/aws-release
 	$(PYTHON) examples/aws_trial.py --release build/aws-release $(OPTIONS)
 
 ##@ Quality
@@ -173,7 +173,7 @@ transcripts: $(VENV) $(ETCD)  ## rewrite the command output in the documentation
 build: $(VENV)  ## build the wheel and the single-file executable in dist/
 	$(PYTHON) packaging/bundle.py --out dist
 
-release: $(VENV)  ## write a directory for KOPS_BASE_URL to RELEASE=DIR; KOPS=VERSION adds kops' images, SIGNING_KEY=FILE signs
+release: $(VENV)  ## write a release to RELEASE=DIR; SIGNING_KEY=FILE signs it, KOPS=VERSION adds kops' images for KOPS_BASE_URL
 	@test -n "$(RELEASE)" || { echo "make release: specify the output directory with RELEASE=DIR" >&2; exit 3; }
 	@$(PYTHON) packaging/release.py "$(RELEASE)" --kops "$(KOPS)" $${SIGNING_KEY:+--signing-key="$$SIGNING_KEY"}
 

@@ -82,7 +82,7 @@ def main() -> int:
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     action = parser.add_mutually_exclusive_group(required=True)
-    action.add_argument("--release", type=Path, metavar="DIR", help="try the output of `make release KOPS=VERSION`")
+    action.add_argument("--release", type=Path, metavar="DIR", help="try the output of `make release`")
     action.add_argument("--clean-up", metavar="ID", help="only delete what is left of the trial with this ID")
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
     parser.add_argument("--region", default=os.environ.get("AWS_REGION"), help="default: AWS_REGION, or the profile's")
@@ -90,7 +90,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--private-release",
         action="store_true",
-        help="keep the release bucket private; needs kops 1.37 and an image with curl 8, such as Ubuntu 24.04",
+        help="keep the release bucket private; needs an image with a recent curl, such as Ubuntu 24.04",
     )
     parser.add_argument(
         "--out", type=Path, default=Path("build"), metavar="DIR", help="write the report to DIR/NAME (default: build)"
@@ -153,17 +153,12 @@ def _read_settings(arguments: argparse.Namespace, session: boto3.Session) -> Set
     for program in ("kops", "kubectl"):
         if not shutil.which(program):
             raise SpecError(f"{program} is not in PATH")
-    if not (arguments.release / NODEUP_HASH).is_file() or not (arguments.release / "images").is_dir():
-        raise SpecError(
-            f"{arguments.release} is not a release with kops' images",
-            hint=f"run `make release RELEASE={arguments.release} KOPS=$(kops version --short)`",
-        )
+    if not (arguments.release / NODEUP_HASH).is_file():
+        raise SpecError(f"{arguments.release} is not a release", hint=f"run `make release RELEASE={arguments.release}`")
     output = run_command(("kops", "version", "--short"), timeout=timedelta(minutes=1), environment=os.environ)
-    version = re.fullmatch(r"1\.(\d+)\.\S+", output.stdout.strip())
+    version = re.fullmatch(r"1\.\d+\.\S+", output.stdout.strip())
     if version is None:
         raise SpecError(f"cannot read the version of kops: {output.stdout}{output.stderr}")
-    if arguments.private_release and int(version[1]) < 37:
-        raise SpecError(f"--private-release needs kops 1.37 or later, found {version[0]}")
     where = str(arguments.spec)
     fields = as_mapping(load_yaml(arguments.spec.read_bytes(), where=where), where=where) if arguments.spec else {}
     return Settings(

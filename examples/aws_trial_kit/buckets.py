@@ -45,11 +45,11 @@ class Buckets:
         except ClientError as error:
             raise AccessError(f"cannot make {bucket} public: {error}", hint=PRIVATE_RELEASE_HINT) from error
 
-    def upload_release(self, directory: Path, prefix: str) -> None:
-        """Upload the files that kops and the machines download, and nothing else from the directory."""
-        for path in sorted((*directory.glob("linux/*/*"), *directory.glob("images/*"))):
+    def upload_release(self, directory: Path) -> None:
+        """Upload the files that the machines download, and nothing else from the directory."""
+        for path in sorted(directory.glob("linux/*/*")):
             with path.open("rb") as content:
-                key = f"{prefix}/{path.relative_to(directory)}"
+                key = str(path.relative_to(directory))
                 self._s3.put_object(Bucket=self._trial.release_bucket, Key=key, Body=content)
 
     def list_existing(self) -> list[str]:

@@ -17,6 +17,7 @@ import requests
 
 from agents.clock import SystemClock
 from agents.errors import AccessError, AgentError
+from agents.exit_codes import ExitCode
 from agents.kube.node_annotations import parse_applied_configuration
 from examples.aws_trial_kit.buckets import PRIVATE_RELEASE_HINT, Buckets, build_read_statement
 from examples.aws_trial_kit.inventory import Inventory
@@ -56,6 +57,7 @@ class LifeCycle:
         self._buckets, self._inventory = Buckets(session, trial), Inventory(session, trial)
         self._ec2: Any = session.client("ec2")
         self._clock = SystemClock()
+        self._release_url = trial.release_url(private=settings.private_release)
         self._confirmed = ("--yes", f"--cluster={trial.cluster}")
         #: The values of the ConfigMaps that the cluster must have, by name.
         self._expected: dict[str, str] = {}
@@ -77,15 +79,14 @@ class LifeCycle:
 
     def _publish_release(self) -> None:
         settings = self._settings
-        base_url = self._trial.base_url(settings.kops_version, private=settings.private_release)
         self._buckets.create()
         if not settings.private_release:
             self._buckets.make_release_public()
-        self._buckets.upload_release(settings.release, settings.kops_version)
+        self._buckets.upload_release(settings.release)
         if not settings.private_release:
             # With RestrictPublicBuckets on the account, S3 accepts the policy but denies anonymous requests.
-            retry_until_passes(lambda: _check_download(f"{base_url}/{NODEUP_HASH}"), self._clock, minutes=1)
-        self._programs.environment["KOPS_BASE_URL"] = self._facts["base URL"] = base_url
+            retry_until_passes(lambda: _check_download(f"{self._release_url}/{NODEUP_HASH}"), self._clock, minutes=1)
+        self._facts["release"] = self._release_url
 
     def _create_cluster(self) -> None:
         settings = self._settings
@@ -99,9 +100,20 @@ class LifeCycle:
             policy = json.dumps([build_read_statement(self._trial.release_bucket)])
             cluster["spec"]["additionalPolicies"] = {"master": policy, "node": policy}
         self._facts["networking"] = ", ".join(cluster["spec"]["networking"])
+        part = self._read_part()
         for group in self._programs.get("kops", "instancegroups"):
             self._facts[group["metadata"]["name"]] = f"{group['spec']['machineType']}, image {group['spec']['image']}"
+            group["spec"]["additionalUserData"] = [part]
+            self._programs.run("kops", "replace", "--filename=-", stdin=group)
         self._update_cluster(cluster)
+
+    def _read_part(self) -> dict[str, str]:
+        """Return the item of additionalUserData that installs the agents."""
+        # The verdict is "unknown" until the cluster has been applied.
+        output = self._programs.run(
+            "nodeup", "preflight", f"--agents={self._release_url}", "--json", minutes=10, accepts=ExitCode.FINDING
+        )
+        return dict(json.loads(output)["clusters"][0]["part"])
 
     def _validate_new_cluster(self) -> None:
         self._validate()

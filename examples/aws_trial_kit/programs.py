@@ -29,8 +29,10 @@ class Programs:
         self.environment = {**environment, "PYTHONPATH": str(_ROOT)}
         self._report = report
 
-    def run(self, *words: str, minutes: float = 5, stdin: object = None, log_stdout: bool = True) -> str:
-        """Run a program and return its stdout. `stdin` is sent as JSON.
+    def run(
+        self, *words: str, minutes: float = 5, stdin: object = None, log_stdout: bool = True, accepts: int = 0
+    ) -> str:
+        """Run a program and return its stdout. `stdin` is sent as JSON. `accepts` is another exit code to allow.
 
         The program runs in its own session, so Ctrl-C and a closed terminal reach only this process.
 
@@ -51,7 +53,7 @@ class Programs:
         )
         output = (result.stdout if log_stdout else "") + result.stderr
         self._report.append("commands.log", output)
-        if result.exit_code:
+        if result.exit_code not in {0, accepts}:
             # kops prints its usage after some errors.
             last_lines = "\n".join(output.partition("\nUsage:")[0].strip().splitlines()[-15:])
             raise AgentError(f"`{shlex.join(words)}` exited with {result.exit_code}:\n{last_lines}")

@@ -52,11 +52,11 @@ class Trial:
         """The bucket from which the machines download the agents."""
         return f"node-agents-{self.name}-release"
 
-    def base_url(self, kops_version: str, *, private: bool) -> str:
-        """Return `KOPS_BASE_URL`. kops takes its version from the last segment."""
+    def release_url(self, *, private: bool) -> str:
+        """Return the URL from which the machines download the agents."""
         if private:
-            return f"s3://{self.release_bucket}/{kops_version}"
-        return f"https://{self.release_bucket}.s3.{self.region}.amazonaws.com/{kops_version}"
+            return f"s3://{self.release_bucket}"
+        return f"https://{self.release_bucket}.s3.{self.region}.amazonaws.com"
 
     def build_environment(self, inherited: Mapping[str, str], scratch: Path) -> dict[str, str]:
         """Return an environment in which programs have the user's AWS credentials, but see only this cluster."""

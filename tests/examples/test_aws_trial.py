@@ -147,7 +147,6 @@ class Workstation:
             directory / "kops", 'test $1 = version && exec echo 1.37.0\necho $$ > "$HOME/pid"; exec sleep 300'
         )
         write_program(directory / "kubectl", "exit 1")
-        (directory / "release/images").mkdir(parents=True)
         (directory / "release/linux/amd64").mkdir(parents=True)
         (directory / "release/linux/amd64/nodeup.sha256").write_text("0" * 64)
 
