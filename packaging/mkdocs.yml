@@ -23,6 +23,7 @@ nav:
       - docs/getting-started/undelete.md
       - docs/getting-started/aws.md
       - docs/getting-started/installing.md
+      - docs/getting-started/switch.md
       - docs/getting-started/migration.md
       - docs/getting-started/plain-etcd.md
       - docs/getting-started/record.md
@@ -40,6 +41,7 @@ nav:
       - docs/how-to/reboots.md
       - docs/how-to/undo-upgrade.md
       - docs/how-to/upgrade-kops.md
+      - docs/how-to/base-url.md
       - docs/how-to/rotation.md
       - docs/how-to/remove-nodes.md
       - docs/how-to/offline-nodes.md
@@ -90,6 +92,7 @@ nav:
           - docs/design/decisions/0015-outlast-the-controllers-leases.md
           - docs/design/decisions/0016-keep-the-facts.md
           - docs/design/decisions/0017-start-without-what-the-kubelet-does-not-need.md
+          - docs/design/decisions/0018-install-through-the-instance-group.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md
