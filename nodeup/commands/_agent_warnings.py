@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from agents.errors import AgentError, NotFoundError, none_on_error
 from agents.host.local import LocalHost
 from agents.stores.url import open_store
-from nodeup.cluster._installed_agents import (
+from nodeup.cluster.rollout.client._installed_agents import (
     HANDOVER_FIX,
     OTHER_RELEASE_FIX,
     describe_handovers,
@@ -21,6 +21,7 @@ from nodeup.cluster.rollout.client.other_agents import describe_nodes_without_ag
 from nodeup.cluster.rollout.client.selection import resolve_cluster_name
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.commands.machine_conf import read_unit_environment
+from nodeup.commands.rollout_start import locate_cluster
 from nodeup.load import PARALLEL_READS
 from nodeup.spec.section import Section
 
@@ -47,8 +48,6 @@ def warn_about_agents(nodes: Sequence[ClusterNode], now: datetime, *, state: str
 
 
 def _read_group_specs(nodes: Sequence[ClusterNode], state: str) -> dict[str, Section]:
-    from nodeup.commands.rollout_start import locate_cluster
-
     environment = read_unit_environment(LocalHost(), os.environ)
     source = locate_cluster(state, resolve_cluster_name("", nodes), environment)
     store = open_store(f"{source}/instancegroup", environment=environment, patience=_STORE_TIMEOUT)

@@ -16,7 +16,7 @@ from agents.cli.options import add_common_options, require_nonempty
 from agents.cli.suggested_commands import completing_commands
 from agents.errors import AccessError, AgentError, SpecError
 from agents.exit_codes import ExitCode
-from agents.kube.options import add_kubeconfig_option
+from agents.kube.options import add_kubeconfig_option, open_cluster_api
 
 _DETACH_HELP = "return at once instead of following the rollout"
 _SUGGESTED_COMMAND = re.compile(
@@ -93,6 +93,8 @@ def _run_for_operator(arguments: argparse.Namespace) -> ExitCode:
 
     try:
         with completing_commands(complete):
+            if arguments.what == "status":
+                _warn_about_agents(arguments)
             if arguments.what is not None:
                 return control_rollout(arguments)
             from nodeup.commands.rollout_start import plan_and_start
@@ -101,6 +103,15 @@ def _run_for_operator(arguments: argparse.Namespace) -> ExitCode:
     except AgentError as error:
         error.hint = complete(error.hint)
         raise
+
+
+def _warn_about_agents(arguments: argparse.Namespace) -> None:
+    from agents.clock import SystemClock
+    from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
+    from nodeup.commands._agent_warnings import warn_about_agents
+
+    with open_cluster_api(arguments) as api:
+        warn_about_agents(list_nodes(api), SystemClock().now(), state=arguments.state)
 
 
 def _add_plan_options(parser: argparse.ArgumentParser) -> None:

@@ -27,7 +27,6 @@ from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.coordinator.progress import GroupProgress, summarize_groups
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.store import StoredRollout
-from nodeup.commands._agent_warnings import warn_about_agents
 
 log = logging.getLogger(__name__)
 
@@ -36,8 +35,6 @@ def control_rollout(arguments: argparse.Namespace) -> ExitCode:
     """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
     clock, expected = SystemClock(), get_named_cluster(arguments)
     with open_cluster_api(arguments) as api:
-        if arguments.what == "status":
-            warn_about_agents(list_nodes(api), clock.now(), state=arguments.state)
         stored = require_rollout(api)
         verify_cluster_name(expected, stored.rollout)
         if not expected and not get_common_options(arguments).json:

@@ -33,8 +33,8 @@ from agents.pki.signatures import PublicKey, read_public_key
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
-from nodeup.cluster._installed_agents import describe_stale_parts
 from nodeup.cluster.removal.identity import require_named_cluster
+from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
 from nodeup.cluster.rollout.client.groups import compute_plan_digest

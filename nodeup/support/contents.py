@@ -23,6 +23,7 @@ from nodeup.resources.ctr import build_ctr_command
 
 _UNITS = (
     "kops-configuration",
+    "node-agents-fallback",
     "kubelet",
     "containerd",
     "protokube",

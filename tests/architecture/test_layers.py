@@ -34,7 +34,7 @@ ORDER = {
         progress stalls scratch_directory formats contents _facts storage verifying taking restoring importing
         """,
     "etcdmanager/object_history": "objects timeline apiserver undelete",
-    "nodeup/cluster": "grouping etcd_manager_cli kops_base_url rollout removal rotation preflight",
+    "nodeup/cluster": "grouping etcd_manager_cli kops_base_url _spec_part rollout removal rotation preflight",
     "protokube": """
         spec certificates instance_lock background component peers permit
         addons balancer hosts marker renewal fast_recovery watch restores rollout health volumes components

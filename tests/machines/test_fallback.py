@@ -137,11 +137,15 @@ def ours(executable: Path) -> bytes:
     return (executable / "nodeup").read_bytes()
 
 
-def test_nodeup_that_always_fails_is_replaced_and_the_users_parts_run() -> None:
+def test_nodeup_that_fails_when_the_machine_leaves_its_warm_pool_is_replaced() -> None:
     with Bed("fallback") as bed:
         worker = Worker(bed, STAND_IN)
-        worker.boot(worker.publish(b"#!/bin/sh\necho no luck; exit 1\n"))
+        # In a warm pool, nodeup succeeds without starting the kubelet.
+        worker.boot(worker.publish(b"#!/bin/sh\nmkdir /run/warmed || { echo no luck; exit 1; }\n"))
+        worker.wait_for("test -e /run/warmed && ! systemctl is-active node-agents-fallback")
+        assert not worker.runs_upstream()
 
+        worker.machine.run("systemctl start --no-block kops-configuration")
         worker.wait_for("test -e /run/upstream-ran", within=90)
 
         assert "no luck" in worker.machine.console()
@@ -168,9 +172,12 @@ def test_agents_come_through_the_proxy_and_stay_for_the_life_of_the_machine(work
     worker.reboot()
     worker.assert_joins(with_agents=True)
 
-    # Container-Optimized OS runs the user data at every boot.
+    # Container-Optimized OS runs the user data at every boot. The release that a rollout has approved must return.
+    approved = "/var/lib/node-agents/nodeup/agents/nodeup"
+    worker.machine.run(f"mkdir -p $(dirname {approved}) && sed '2s/$/ Newer./' {BIN}/nodeup > {approved}")
     worker.machine.run("cd /var/lib/cloud/instance/scripts && ./00-node-agents.sh && ./nodeup.sh", timeout=120)
     worker.assert_joins(with_agents=True)
+    assert worker.holds(f"cmp {approved} {BIN}/nodeup")
 
     worker.wait_for(f"test -e {BIN}/.started")
     worker.machine.run(

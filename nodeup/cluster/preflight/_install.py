@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from enum import Enum
 
 from agents.errors import AgentError
-from nodeup.cluster import _installed_agents
 from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts
 from nodeup.cluster.preflight._images import OperatingSystem
 from nodeup.cluster.preflight._stored_cluster import InstanceGroup, StoredCluster
 from nodeup.cluster.preflight.report import Finding, Severity
+from nodeup.cluster.rollout.client import _installed_agents
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.spec.boot import CloudProvider, Role
 

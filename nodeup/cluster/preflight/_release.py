@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from agents.errors import AgentError
 from agents.pki.signatures import PublicKey
+from agents.stores.bucket_features import _read_s3_region
 from nodeup.assets.transport import DownloadTransport
 from nodeup.cluster._spec_part import PinnedRelease, parse_scheme, render_script
 from nodeup.cluster.preflight.report import Finding, Severity
@@ -42,7 +43,7 @@ def inspect_release(url: str, environment: Mapping[str, str], *, key: PublicKey 
     ]
     return OfferedRelease(
         pinned=pinned,
-        script=render_script(pinned, region=_find_region(url, environment) if scheme == "s3" else ""),
+        script=render_script(pinned, region=_read_s3_region(url, environment) if scheme == "s3" else ""),
         findings=(*findings, *_check_architectures(pinned)),
     )
 
@@ -66,10 +67,3 @@ def _check_architectures(release: PinnedRelease) -> Iterator[Finding]:
     if len(release.digests) == 1:
         message = f"the release has only {next(iter(release.digests))}, so other machines would run upstream's nodeup"
         yield Finding(severity=Severity.NOTE, check="agents-release", message=message, fix=_PUBLISH_AGAIN)
-
-
-def _find_region(url: str, environment: Mapping[str, str]) -> str:
-    from agents.stores.s3 import open_bucket
-    from agents.stores.s3_settings import S3Settings
-
-    return open_bucket(S3Settings.from_environment("s3", url.split("/")[2], environment)).region
