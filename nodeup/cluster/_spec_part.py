@@ -6,9 +6,10 @@ Karpenter, to which kops does not pass `additionalUserData` since 1.34 (pkg/mode
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from urllib.parse import quote, unquote
 
@@ -27,9 +28,8 @@ _PART_TYPE = "text/x-shellscript"
 _KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/node-agents.conf"
 _SCHEMES = ("https", "http", "s3", "gs", "azureblob")
 _ARCHITECTURES = ("amd64", "arm64")
-#: Every release starts and ends its part like this, so that later releases recognize it.
+#: Every release must write this line and the checksum in the same way, so that later releases recognize its part.
 _HEADING = re.compile(r"^# node-agents release: (\S+)", re.MULTILINE)
-_LAST_WORD = '"${1:-set_up}"'
 
 #: An item of `additionalUserData` or `fileAssets`.
 SpecItem = Mapping[str, str]
@@ -78,6 +78,7 @@ def render_script(release: PinnedRelease, *, region: str = "") -> str:
         *(f"{name}={shlex.quote(value)}" for name, value in settings.items() if value),
         *_select_code("fetch_http" if scheme.startswith("http") else f"fetch_{scheme}"),
     ]
+    lines.insert(2, _format_checksum(lines))
     return "".join(f"{line}\n" for line in lines)
 
 
@@ -95,6 +96,11 @@ def build_file_assets(script: str) -> tuple[SpecItem, ...]:
     )
 
 
+def is_script(content: str) -> bool:
+    """Return True if the content of an item is the script of any release."""
+    return _parse_release(content) is not None
+
+
 def find_parts(spec: Section) -> tuple[FoundPart, ...]:
     """Return the parts in the spec of an InstanceGroup."""
     return tuple(
@@ -103,6 +109,12 @@ def find_parts(spec: Section) -> tuple[FoundPart, ...]:
         for item in spec.sections(field)
         if (release := _parse_release(item.text("content")))
     )
+
+
+def _format_checksum(lines: Iterable[str]) -> str:
+    """Return the line with which the script, and preflight, detect that it was changed or pasted incompletely."""
+    text = "".join(line for line in lines if not line.startswith("checksum="))
+    return f"checksum={hashlib.sha256(text.encode()).hexdigest()[:16]}"
 
 
 def _build_download_url(url: str, region: str) -> str:
@@ -137,9 +149,9 @@ def _parse_release(content: str) -> PinnedRelease | None:
 
 
 def _find_defect(spec: Section, field: str, item: Section) -> str:
-    content = item.text("content")
-    if not content.startswith("#!/bin/bash\n") or not content.rstrip().endswith(_LAST_WORD):
-        return "its content is incomplete"
+    lines = item.text("content").splitlines()
+    if lines[0] != "#!/bin/bash" or _format_checksum(lines) not in lines:
+        return "its content is incomplete or was changed"
     if field == FILE_ASSETS:
         paths = {asset.text("path") for asset in spec.sections(FILE_ASSETS)}
         missing = sorted({_FALLBACK_SCRIPT, _KUBELET_DROP_IN} - paths)

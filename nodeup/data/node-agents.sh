@@ -14,7 +14,7 @@ bin=/opt/kops/bin
 [ -d /var/lib/toolbox ] && bin=/var/lib/toolbox/kops/bin
 
 # curl uses the cluster's proxy, which kops has put into the unit's environment.
-get() { curl -gfsSL --connect-timeout 10 --max-time 120 -o nodeup.pinned "$@"; }
+get() { curl -gfsSL --connect-timeout 10 --speed-time 20 --max-time 120 -o nodeup.pinned "$@"; }
 
 fetch_http() { get "$source/$1"; }
 
@@ -47,21 +47,26 @@ fetch_azureblob() {
 
 show() { systemctl show -p "$2" "$1" | cut -d = -f 2; }
 is_upstream() { [ nodeup -ef nodeup.upstream ]; }
-# Succeed if the node may have been Ready, or if an etcd-manager may have started.
-is_in_use() { [ -e .started ] || compgen -G '/var/log/pods/*' || compgen -G '/etc/node-agents/etcd-manager-*'; } >/dev/null
+# Succeed if the node may have been Ready, or if an etcd-manager may have started. An image can contain old pod logs.
+is_in_use() {
+  [ -e .started ] || compgen -G '/etc/node-agents/etcd-manager-*' || find /var/log/pods/* -newer .instance | grep .
+} &>/dev/null
 is_pinned() { [ -e nodeup.pinned ] && echo "${!arch}  nodeup.pinned" | sha256sum -c >&2; }
 give_up() {
   echo "$1" >.handed-over && sync
   echo "node-agents: $1; handing this machine to upstream's nodeup" | timeout 5 tee /dev/console
 }
 
-# kops' script installs and starts the unit afterwards. systemd before 244 rejects Restart= in a oneshot unit.
+# kops' script installs and starts the unit afterwards. The markers may come from the machine that an image was taken
+# from. systemd before 244 rejects Restart= in a oneshot unit.
 set_up() {
   mkdir -p ${self%/*}
-  [ "$0" = $self ] || cp "$0" $self
-  rm -f $bin/nodeup.upstream
+  [ "$script" = $self ] || cp "$script" $self
+  rm -f nodeup.upstream
+  instance=$(cat /var/lib/cloud/data/instance-id)
+  grep -qsx "$instance" .instance || { rm -f .started .handed-over && echo "$instance" >.instance; }
   [ "$(systemctl --version | awk '{print $2 + 0; exit}')" -ge 244 ] && restart=on-failure
-  printf '%s\n' '[Unit]' {Wants,After}=network-online.target '[Service]' "ExecStartPre=/bin/bash $self prepare" \
+  printf '%s\n' '[Unit]' {Wants,After}=network-online.target '[Service]' "ExecStartPre=-/bin/bash $self prepare" \
     KillMode=mixed OOMScoreAdjust=-900 "Restart=${restart:-no}" RestartSec=5 'RestartPreventExitStatus=3 4' >${self%sh}conf
   sync ${self%sh}*
 }
@@ -91,30 +96,43 @@ restore_upstream() {
 # This runs before every start of nodeup's unit, so it also completes a handover that a power failure has interrupted.
 prepare() {
   [ -e nodeup.upstream ] || ln nodeup nodeup.upstream
-  if [ -e .handed-over ]; then
-    is_upstream || is_in_use || restore_upstream
-  elif is_upstream && ! install_agents; then
-    [ -e .started ] && exit 1
-    give_up 'the release could not be downloaded, or has the wrong SHA-256'
-  fi
-  systemd-run -q --unit node-agents-fallback /bin/bash $self watch 2>/dev/null || true
+  [ ! -e .handed-over ] || is_upstream || is_in_use || restore_upstream
+  while [ ! -e .handed-over ] && is_upstream && ! install_agents; do
+    [ -e .started ] || { give_up 'the release could not be downloaded, or has the wrong SHA-256'; break; }
+  done
+  systemd-run -q --unit node-agents-fallback /bin/bash $self watch 2>/dev/null
 }
 
 # Fail if nodeup crashes three times, or if its time runs out. nodeup sets the remaining time whenever it makes progress
-# or waits for something that upstream would wait for too (nodeup/status/_grace.py).
+# or waits for something that upstream would wait for too (nodeup/status/_grace.py). No time passes while the kubelet's
+# start waits for a hook. In a warm pool, nodeup ends without starting the kubelet.
 supervise() {
   left=180 why='nodeup did not start the kubelet in time'
   while sleep 5; do
     last=$pid pid=$(show kubelet MainPID)
     is_in_use || [[ $pid != 0 && $pid = "$last" ]] && touch .started && return
-    [[ $pid = 0 && $(show $unit ActiveState) = inactive ]] && return
+    if [ "$(show kubelet ActiveState)" = inactive ]; then
+      [[ $(show kubelet Job) = [1-9]* ]] && continue
+      [ "$(show $unit ActiveState)" = inactive ] && return
+    fi
     [ -e $grace ] && left=$(<$grace) && rm $grace
     [[ $(show $unit NRestarts) -ge 3 ]] && why='nodeup failed repeatedly' && return 1
     ((left -= 5, left > 0)) || return 1
   done
 }
 
-kube() { HOME=/root PATH=$PATH:$bin:/home/kubernetes/bin kubectl --kubeconfig /var/lib/kubelet/kubeconfig "$@" 2>&1; }
+# Workers have no kubectl. Upstream's nodeup embeds the kubelet's credentials in this file.
+kubeconfig() { sed -n "s/^ *$1: //p" /var/lib/kubelet/kubeconfig; }
+annotate() (
+  umask 077 && pem=/run/node-agents-fallback.pem && trap 'rm -f $pem*' EXIT
+  kubeconfig 'client-.*-data' | while read -r data; do base64 -d <<<"$data"; done >$pem
+  kubeconfig certificate-authority-data | base64 -d >$pem.ca
+  node=$(grep -oP 'hostname-override=\K[^ "]+' /etc/sysconfig/kubelet || hostname)
+  printf '{"metadata":{"annotations":{"node-agents.kops.k8s.io/handed-over":"%s"} } }' "$(<.handed-over)" |
+    curl -fsS --max-time 30 -o /dev/null -E $pem --cacert $pem.ca -X PATCH -d @- \
+      -H Content-Type:application/merge-patch+json "$(kubeconfig server)/api/v1/nodes/${node,,}"
+)
+
 # After a handover, report the reason on the Node as soon as it exists.
 watch() {
   if [ ! -e .handed-over ] && ! supervise; then
@@ -124,11 +142,7 @@ watch() {
     systemctl reset-failed $unit
     systemctl start --no-block $unit
   fi
-  [ -e .handed-over ] || return 0
-  until user=$(kube auth whoami -o 'jsonpath={.status.userInfo.username}') &&
-    kube annotate --overwrite node "${user##*:}" "node-agents.kops.k8s.io/handed-over=$(<.handed-over)" >/dev/null; do
-    sleep 10
-  done
+  until [ ! -e .handed-over ] || annotate; do sleep 10; done
 }
 
 # kops leaves additionalUserData out for Karpenter, so this file is a file asset there, which upstream's nodeup writes.
@@ -141,4 +155,6 @@ take_over() {
   systemctl stop kubelet
 }
 
-mkdir -p $bin && cd $bin && "${1:-set_up}"
+# A script that was damaged when it was pasted does nothing, so upstream's nodeup runs.
+[[ $(grep -v ^checksum= "$0" | tr -d '\r\n' | sha256sum) = ${checksum:-none}* ]] &&
+  script=$(realpath "$0") && mkdir -p $bin && cd $bin && "${1:-set_up}"

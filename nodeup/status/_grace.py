@@ -7,6 +7,7 @@ failing needs to do nothing. The time is set again only for progress, and for a 
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Collection
 from datetime import timedelta
 
@@ -23,6 +24,8 @@ _GRACE = timedelta(minutes=3)
 #: For drivers and large images. Upstream would need as long, and would have to start again.
 _LONG_GRACE = timedelta(minutes=20)
 _LONG_STEPS = ("packages:", "image:")
+#: Repeating a step is no progress. A long step gets more attempts, because a mirror or a lock often fails it at first.
+_LONG_ATTEMPTS = 3
 #: The script reads the file at this interval.
 _POLL_SECONDS = 5
 _MISSING_CONTROL_PLANE = frozenset(
@@ -44,17 +47,17 @@ class GracePeriod:
     def __init__(self, host: Host, clock: Clock) -> None:
         self._host = host
         self._clock = clock
-        self._ended: set[str] = set()
+        self._ends = Counter[str]()
         self._grace = timedelta()
         self._written_at = 0.0
 
     def record_step(self, step: str, running: Collection[str]) -> None:
-        """Record that a step has started or ended. A step that has ended before is no progress."""
-        if step in self._ended:
+        """Record that a step has started or ended."""
+        if not self._is_progress(step):
             return
         if step not in running:
-            self._ended.add(step)
-        is_long = any(other.startswith(_LONG_STEPS) and other not in self._ended for other in running)
+            self._ends[step] += 1
+        is_long = any(other.startswith(_LONG_STEPS) and self._is_progress(other) for other in running)
         self._extend(_LONG_GRACE if is_long else _GRACE)
 
     def record_controller_wait(self, reason: BootstrapFailureReason, delay: timedelta) -> None:
@@ -66,6 +69,9 @@ class GracePeriod:
         """Record that the next attempt starts after `delay`."""
         if error.code in _SHARED_ERRORS:
             self._extend(_GRACE + delay)
+
+    def _is_progress(self, step: str) -> bool:
+        return self._ends[step] < (_LONG_ATTEMPTS if step.startswith(_LONG_STEPS) else 1)
 
     def _extend(self, grace: timedelta) -> None:
         now = self._clock.monotonic()

@@ -70,7 +70,15 @@ class Worker:
         self.release.write_bytes(content)
         return render_script(PinnedRelease(url=url, digests={"amd64": hashlib.sha256(content).hexdigest()}))
 
-    def boot(self, script: str = "", *, before: str = "") -> None:
+    def configure(self, **fields: object) -> None:
+        """Change the group's configuration, and its hash in the user data."""
+        config = self.site.node_config()
+        config.write_text(yaml.safe_dump(yaml.safe_load(config.read_text()) | fields))
+        digest = base64.b64encode(hashlib.sha256(config.read_bytes()).digest()).decode()
+        boot = self.bed.directory / f"boot/{GROUP}/kube_env.yaml"
+        boot.write_text(yaml.safe_dump(yaml.safe_load(boot.read_text()) | {"NodeupConfigHash": digest}))
+
+    def boot(self, script: str = "", *, before: str = "", errors: int = 0) -> None:
         """Boot with the MIME archive of kops' AWSMultipartMIME. `before` runs at the start of kops' own script."""
         shebang, rest = self.site.user_data().split("\n", 1)
         parts: list[Mapping[str, str]] = [
@@ -86,7 +94,9 @@ class Worker:
         )
         header = 'Content-Type: multipart/mixed; boundary="MIMEBOUNDARY"\r\nMIME-Version: 1.0\r\n\r\n'
         self.machine.boot(user_data=f"{header}{body}--MIMEBOUNDARY--\r\n", hosts={CONTROLLER: GATEWAY})
-        assert self.machine.wait_for_boot(300)["errors"] == [], self.machine.read("/var/log/cloud-init-output.log")
+        assert len(self.machine.wait_for_boot(300)["errors"]) == errors, self.machine.read(
+            "/var/log/cloud-init-output.log"
+        )
 
     def wait_for(self, condition: str, within: float = 300) -> None:
         try:
@@ -140,6 +150,7 @@ def ours(executable: Path) -> bytes:
 def test_nodeup_that_fails_when_the_machine_leaves_its_warm_pool_is_replaced() -> None:
     with Bed("fallback") as bed:
         worker = Worker(bed, STAND_IN)
+        worker.machine.put("/var/log/pods/from-the-image/0.log", "")
         # In a warm pool, nodeup succeeds without starting the kubelet.
         worker.boot(worker.publish(b"#!/bin/sh\nmkdir /run/warmed || { echo no luck; exit 1; }\n"))
         worker.wait_for("test -e /run/warmed && ! systemctl is-active node-agents-fallback")
@@ -203,6 +214,15 @@ def test_worker_without_the_release_joins_with_upstream_and_keeps_it(worker: Wor
 
 
 @with_upstream
+def test_damaged_script_leaves_the_machine_to_upstream(worker: Worker, ours: bytes) -> None:
+    script = worker.publish(ours)
+
+    worker.boot(script[: script.index("restore_upstream()")] + script[script.index("supervise()") :], errors=1)
+
+    worker.assert_joins(with_agents=False)
+
+
+@with_upstream
 def test_nodeup_that_hangs_is_replaced(worker: Worker) -> None:
     worker.boot(worker.publish(b"#!/bin/sh\nexec sleep infinity\n"))
 
@@ -210,10 +230,14 @@ def test_nodeup_that_hangs_is_replaced(worker: Worker) -> None:
 
 
 @with_upstream
-def test_upstream_completes_a_machine_that_nodeup_has_half_configured(worker: Worker, ours: bytes) -> None:
+@pytest.mark.parametrize("has_slow_hook", [False, True])
+def test_upstream_completes_a_half_configured_machine(worker: Worker, ours: bytes, *, has_slow_hook: bool) -> None:
     # This kubelet starts only for upstream.
     condition = f"[Service]\nExecStartPre=/bin/test {BIN}/nodeup -ef {BIN}/nodeup.upstream\n"
     worker.machine.put("/etc/systemd/system/kubelet.service.d/only-upstream.conf", condition)
+    # nodeup ends while the kubelet's start still waits for the hook.
+    hook = {"name": "slow.service", "before": ["kubelet.service"], "manifest": "Type=oneshot\nExecStart=/bin/sleep 40"}
+    worker.configure(Hooks=[[hook], None] if has_slow_hook else [None, None])
     worker.boot(worker.publish(ours))
     worker.wait_for("systemctl is-active protokube")
 
@@ -249,11 +273,7 @@ def test_file_assets_switch_a_worker_without_a_part(worker: Worker, ours: bytes,
     assets = [dict(asset) for asset in build_file_assets(worker.publish(ours))]
     if not is_published:
         worker.release.unlink()
-    config = worker.site.node_config()
-    config.write_text(yaml.safe_dump(yaml.safe_load(config.read_text()) | {"FileAssets": assets}))
-    digest = base64.b64encode(hashlib.sha256(config.read_bytes()).digest()).decode()
-    boot = worker.bed.directory / f"boot/{GROUP}/kube_env.yaml"
-    boot.write_text(yaml.safe_dump(yaml.safe_load(boot.read_text()) | {"NodeupConfigHash": digest}))
+    worker.configure(FileAssets=assets)
 
     worker.boot()
 

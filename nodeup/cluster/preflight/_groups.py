@@ -9,13 +9,14 @@ from dataclasses import dataclass, replace
 from agents.errors import AccessError, AgentError, SpecError, TransientError, none_on_error
 from agents.stores.protocol import StoreEntry
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster._spec_part import PinnedRelease, find_parts
+from nodeup.cluster._spec_part import find_parts
 from nodeup.cluster.preflight._cluster_checks import APPLY_FIRST, is_reported_for_cluster
 from nodeup.cluster.preflight._images import DEFAULT_DISTRIBUTION, check_image, rate_testing, recognize_image
-from nodeup.cluster.preflight._install import Way, check_bucket_access, check_parts, choose_way
+from nodeup.cluster.preflight._install import Way, check_bucket_access, check_parts, check_size, choose_way
 from nodeup.cluster.preflight._node_spec import LoadedGroup, build_boot_config, load_group
 from nodeup.cluster.preflight._plan import build_typical_facts, compare_with_upstream, plan_strictly
 from nodeup.cluster.preflight._reader import ClusterReader, describe_permission
+from nodeup.cluster.preflight._release import OfferedRelease
 from nodeup.cluster.preflight._stored_cluster import InstanceGroup, StoredCluster
 from nodeup.cluster.preflight.report import Finding, GroupReport, Severity, build_unknown
 from nodeup.cluster.rollout.client._spec_edits import find_edited_fields
@@ -68,7 +69,7 @@ class GroupChecker:
     #: The image name to assume if a group's own does not indicate a supported operating system.
     assumed_image: str
     #: The release that the operator wants to install, if any.
-    offered: PinnedRelease | None = None
+    offered: OfferedRelease | None = None
 
     def check(self, name: str, configured_roles: tuple[str, ...]) -> GroupResult:
         """Check one group. An error becomes a finding, so that it does not hide the other groups."""
@@ -113,8 +114,10 @@ class GroupChecker:
         )
         result = self._plan(GroupResult(group=group, report=report), effective_image)
         findings = [*result.findings, *check_image(effective_image, cloud), *check_parts(self.cluster, group, way)]
-        if (release := self.offered or installed) and way in {Way.USER_DATA, Way.FILE_ASSETS}:
+        if (release := self.offered.pinned if self.offered else installed) and way in {Way.USER_DATA, Way.FILE_ASSETS}:
             findings += check_bucket_access(self.cluster, group, system, release)
+        if self.offered and way is Way.USER_DATA:
+            findings += check_size(self.cluster, group, self.offered.script)
         return replace(result, findings=tuple(findings))
 
     def _plan(self, result: GroupResult, image: str) -> GroupResult:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from enum import Enum
+from fnmatch import fnmatchcase
 
-from agents.errors import AgentError
-from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts
+from agents.codec.documents import load_json
+from agents.errors import AgentError, SpecError, none_on_error
+from agents.values.names import format_names
+from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA, PinnedRelease, find_parts, is_script
 from nodeup.cluster.preflight._images import OperatingSystem
 from nodeup.cluster.preflight._stored_cluster import InstanceGroup, StoredCluster
 from nodeup.cluster.preflight.report import Finding, Severity
 from nodeup.cluster.rollout.client import _installed_agents
+from nodeup.cluster.rollout.client.other_agents import find_nodes_without_agents
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.spec.boot import CloudProvider, Role
 
@@ -23,6 +28,10 @@ _OLD_CURL = frozenset(
     {"ubuntu2004", "ubuntu2204", "debian10", "debian11", "rhel8", "rhel9", "rocky8", "rocky9", "alma8", "alma9"}
     | {"centos9"}
 )
+_PARTITIONS = {"cn-": "aws-cn", "us-gov-": "aws-us-gov"}
+#: The size of kops 1.37's own script for a worker, with the MIME headers.
+_KOPS_SCRIPT_BYTES = 5500
+_AWS_USER_DATA_BYTES = 16384
 
 
 class Way(Enum):
@@ -78,10 +87,10 @@ def check_bucket_access(
         fix = "check the bucket's permissions"
     elif system and _get_system_id(system) in _OLD_CURL:
         message = f"the curl of {system.title} cannot download from a private S3 bucket"
-    elif path.partition("/")[0] not in cluster.edited.section("spec").section("additionalPolicies").text(
-        role := _get_policy_key(group)
-    ):
-        statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{path}/*"}
+    elif not _allows_download(cluster, role := _get_policy_key(group), path):
+        # This covers later releases, but nothing else in the bucket.
+        executables = f"{_format_arn(cluster, path.partition('/')[0])}/*linux/*/nodeup"
+        statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": executables}
         message = f"kops does not allow the machines to read {release.url}"
         fix = (
             f"unless another policy allows it, add this to additionalPolicies.{role} of the cluster: "
@@ -90,6 +99,19 @@ def check_bucket_access(
     else:
         return
     yield Finding(severity=severity, check="agents-access", message=message, fix=fix)
+
+
+def check_size(cluster: StoredCluster, group: InstanceGroup, script: str) -> Iterator[Finding]:
+    """Yield a finding if the script probably does not fit into a group's user data."""
+    contents = [item.text("content") for item in group.spec.sections(USER_DATA)]
+    size = _KOPS_SCRIPT_BYTES + len(script) + sum(len(text.encode()) for text in contents if not is_script(text))
+    if cluster.cloud is CloudProvider.AWS and size > _AWS_USER_DATA_BYTES:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="user-data-size",
+            message=f"the user data would have about {size} bytes, and AWS allows {_AWS_USER_DATA_BYTES}",
+            fix="move some of your own additionalUserData to hooks or fileAssets",
+        )
 
 
 def check_control_plane(groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode]) -> Iterator[Finding]:
@@ -108,7 +130,9 @@ def check_control_plane(groups: Sequence[InstanceGroup], nodes: Sequence[Cluster
         )
 
 
-def check_nodes(groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode] | AgentError) -> Iterator[Finding]:
+def check_nodes(
+    groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode] | AgentError, now: datetime
+) -> Iterator[Finding]:
     """Yield the findings about the running nodes, or a note if they could not be listed."""
     if isinstance(nodes, AgentError):
         yield Finding(
@@ -121,9 +145,42 @@ def check_nodes(groups: Sequence[InstanceGroup], nodes: Sequence[ClusterNode] | 
     for message in _installed_agents.describe_handovers(nodes):
         fix = _installed_agents.HANDOVER_FIX
         yield Finding(severity=Severity.WARNING, check="handed-over", message=message, fix=fix)
+    switched = {group.name for group in groups if find_parts(group.spec)}
+    candidates = (node for node in nodes if node.group in switched and not node.handover_reason)
+    if names := [node.name for node in find_nodes_without_agents(candidates, now)]:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="not-switched",
+            message=f"these agents do not run on {format_names(names)}, although the instance group installs them",
+            fix="apply the edit and replace the machine; if you have done that, look for the cause on its console",
+        )
     for message in _installed_agents.describe_other_releases({group.name: group.spec for group in groups}, nodes):
         fix = _installed_agents.OTHER_RELEASE_FIX
         yield Finding(severity=Severity.WARNING, check="other-release", message=message, fix=fix)
+
+
+def _allows_download(cluster: StoredCluster, role: str, path: str) -> bool:
+    """Return True if a role's `additionalPolicies` allow it to read the executables of a release in S3."""
+    text = cluster.edited.section("spec").section("additionalPolicies").text(role)
+    statements = none_on_error(SpecError, lambda: load_json(text, where="additionalPolicies"))
+    executable = _format_arn(cluster, f"{path}/linux/amd64/nodeup")
+
+    def matches(patterns: object, value: str) -> bool:
+        return any(fnmatchcase(value, str(item)) for item in (patterns if isinstance(patterns, list) else [patterns]))
+
+    return isinstance(statements, list) and any(
+        isinstance(statement, dict)
+        and statement.get("Effect") == "Allow"
+        and matches(statement.get("Action"), "s3:GetObject")
+        and matches(statement.get("Resource"), executable)
+        for statement in statements
+    )
+
+
+def _format_arn(cluster: StoredCluster, path: str) -> str:
+    zone = next((subnet.text("zone") for subnet in cluster.spec.sections("subnets")), "")
+    partition = next((name for prefix, name in _PARTITIONS.items() if zone.startswith(prefix)), "aws")
+    return f"arn:{partition}:s3:::{path}"
 
 
 def _uses_startup_script(cluster: StoredCluster) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 
-from agents.errors import AgentError
+from agents.errors import AgentError, SpecError
 from agents.pki.signatures import PublicKey
 from agents.stores.bucket_features import _read_s3_region
 from nodeup.assets.transport import DownloadTransport
@@ -33,6 +33,10 @@ def inspect_release(url: str, environment: Mapping[str, str], *, key: PublicKey 
     """Download a release's executables once. A machine would only notice a broken one by falling back to upstream."""
     url = url.strip().rstrip("/")
     scheme = parse_scheme(url)
+    if scheme == "s3" and environment.get("S3_ENDPOINT"):
+        raise SpecError(
+            "machines download an s3:// URL from AWS, but S3_ENDPOINT is set", code="usage", hint="use an https:// URL"
+        )
     release = resolve_agents_release(url, environment, key=key)
     pinned = PinnedRelease(url=url, digests=release.digests)
     transport = DownloadTransport(environment)

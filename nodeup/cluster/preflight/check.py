@@ -23,7 +23,15 @@ from nodeup.cluster.preflight._install import Way, check_control_plane, check_no
 from nodeup.cluster.preflight._reader import TIMEOUT, ClusterReader
 from nodeup.cluster.preflight._release import OfferedRelease
 from nodeup.cluster.preflight._stored_cluster import StoredCluster
-from nodeup.cluster.preflight.report import ClusterReport, EtcdReport, Finding, Severity, build_unknown, merge_findings
+from nodeup.cluster.preflight.report import (
+    ClusterReport,
+    EtcdReport,
+    Finding,
+    Severity,
+    Verdict,
+    build_unknown,
+    merge_findings,
+)
 from nodeup.cluster.preflight.restore_test import RestoreTest
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.spec.boot import CloudProvider, Role
@@ -60,7 +68,7 @@ class Preflight:
 
     def check_cluster(self, name: str) -> ClusterReport:
         """Check one cluster. Raise an error only if the cluster's own spec cannot be read."""
-        return self._test_restores(self._check(self._open_state(), name))
+        return self._add_parts(self._test_restores(self._check(self._open_state(), name)))
 
     def check_all(self) -> tuple[ClusterReport, ...]:
         """Check every cluster. One that cannot be read gets the verdict "unknown".
@@ -83,7 +91,7 @@ class Preflight:
         with ThreadPoolExecutor(max_workers=_PARALLEL_CLUSTERS, thread_name_prefix="cluster") as pool:
             reports = tuple(pool.map(check, names))
         # Each test restore needs disk space and memory for a whole database, so they run one at a time.
-        return tuple(map(self._test_restores, reports))
+        return tuple(self._add_parts(self._test_restores(report)) for report in reports)
 
     def _open_state(self) -> Store:
         return open_store(self.state, environment=self.environment, patience=TIMEOUT)
@@ -116,7 +124,7 @@ class Preflight:
             *report.findings,
         )
         return replace(
-            self._add_parts(report, groups),
+            report,
             name=name,
             findings=merge_findings(findings),
             cloud=cluster.cloud_name,
@@ -141,14 +149,14 @@ class Preflight:
         nodes: Sequence[ClusterNode] | AgentError = ()
         if has_switched and (list_nodes := self.list_nodes):
             nodes = capture_error(lambda: list_nodes(self.state, cluster.name))
-            yield from check_nodes(groups, nodes)
+            yield from check_nodes(groups, nodes, self.now)
         if has_switched or self.release:
             yield from check_control_plane(groups, () if isinstance(nodes, AgentError) else nodes)
 
-    def _add_parts(self, report: ClusterReport, results: Sequence[GroupResult]) -> ClusterReport:
-        if self.release is None:
+    def _add_parts(self, report: ClusterReport) -> ClusterReport:
+        if self.release is None or report.verdict is Verdict.BLOCKED:
             return report
-        needs_assets = any(result.report.install == Way.FILE_ASSETS.value for result in results)
+        needs_assets = any(group.install == Way.FILE_ASSETS.value for group in report.groups)
         script = self.release.script
         return replace(
             report, part=build_user_data_item(script), file_assets=build_file_assets(script) if needs_assets else ()
@@ -168,7 +176,7 @@ class Preflight:
             cluster=cluster,
             existing=frozenset(entry.key for entry in objects),
             assumed_image=self.assumed_image,
-            offered=self.release.pinned if self.release else None,
+            offered=self.release,
         )
         results = tuple(pool.map(checker.check, roles, roles.values()))
         if any(result.group.role is Role.CONTROL_PLANE and not result.is_skipped for result in results):

@@ -34,7 +34,7 @@ def format_report(report: ClusterReport, now: datetime) -> str:
         [line for label, text in _list_facts(report, now) for line in _wrap(label, text)],
         [_format_groups(report)] if report.groups else [],
         list(_format_differences(report)),
-        list(_format_next_steps(report)) if report.verdict is not Verdict.BLOCKED else [],
+        [] if report.verdict is Verdict.BLOCKED else list(_format_next_steps(report)),
     )
     return "\n\n".join("\n".join(block) for block in blocks if block)
 

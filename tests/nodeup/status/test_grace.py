@@ -41,9 +41,9 @@ def boot(tmp_path) -> Boot:
     return Boot(tmp_path / "console")
 
 
-def test_step_counts_as_progress_only_the_first_time(boot: Boot) -> None:
+def test_step_counts_as_progress_only_in_its_first_attempts(boot: Boot) -> None:
     claims = []
-    for _attempt in range(2):
+    for _attempt in range(4):
         boot.progress.on_step_event("packages:all", None)
         boot.progress.on_step_event("file:/a", None)
         claims.append(boot.poll())
@@ -51,7 +51,7 @@ def test_step_counts_as_progress_only_the_first_time(boot: Boot) -> None:
         boot.fail("packages:all")
         claims.append(boot.poll())
 
-    assert claims == [1200, 180, None, None]
+    assert claims == [*[1200, 180] * 3, None, None]
 
 
 @pytest.mark.parametrize(

@@ -85,13 +85,13 @@ def test_script_is_small_and_keeps_the_url_as_text(url: str, source: str) -> Non
     release = PinnedRelease(url=url, digests=RELEASE.digests)
     script = render_script(release, region="cn-north-1")
 
-    definitions = script.rstrip().rpartition("\n")[0]
+    definitions = script.rpartition("\n[[ ")[0]
     shown = subprocess.run(
         ["bash"], input=f'{definitions}\ntype -t fetch; echo "$source"', capture_output=True, text=True, check=True
     )
 
     assert shown.stdout.splitlines() == ["function", source]
-    assert len(script) < 5 * 1024
+    assert len(script) < 6 * 1024
     assert script.isascii()
     assert "{{" not in script
     (part,) = find_parts(Section("spec", {"additionalUserData": [build_user_data_item(script)]}))
@@ -119,6 +119,7 @@ def test_release_that_machines_would_reject_blocks(published, cluster: Path, cha
 
     assert report.verdict is Verdict.BLOCKED
     assert message in list_messages(report, "agents-release")[0]
+    assert report.part is None
     assert "additionalUserData:" not in format_report(report, NOW)
 
 
@@ -136,7 +137,7 @@ def test_printed_items_can_be_pasted_into_a_spec(published, cluster: Path) -> No
     assert [group.release for group in report.groups] == ["", published[0]]
     # Show the verdict, the findings, the groups and the start of the edit.
     verdict, findings, _facts, groups, _differences, steps, item = text.split("\n\n")
-    shown = "\n\n".join((verdict, findings, "…", groups, "…", steps, elide(item, head=9)))
+    shown = "\n\n".join((verdict, findings, "…", groups, "…", steps, elide(item, head=10)))
     check_transcript(
         "preflight-agents", (f"nodeup preflight --agents {RELEASE.url}", shown), replace={published[0]: RELEASE.url}
     )
@@ -162,7 +163,8 @@ def test_karpenter_group_gets_file_assets_because_kops_omits_its_user_data(clust
     [
         ({"name": "switch.sh"}, "its name does not sort before nodeup.sh"),
         ({"type": "text/cloud-config"}, "its type is not text/x-shellscript"),
-        ({"content": ITEM["content"][:900]}, "its content is incomplete"),
+        ({"content": ITEM["content"][:900]}, "its content is incomplete or was changed"),
+        ({"content": ITEM["content"].replace("prepare() {\n", "")}, "its content is incomplete or was changed"),
     ],
 )
 def test_part_that_would_not_run_is_recognized(changes: dict[str, str], defect: str) -> None:
@@ -188,6 +190,12 @@ def test_private_bucket_needs_a_policy_and_a_recent_curl(cluster: Path) -> None:
     findings = [item for item in check(cluster, release=release).findings if item.check == "agents-access"]
     assert [item.fix.split()[8] for item in findings] == ["additionalPolicies.master", "additionalPolicies.node"]
 
+    narrow = '[{"Effect": "Allow", "Action": ["s3:Get*"], "Resource": ["arn:aws:s3:::releases/0.6.0/*"]}]'
+    edit(cluster / "config", "spec", additionalPolicies={"master": narrow, "node": narrow})
+    assert not list_messages(check(cluster, release=release), "agents-access")
+    release = offer("s3://releases/0.7.0")
+    assert list_messages(check(cluster, release=release), "agents-access")
+
     policy = findings[0].fix.partition("cluster: ")[2]
     for name in ("config", "cluster-completed.spec"):
         edit(cluster / name, "spec", additionalPolicies={"master": policy, "node": policy})
@@ -204,6 +212,7 @@ def test_nodes_that_were_handed_over_or_run_another_release_are_named(cluster: P
     nodes = [
         parse_node({"metadata": {"name": "i-1", "uid": "1", "annotations": annotations}}, {}),
         build_node("i-2"),
+        build_node("i-6", applied=None),
         build_node("i-3", "c" * 64),
         build_node("i-4", "b" * 64, architecture="arm64"),
         build_node("i-5", "c" * 64, group="control-plane-us-east-1a", is_control_plane=True),
@@ -213,6 +222,7 @@ def test_nodes_that_were_handed_over_or_run_another_release_are_named(cluster: P
 
     assert [finding.message for finding in report.findings] == [
         "upstream's nodeup took over on i-1: nodeup failed repeatedly",
+        "these agents do not run on i-6, although the instance group installs them",
         f"the user data of instance group {WORKERS} names the release {RELEASE.url}, but another release runs on i-3",
     ]
 
@@ -236,3 +246,11 @@ def test_rollout_of_another_release_warns_about_new_machines() -> None:
     assert not list(describe_stale_parts(specs, AgentsRelease(urls={}, digests=RELEASE.digests)))
     warning, _fix = describe_stale_parts(specs, AgentsRelease(urls={}, digests={"amd64": "c" * 64}))
     assert warning.startswith("new machines of edited will get another release")
+
+
+@pytest.mark.parametrize(("own_bytes", "warns"), [(5000, False), (9000, True)])
+def test_user_data_that_would_exceed_the_limit_is_reported(cluster: Path, own_bytes: int, *, warns: bool) -> None:
+    own = {"name": "mine.sh", "type": "text/x-shellscript", "content": "#" * own_bytes}
+    edit(cluster / "instancegroup" / WORKERS, "spec", additionalUserData=[own, dict(ITEM)])
+
+    assert bool(list_messages(check(cluster, release=offer()), "user-data-size")) == warns
