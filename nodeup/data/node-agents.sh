@@ -53,6 +53,7 @@ is_in_use() {
 } &>/dev/null
 is_pinned() { [ -e nodeup.pinned ] && echo "${!arch}  nodeup.pinned" | sha256sum -c >&2; }
 give_up() {
+  rm -f nodeup.pinned nodeup.new
   echo "$1" >.handed-over && sync
   echo "node-agents: $1; handing this machine to upstream's nodeup" | timeout 5 tee /dev/console
 }
@@ -87,7 +88,7 @@ install_agents() {
 # Upstream's nodeup overwrites the files that both programs write, but would leave the agents' own units and drop-ins.
 restore_upstream() {
   systemctl stop kubelet 'protokube*' 'nodeup-*'
-  rm -f protokube /etc/systemd/system/*/{protokube,nodeup-}*
+  rm -rf protokube /etc/systemd/system/{protokube.service.d,*.{wants,service.d}/{protokube,nodeup-}*}
   systemctl daemon-reload
   DEBIAN_FRONTEND=noninteractive dpkg --configure -a
   ln -f nodeup.upstream nodeup
@@ -105,12 +106,14 @@ prepare() {
 
 # Fail if nodeup crashes three times, or if its time runs out. nodeup sets the remaining time whenever it makes progress
 # or waits for something that upstream would wait for too (nodeup/status/_grace.py). No time passes while the kubelet's
-# start waits for a hook. In a warm pool, nodeup ends without starting the kubelet.
+# start waits for a hook. In a warm pool, nodeup ends without starting the kubelet. It vetoes a handover if upstream
+# would destroy data.
 supervise() {
   left=180 why='nodeup did not start the kubelet in time'
   while sleep 5; do
     last=$pid pid=$(show kubelet MainPID)
     is_in_use || [[ $pid != 0 && $pid = "$last" ]] && touch .started && return
+    [ -e $grace.veto ] && return
     if [ "$(show kubelet ActiveState)" = inactive ]; then
       [[ $(show kubelet Job) = [1-9]* ]] && continue
       [ "$(show $unit ActiveState)" = inactive ] && return
@@ -138,7 +141,7 @@ watch() {
   if [ ! -e .handed-over ] && ! supervise; then
     systemctl stop $unit
     journalctl -q -u $unit -n 10 -o cat | cut -c -300 | timeout 5 tee /dev/console >/dev/null
-    is_in_use || give_up "$why"
+    is_in_use || [ -e $grace.veto ] || give_up "$why"
     systemctl reset-failed $unit
     systemctl start --no-block $unit
   fi

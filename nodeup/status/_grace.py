@@ -12,13 +12,15 @@ from collections.abc import Collection
 from datetime import timedelta
 
 from agents.clock import Clock
-from agents.errors import AgentError
+from agents.errors import AgentError, RefusedError
 from agents.host.protocol import Host
 from nodeup.bootstrap.failure import BootstrapFailureReason
 
 log = logging.getLogger(__name__)
 
 GRACE_FILE = "/run/nodeup-grace-seconds"
+#: While this file exists, which is until the next boot, there is no handover at all.
+VETO_FILE = f"{GRACE_FILE}.veto"
 #: Enough for several attempts. kops and the cluster autoscaler wait 15 minutes for a node.
 _GRACE = timedelta(minutes=3)
 #: For drivers and large images. Upstream would need as long, and would have to start again.
@@ -60,6 +62,11 @@ class GracePeriod:
         is_long = any(other.startswith(_LONG_STEPS) and self._is_progress(other) for other in running)
         self._extend(_LONG_GRACE if is_long else _GRACE)
 
+    def record_failure(self, error: AgentError) -> None:
+        """Record the error of a step. Upstream would format or mount a disk that nodeup refuses to touch."""
+        if isinstance(error, RefusedError) and error.code.startswith("volume-"):
+            self._write(VETO_FILE, error.code)
+
     def record_controller_wait(self, reason: BootstrapFailureReason, delay: timedelta) -> None:
         """Record that a request to kops-controller is repeated after `delay`."""
         if reason in _MISSING_CONTROL_PLANE:
@@ -79,7 +86,10 @@ class GracePeriod:
             return
         self._grace = grace
         self._written_at = now
+        self._write(GRACE_FILE, f"{grace.total_seconds():.0f}")
+
+    def _write(self, path: str, line: str) -> None:
         try:
-            self._host.write(GRACE_FILE, f"{grace.total_seconds():.0f}\n".encode())
+            self._host.write(path, f"{line}\n".encode())
         except AgentError as error:
             log.warning("cannot postpone the handover to upstream's nodeup: %s", error)

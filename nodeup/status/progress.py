@@ -111,6 +111,8 @@ class ProgressReporter:
             self._log_outcome(outcome)
             if outcome.status is StepStatus.FAILED and outcome.error is not None:
                 self._last_error, self._hint = f"{outcome.id}: {outcome.error}", outcome.error.hint
+                if self._grace:
+                    self._grace.record_failure(outcome.error)
         if self._grace:
             self._grace.record_step(step, tuple(self._running))
         due = self._clock.monotonic() - self._last_write_time >= STATUS_WRITE_INTERVAL.total_seconds()

@@ -20,7 +20,7 @@ from nodeup.cluster._spec_part import PinnedRelease, build_file_assets, build_us
 from tests.kubernetes.programs import kops_programs
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.network import GATEWAY
-from tests.machines.harness.shell import eventually
+from tests.machines.harness.shell import eventually, host
 from tests.machines.harness.worker_site import CONTROLLER, GROUP, WEB_PORT, WorkerSite
 
 pytestmark = [pytest.mark.machine, pytest.mark.timeout(900)]
@@ -78,7 +78,7 @@ class Worker:
         boot = self.bed.directory / f"boot/{GROUP}/kube_env.yaml"
         boot.write_text(yaml.safe_dump(yaml.safe_load(boot.read_text()) | {"NodeupConfigHash": digest}))
 
-    def boot(self, script: str = "", *, before: str = "", errors: int = 0) -> None:
+    def boot(self, script: str = "", *, before: str = "", errors: int = 0, volumes=None) -> None:
         """Boot with the MIME archive of kops' AWSMultipartMIME. `before` runs at the start of kops' own script."""
         shebang, rest = self.site.user_data().split("\n", 1)
         parts: list[Mapping[str, str]] = [
@@ -93,7 +93,7 @@ class Worker:
             for part in parts
         )
         header = 'Content-Type: multipart/mixed; boundary="MIMEBOUNDARY"\r\nMIME-Version: 1.0\r\n\r\n'
-        self.machine.boot(user_data=f"{header}{body}--MIMEBOUNDARY--\r\n", hosts={CONTROLLER: GATEWAY})
+        self.machine.boot(user_data=f"{header}{body}--MIMEBOUNDARY--\r\n", hosts={CONTROLLER: GATEWAY}, volumes=volumes)
         assert len(self.machine.wait_for_boot(300)["errors"]) == errors, self.machine.read(
             "/var/log/cloud-init-output.log"
         )
@@ -206,11 +206,27 @@ def test_worker_without_the_release_joins_with_upstream_and_keeps_it(worker: Wor
     worker.release.write_text("#!/bin/sh\ntouch /run/tampered\n")
     worker.boot(script)
     worker.assert_handed_over("the release could not be downloaded")
-    assert not worker.holds("test -e /run/tampered")
+    assert not worker.holds(f"test -e /run/tampered -o -e {BIN}/nodeup.pinned")
 
     worker.release.write_bytes(ours)
     worker.reboot()
     worker.assert_joins(with_agents=False)
+
+
+@with_upstream
+def test_upstream_does_not_get_to_format_a_disk_with_a_damaged_file_system(worker: Worker, ours: bytes) -> None:
+    disk = worker.bed.volume("vdb")
+    host("mkfs.ext4", "-q", disk.loop)
+    host("dd", "if=/dev/zero", f"of={disk.loop}", "bs=1024", "seek=1", "count=1", "conv=fsync")
+    worker.configure(VolumeMounts=[{"device": "/dev/vdb", "path": "/data", "filesystem": "ext4"}])
+    worker.boot(worker.publish(ours), volumes={"vdb": disk})
+
+    worker.wait_for("test -e /run/nodeup-grace-seconds.veto && ! systemctl is-active node-agents-fallback")
+    worker.machine.run("systemctl kill -s KILL kops-configuration")
+    worker.wait_for("journalctl -u node-agents-fallback | grep -c Deactivated | grep 2")
+
+    assert not worker.runs_upstream()
+    assert not worker.holds("blkid -p /dev/vdb")
 
 
 @with_upstream

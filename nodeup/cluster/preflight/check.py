@@ -156,10 +156,12 @@ class Preflight:
     def _add_parts(self, report: ClusterReport) -> ClusterReport:
         if self.release is None or report.verdict is Verdict.BLOCKED:
             return report
-        needs_assets = any(group.install == Way.FILE_ASSETS.value for group in report.groups)
+        ways = {group.install for group in report.groups}
         script = self.release.script
         return replace(
-            report, part=build_user_data_item(script), file_assets=build_file_assets(script) if needs_assets else ()
+            report,
+            part=build_user_data_item(script) if Way.USER_DATA.value in ways else None,
+            file_assets=build_file_assets(script) if Way.FILE_ASSETS.value in ways else (),
         )
 
     def _check_groups(

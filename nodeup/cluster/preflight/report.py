@@ -129,7 +129,7 @@ class ClusterReport:
     buckets: tuple[BucketReport, ...] = ()
     monthly_cost: MonthlyCost | None = None
     groups: tuple[GroupReport, ...] = ()
-    #: The item of `additionalUserData` that installs the offered release, or None if there is none or a blocker.
+    #: The item of `additionalUserData` that installs the offered release. None if no group can use it now.
     part: Mapping[str, str] | None = None
     #: The items of `fileAssets` that do the same. Empty unless a group needs them.
     file_assets: tuple[Mapping[str, str], ...] = ()

@@ -110,7 +110,7 @@ def _format_next_steps(report: ClusterReport) -> Iterator[str]:
     """Yield the items to paste, indented as `kops edit instancegroup` shows the fields of a spec."""
     ways = {group.install for group in report.groups}
     fields = {USER_DATA: (report.part,) if report.part else (), FILE_ASSETS: report.file_assets}
-    needed = {field: items for field, items in fields.items() if items and field in ways}
+    needed = {field: items for field, items in fields.items() if items}
     if needed:
         yield "To switch a group, add the field from its column INSTALL WITH to its spec. If the spec has that field"
         yield "already, add only the list items, in place of those of an earlier release."

@@ -6,11 +6,11 @@ from datetime import timedelta
 
 import pytest
 
-from agents.errors import TransientError
+from agents.errors import RefusedError, TransientError
 from nodeup.bootstrap.failure import BootstrapFailure, BootstrapFailureReason
 from nodeup.engine.converge import StepOutcome, StepStatus
 from nodeup.paths import _FALLBACK_SCRIPT
-from nodeup.status._grace import GRACE_FILE
+from nodeup.status._grace import GRACE_FILE, VETO_FILE
 from nodeup.status.progress import ProgressReporter
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
@@ -79,3 +79,13 @@ def test_operators_apply_claims_no_time() -> None:
     boot.progress.on_step_event("file:/a", None)
 
     assert boot.poll() is None
+
+
+def test_refusal_to_format_a_disk_forbids_the_handover(boot: Boot) -> None:
+    boot.fail("volume:/data")
+    assert boot.host.stat(VETO_FILE) is None
+
+    error = RefusedError("found data", code="volume-not-blank")
+    boot.progress.on_step_event("volume:/data", StepOutcome(id="volume:/data", status=StepStatus.FAILED, error=error))
+
+    assert boot.host.stat(VETO_FILE) is not None
