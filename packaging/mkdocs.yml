@@ -41,7 +41,6 @@ nav:
       - docs/how-to/reboots.md
       - docs/how-to/undo-upgrade.md
       - docs/how-to/upgrade-kops.md
-      - docs/how-to/base-url.md
       - docs/how-to/rotation.md
       - docs/how-to/remove-nodes.md
       - docs/how-to/offline-nodes.md
@@ -51,6 +50,7 @@ nav:
       - docs/reference/rollouts.md
       - docs/reference/rotation.md
       - docs/reference/node-removal.md
+      - docs/reference/base-url.md
       - docs/reference/migration.md
       - docs/reference/releases.md
       - docs/reference/protokube.md

@@ -25,7 +25,7 @@ APPLY_FIRST = "apply the spec (`kops update cluster --yes`, or Terraform) and re
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
 _GUIDE = "docs/getting-started/switch.md"
-_BASE_URL_GUIDE = "docs/how-to/base-url.md"
+_BASE_URL_GUIDE = "docs/reference/base-url.md"
 _NEWER_RELEASE = "use a newer release of these agents"
 #: The lists that kops copies unchanged into the completed spec.
 _COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")

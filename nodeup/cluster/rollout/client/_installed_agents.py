@@ -15,8 +15,8 @@ HANDOVER_FIX = (
     "find the cause on the machine's console or with journalctl -u kops-configuration, fix it, and replace the machine"
 )
 OTHER_RELEASE_FIX = (
-    "edit the group as nodeup preflight --agents URL shows and run kops update cluster --yes, "
-    "or install the group's release with nodeup rollout --agents URL"
+    "apply the edit that `nodeup preflight --agents URL` prints, "
+    "or install the group's release with `nodeup rollout --agents URL`"
 )
 
 
@@ -52,4 +52,4 @@ def describe_stale_parts(specs: Mapping[str, Section], agents: AgentsRelease) ->
     ]
     if stale:
         yield f"new machines of {format_names(stale)} will get another release, which their user data names"
-        yield "  fix: edit these groups as nodeup preflight --agents URL shows, and run kops update cluster --yes"
+        yield "  fix: apply the edit that `nodeup preflight --agents URL` prints to these groups"
