@@ -40,6 +40,10 @@ def make_signed_call(method, url, body=b"", *, key=KEY, region=REGION, signer=No
     return Call(method=method, path=parts.path, query=parts.query, headers=headers, body=body)
 
 
+def add_header(call, name):
+    return replace(call, headers={**call.headers, name: "value"})
+
+
 @pytest.mark.parametrize(
     "call",
     [
@@ -61,6 +65,8 @@ def test_valid_signature_is_accepted(call):
         (lambda: make_signed_call("POST", STS, key=replace(KEY, secret="wrong")), "SignatureDoesNotMatch"),
         (lambda: make_signed_call("POST", STS, key=replace(KEY, token="")), "InvalidClientTokenId"),
         (lambda: replace(make_signed_call("POST", STS), headers={}), "AccessDenied"),
+        (lambda: make_signed_call("GET", f"{S3}/key", signer=SigV4Auth), "Missing required header"),
+        (lambda: add_header(make_signed_call("GET", f"{S3}/key"), "x-amz-acl"), "were not signed"),
     ],
 )
 def test_invalid_signature_is_rejected(call, code):

@@ -1,6 +1,7 @@
 """Verification of AWS Signature Version 4, which moto does not do.
 
 Source: "Create a signed AWS API request" in the IAM User Guide. Error codes are those of S3 and STS.
+S3's required headers: github.com/curl/curl/issues/8810 and github.com/bradleyg/django-s3direct/issues/249.
 """
 
 from __future__ import annotations
@@ -56,6 +57,8 @@ def verify(call: Call, keys: Mapping[str, Credentials], now: datetime) -> Signer
         raise AwsError(
             403, "RequestTimeTooSkewed", "The difference between the request time and the current time is too large."
         )
+    if service == "s3":
+        _check_s3_headers(call, fields["SignedHeaders"].split(";"))
 
     scope = f"{day}/{region}/{service}/aws4_request"
     digest = hashlib.sha256(_canonical_request(call, service, fields["SignedHeaders"]).encode()).hexdigest()
@@ -83,6 +86,14 @@ def _signature_fields(call: Call) -> dict[str, str]:
     if not all(fields.get(name) for name in ("Credential", "SignedHeaders", "Signature", "Date")):
         raise AwsError(403, "AccessDenied", "Request is missing Authentication Token")
     return fields
+
+
+def _check_s3_headers(call: Call, signed: list[str]) -> None:
+    """Require the payload's hash, which curl 7 does not send by itself, and a signature over all of AWS's headers."""
+    if "authorization" in call.headers and "x-amz-content-sha256" not in call.headers:
+        raise AwsError(400, "InvalidRequest", "Missing required header for this request: x-amz-content-sha256")
+    if any(name not in signed for name in call.headers if name == "host" or name.startswith("x-amz-")):
+        raise AwsError(403, "AccessDenied", "There were headers present in the request which were not signed")
 
 
 def _canonical_request(call: Call, service: str, signed_headers: str) -> str:
