@@ -40,10 +40,16 @@ def start_rollout(
 
     Raises:
         BusyError: If the record has changed since then, so that the plan may be outdated.
-        RefusedError: If the control plane could not decrypt the configurations.
+        RefusedError: If the control plane has no coordinator, or could not decrypt the configurations.
     """
     keys = {node.sealing_key for node in list_nodes(api) if node.is_control_plane and node.applied}
-    if not (keys and all(keys)) and not all(groups[target.name].may_be_unsealed for target in rollout.groups):
+    if not keys:
+        raise RefusedError(
+            "cannot start the rollout: no control-plane node reports that it runs these agents",
+            code="rollout-old-agents",
+            hint="switch the control plane as nodeup preflight --agents URL shows, or use kops rolling-update cluster",
+        )
+    if not all(keys) and not all(groups[target.name].may_be_unsealed for target in rollout.groups):
         raise RefusedError(
             "cannot start the rollout: a control-plane node reports no sealing key",
             code="rollout-old-agents",
