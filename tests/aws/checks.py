@@ -41,6 +41,10 @@ def assert_healthy(cluster: Cluster, *, members: int = 1) -> None:
     """
     cluster.wait_until_healthy()
     wait_for_members(cluster, members)
+    assert_nothing_lost_or_denied(cluster)
+
+
+def assert_nothing_lost_or_denied(cluster: Cluster) -> None:
     assert cluster.writer.find_lost_writes() == {}
     assert cluster.region.account.denied == []
 

@@ -200,6 +200,7 @@ class Cluster:
         """Return the IAM denials and recent logs of all instances, for debugging a failed test."""
         commands = (
             "tail -n 15 /var/log/cloud-init-output.log",
+            "tail -n 30 /var/log/etcd.log",
             *(
                 f"journalctl --no-pager -n 40 -u '{unit}'"
                 for unit in ("kops-configuration", "protokube", "etcd-manager@main", "kubelet")

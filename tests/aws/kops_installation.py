@@ -10,7 +10,6 @@ hashes of Kubernetes and `ecr-credential-provider`, because they serve other bui
 
 from __future__ import annotations
 
-import copy
 import json
 import os
 import re
@@ -39,7 +38,7 @@ from tests.aws.region.account import ACCOUNT
 from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region
 from tests.kubernetes import kops_files
 from tests.kubernetes.assets import HELLO, kubernetes_version
-from tests.kubernetes.images import save
+from tests.kubernetes.images import Image, save
 from tests.kubernetes.kops_site import CHANNEL, REGISTRY, WEB, fit_spec, plugin_variables
 from tests.kubernetes.programs import CACHE, kubernetes_programs, older_kubernetes_programs
 from tests.machines.harness.bed import Bed
@@ -85,11 +84,12 @@ class KopsInstallation:
             spec |= {"hooks": [WORKER_HOOK], "volumes": [volume], "volumeMounts": [EXTRA_MOUNT]}
         self.update()
 
-    def create_spec(self, *, workers: int) -> None:
+    def create_spec(self, *, workers: int, control_planes: int = 1) -> None:
         """Run `kops create cluster`, which spreads the workers over one instance group per zone."""
         self.kops(
             "create", "cluster", "--cloud=aws", "--dns=none", "--networking=kubenet", f"--zones={','.join(ZONES)}",
-            f"--control-plane-zones={ZONES[0]}", f"--node-count={workers}", f"--network-cidr={VPC_CIDR}",
+            f"--control-plane-zones={','.join(ZONES[:control_planes])}",
+            f"--node-count={workers}", f"--network-cidr={VPC_CIDR}",
             f"--image={ACCOUNT}/{IMAGE_NAME}", f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}",
             f"--channel={WEB}/channel", f"--kubernetes-version={self.kubernetes_versions[0]}",
         )  # fmt: skip
@@ -97,7 +97,8 @@ class KopsInstallation:
             fit_spec(spec, self._web)
             spec["containerd"]["registryMirrors"]["public.ecr.aws"] = [f"http://{REGISTRY}"]
             for etcd in spec["etcdClusters"]:
-                etcd["etcdMembers"][0]["volumeSize"] = VOLUME_GIB
+                for member in etcd["etcdMembers"]:
+                    member["volumeSize"] = VOLUME_GIB
 
     def use_release(self, version: str) -> None:
         """Publish kops' images under this version, and use them from now on. kops takes its version from the URL."""
@@ -119,16 +120,20 @@ class KopsInstallation:
 
         This follows kops' guide "Moving from a single master to multiple HA masters".
         """
-        template = json.loads(self.kops("get", "instancegroup", CONTROL_PLANE_GROUP, "--output=json"))
         with self.editing("cluster") as spec:
             for zone in ZONES[1:]:
-                group = copy.deepcopy(template)
-                group["metadata"]["name"] = name = f"control-plane-{zone}"
-                group["spec"] |= {"subnets": [zone], "nodeLabels": {"kops.k8s.io/instancegroup": name}}
-                self._write("create", group)
+                name = f"control-plane-{zone}"
+                self.copy_group(CONTROL_PLANE_GROUP, name, subnets=[zone])
                 for etcd in spec["etcdClusters"]:
                     etcd["etcdMembers"].append({**etcd["etcdMembers"][0], "name": zone[-1], "instanceGroup": name})
         self.update()
+
+    def copy_group(self, source: str, name: str, **fields: object) -> None:
+        """Create an instance group that differs from an existing one in these fields of its spec."""
+        group = json.loads(self.kops("get", "instancegroup", source, "--output=json"))
+        group["metadata"]["name"] = name
+        group["spec"] |= {"nodeLabels": {"kops.k8s.io/instancegroup": name}, **fields}
+        self._write("create", group)
 
     def upgrade_kubernetes(self) -> None:
         """Upgrade to the next minor version by replacing every instance, control planes first."""
@@ -170,15 +175,20 @@ class KopsInstallation:
         self.kops(verb, f"--filename={path}")
 
     def _push(self, reference: str) -> None:
-        """Put an image into the registry mirror. Addons get a program that only passes their health checks."""
-        name, _, digest = re.sub(r"^[^/]+", REGISTRY, reference).partition("@")
-        if "/kops/" in name:
-            return  # Nodes download these images as archives.
-        assert not digest, f"cannot serve {reference}, which is pinned to a digest"
+        """Put an image into the registry mirror, unless it is one of kops' own, which nodes download as archives."""
+        if "/kops/" not in reference:
+            self._push_image(self._build_image(reference))
+
+    def _build_image(self, reference: str) -> Image:
+        """Return the image for a reference. Addons get a program that only passes their health checks."""
+        assert "@" not in reference, f"cannot serve {reference}, which is pinned to a digest"
+        programs = self._programs.get(reference.rpartition(":v")[2])
+        return kops_files.image(reference, programs) or kops_files.idle_image(reference)
+
+    def _push_image(self, image: Image) -> str:
+        """Put an image into the registry mirror, and return its name there."""
+        name = re.sub(r"^[^/]+", REGISTRY, image.reference)
         archive = self._bed.directory / "image.tar"
-        save(
-            archive,
-            kops_files.image(reference, self._programs.get(name.rpartition(":v")[2]))
-            or kops_files.idle_image(reference),
-        )
+        save(archive, image)
         host(self._crane, "push", archive, name, "--insecure")
+        return name

@@ -26,16 +26,16 @@ from examples.aws_trial_kit.inventory import KINDS
 from examples.aws_trial_kit.trial import Trial
 from tests.aws.cloud_controller import CloudController
 from tests.aws.installation import BUCKET, INSTANCE_TYPE
-from tests.aws.kops_installation import KOPS, KopsInstallation
+from tests.aws.kops_installation import KOPS
 from tests.aws.kubernetes_api import KubernetesApi
 from tests.aws.region.account import ACCOUNT, REGION
 from tests.aws.region.region import IMAGE_NAME, VPC_CIDR, Region, run_periodically
+from tests.aws.upstream_installation import UpstreamInstallation
 from tests.kubernetes.kops_site import WEB
-from tests.kubernetes.programs import CACHE, older_kubernetes_programs
+from tests.kubernetes.programs import older_kubernetes_programs
 from tests.kubernetes.write_state_store import write_administrator
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import eventually
-from tests.support.conda_forge import conda_forge
 from tests.support.etcd_binaries import ROOT, etcd_binaries
 
 pytestmark = [
@@ -53,12 +53,11 @@ OWN_KUBECONFIG = "apiVersion: v1\nkind: Config\ncurrent-context: production\n"
 class Owner:
     """The owner of the account, at a workstation."""
 
-    def __init__(self, bed: Bed, region: Region, kops: KopsInstallation) -> None:
+    def __init__(self, bed: Bed, region: Region, kops: UpstreamInstallation) -> None:
         self._bed, self.region, self._kops = bed, region, kops
         self._reports, self._kubeconfig = bed.directory / "reports", bed.directory / "kubeconfig"
         self._kubeconfig.write_text(OWN_KUBECONFIG)
         region.client("s3").create_bucket(Bucket=BUCKET, CreateBucketConfiguration={"LocationConstraint": REGION})
-        kops.use_release(kops.version)
         kops.create_spec(workers=1)
         kops.publish_images()
         spec = json.loads(kops.kops("get", "cluster", "--output=json"))["spec"]
@@ -80,7 +79,7 @@ class Owner:
     def running_trial(self, *options: str) -> Iterator[tuple[subprocess.Popen[str], Trial]]:
         """Start a trial with the options that the mock needs, and run a cloud controller for its cluster."""
         for_mock = (
-            f"--release={self._bed.directory}/web/{self._kops.version}", f"--spec={self._bed.directory}/spec.json",
+            f"--release={self._bed.directory}/web/release", f"--spec={self._bed.directory}/spec.json",
             f"--image={ACCOUNT}/{IMAGE_NAME}", "--networking=kubenet", f"--network-cidr={VPC_CIDR}",
             f"--control-plane-size={INSTANCE_TYPE}", f"--node-size={INSTANCE_TYPE}", f"--channel={WEB}/channel",
             f"--kubernetes-version={self._kops.kubernetes_versions[0]}",
@@ -139,8 +138,8 @@ class Owner:
 def owner(executable: Path) -> Iterator[Owner]:
     with Bed("aws") as bed:
         region = Region(bed)
-        kops = KopsInstallation(bed, region, executable)
-        region.hypervisor.image_files |= list_curl_files()
+        kops = UpstreamInstallation(bed, region, executable)
+        kops.publish_agents("release", (executable / "nodeup").read_bytes())
         with region.running():
             yield Owner(bed, region, kops)
 
@@ -196,16 +195,6 @@ def test_clean_up_deletes_the_cluster_of_a_killed_trial(owner: Owner) -> None:
         assert process.wait() == 0
 
     owner.assert_account_is_unchanged()
-
-
-def list_curl_files() -> dict[str, bytes]:
-    """Return the files of curl 8.5. kops' user data needs curl 8 for an s3:// URL, and Debian 12 has 7.88."""
-    prefix = conda_forge(CACHE / "curl-8.5", ("curl=8.5",))
-    files = (prefix / "bin/curl", *(path for path in prefix.glob("lib/*.so.*") if path.stem.endswith(".so")))
-    wrapper = b'#!/bin/sh\nexec /usr/local/curl/bin/curl --cacert /etc/ssl/certs/ca-certificates.crt "$@"\n'
-    return {f"/usr/local/curl/{path.relative_to(prefix)}": path.read_bytes() for path in files} | {
-        "/usr/local/bin/curl": wrapper
-    }
 
 
 def read_files(directory: Path) -> Iterator[tuple[str, bytes]]:

@@ -12,8 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.kubernetes import assets
-from tests.kubernetes.assets import REGISTRY, RUNTIME, all_images, kubernetes_version, unpack_debian_packages
-from tests.kubernetes.images import Image, Members, pack, save
+from tests.kubernetes.assets import LIBRARIES, REGISTRY, RUNTIME, all_images, kubernetes_version, unpack_debian_packages
+from tests.kubernetes.images import Image, Members, pack, save, tree_members
 from tests.kubernetes.programs import containerd_programs, kops_programs, kubernetes_programs, stand_ins
 from tests.support.etcd_binaries import VERSION, etcd_binaries, versions_present
 
@@ -57,6 +57,22 @@ def idle_image(reference: str) -> Image:
     return Image(reference=reference, file="idle.tar", entry_point="/idle", members=members)
 
 
+def etcd_manager_image(reference: str, program: Path) -> Image:
+    """Return an image of upstream's etcd-manager. It has libc, which the etcd that the manager starts may need."""
+    members: Members = {
+        **tree_members(unpack_debian_packages(*LIBRARIES)),
+        "go-runner": kubernetes_programs() / "kube-log-runner",
+        "ko-app/etcd-manager": program,
+        "tmp": "dev/shm",
+    }
+    return Image(reference=reference, file="etcd-manager.tar", entry_point="/go-runner", members=members)
+
+
+def with_ca(original: Image, ca_file: Path) -> Image:
+    """Return a copy of an image that trusts a CA."""
+    return replace(original, members={**original.members, "etc/ssl/certs/ca-certificates.crt": ca_file})
+
+
 def write_base(directory: Path, version: str, executable: Path, ca_file: Path | None = None) -> None:
     """Write the files at `KOPS_BASE_URL`, as `make release` does: this project's nodeup, and kops' images.
 
@@ -74,7 +90,7 @@ def write_base(directory: Path, version: str, executable: Path, ca_file: Path | 
         found = image(f"{REGISTRY}/kops/{program}:{version}")
         assert found is not None, f"KOPS_PROGRAMS has no {program}"
         if ca_file is not None:
-            found = replace(found, members={**found.members, "etc/ssl/certs/ca-certificates.crt": ca_file})
+            found = with_ca(found, ca_file)
         tar, packed = images / f"{archive}.tar", images / f"{archive}-amd64.tar.gz"
         save(tar, found)
         with gzip.open(packed, "wb", compresslevel=1) as out, tar.open("rb") as content:

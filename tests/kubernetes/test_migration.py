@@ -19,12 +19,12 @@ import pytest
 
 from examples.state_store.manifests import ETCD_MANAGER_IMAGE, NEWEST_ETCD
 from tests.kubernetes import addons
-from tests.kubernetes.assets import LIBRARIES, unpack_debian_packages
 from tests.kubernetes.cluster_check import ClusterCheck
 from tests.kubernetes.control_plane import ControlPlane, KubernetesSite, collect_diagnostics
-from tests.kubernetes.images import Image, Members, save, tree_members
+from tests.kubernetes.images import Image, Members, save
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
-from tests.kubernetes.programs import kops_programs, kubernetes_programs
+from tests.kubernetes.kops_files import etcd_manager_image
+from tests.kubernetes.programs import kops_programs
 from tests.kubernetes.steady_client import SteadyClient
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.doc_commands import commands
@@ -57,18 +57,11 @@ class MigrationSite(KubernetesSite):
     volumes = "directories"
 
     def more_images(self, assets: Path, etcd: Path) -> Sequence[str]:
-        # The etcd binary that etcd-manager starts may be dynamically linked against libc.
-        manager: Members = {
-            **tree_members(unpack_debian_packages(*LIBRARIES)),
-            "go-runner": kubernetes_programs() / "kube-log-runner",
-            "ko-app/etcd-manager": Path(GO_ETCD_MANAGER),
-            "tmp": "dev/shm",
-        }
         # The manifest mounts the newest image of each etcd minor version. The binaries under test must be in the first
         # image, regardless of its tag.
         binaries: Members = {path.name: path for path in etcd.iterdir()}
         images = (
-            Image(reference=ETCD_MANAGER_IMAGE, file="etcd-manager.tar", entry_point="/go-runner", members=manager),
+            etcd_manager_image(ETCD_MANAGER_IMAGE, Path(GO_ETCD_MANAGER)),
             *(
                 Image(
                     reference=f"registry.k8s.io/etcd:v{newest}",

@@ -36,7 +36,7 @@ echo ec2e1916-9099-7caf-fd21-012345abcdef > /sys/hypervisor/uuid
 mount -o remount,ro /sys
 """
 #: A container has no udev and a read-only /sys, so a directory with the NVMe attributes is mounted over the loop
-#: device's own.
+#: device's own. Upstream's etcd-manager finds the disk by the link that udev would create.
 _NVME_DISK = """\
 sysfs=/run/hardware/{name}
 mkdir -p $sysfs/device $sysfs/holders
@@ -44,9 +44,12 @@ for attribute in dev size ro; do cat /sys/dev/block/{major}:{minor}/$attribute >
 echo {serial} > $sysfs/device/serial
 mknod -m 660 /dev/{name} b {major} {minor}
 mount --bind $sysfs /sys/dev/block/{major}:{minor}/
+mkdir -p /dev/disk/by-id
+ln -sfn ../../{name} /dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_{serial}
 """
 _UNPLUG = """\
 umount /sys/dev/block/$(stat -c %Hr:%Lr /dev/{name})/
+find /dev/disk/by-id -lname ../../{name} -delete
 rm -r /dev/{name} /run/hardware/{name}
 """
 
@@ -67,8 +70,6 @@ class Hypervisor:
         self._powerless: set[str] = set()
         #: The machines that are on, by instance ID.
         self.machines: dict[str, Machine] = {}
-        #: Executable files that the image has in addition to Debian's, by path.
-        self.image_files: dict[str, bytes] = {}
 
     def reconcile(self) -> None:
         for instance in self._account.instances():
@@ -148,8 +149,6 @@ class Hypervisor:
         machine.put("/etc/cloud/cloud.cfg.d/99-zz-ec2.cfg", "datasource_list: [Ec2, None]\n")
         # The address is configured from outside. cloud-init would wait a minute for DHCP if dhclient were executable.
         machine.put("/usr/sbin/dhclient", "")
-        for path, content in self.image_files.items():
-            machine.put(path, content, mode=0o755)
 
     def _list_attachments(self, instance: Any, status: str) -> list[Any]:
         with self._account.lock:

@@ -33,6 +33,8 @@ VPC_CIDR = f"{PREFIX}.0/24"
 IMAGE_ID, IMAGE_NAME = "ami-0123456789abcdef0", "debian-12-amd64"
 #: The hosts of the ECR credential provider and of Kubernetes releases. `Endpoint.files` can serve files for them.
 DOWNLOAD_HOSTS = ("artifacts.k8s.io", "dl.k8s.io")
+#: The registries in which kops looks up digests. A name resolves once `Endpoint.files` has the registry's /v2/.
+REGISTRY_HOSTS = ("registry.k8s.io", "public.ecr.aws")
 
 
 class Region:
@@ -66,9 +68,8 @@ class Region:
             stack.enter_context(self.account.patch_moto())
             self._register_image()
             stack.enter_context(serve_dns(GATEWAY, self._lookup))
-            stack.enter_context(
-                serve_http(GATEWAY, 443, self.endpoint.respond, tls_context(self._authority, GATEWAY, *DOWNLOAD_HOSTS))
-            )
+            tls = tls_context(self._authority, GATEWAY, *DOWNLOAD_HOSTS, *REGISTRY_HOSTS)
+            stack.enter_context(serve_http(GATEWAY, 443, self.endpoint.respond, tls))
             stack.enter_context(serve_http(metadata.ADDRESS, 80, metadata.MetadataService(self.account).respond))
             for service in (self.balancers, self.hypervisor):
                 stack.callback(service.close)
@@ -129,7 +130,7 @@ class Region:
     def _lookup(self, name: str) -> list[str]:
         if addresses := self.balancers.addresses(name):
             return addresses
-        if name.endswith(".amazonaws.com") or name in DOWNLOAD_HOSTS:
+        if name.endswith(".amazonaws.com") or name in DOWNLOAD_HOSTS or f"{name}/v2/" in self.endpoint.files:
             return [GATEWAY]
         return [instance.private_ip for instance in self.account.instances() if instance.private_dns_name == name]
 
