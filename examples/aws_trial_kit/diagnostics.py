@@ -19,7 +19,7 @@ def collect_diagnostics(inventory: Inventory, session: boto3.Session, programs: 
     """Add the diagnostics to the report. Each source is a separate step, because a broken cluster has only some."""
     report.run_step("save the machines' console output", partial(_save_consoles, inventory, session, report))
     report.run_step("save etcd-manager's support archives", partial(_save_etcd_archives, programs, report))
-    report.run_step("save nodeup's support archives", partial(_save_node_archives, programs, report))
+    report.run_step("save nodeup's support archives", partial(_save_node_archives, inventory, programs, report))
 
 
 def _save_consoles(inventory: Inventory, session: boto3.Session, report: Report) -> None:
@@ -35,10 +35,13 @@ def _save_etcd_archives(programs: Programs, report: Report) -> None:
         programs.run("etcd-manager", "support", etcd, f"--out={report.directory}/etcd-manager-{etcd}.tar.gz")
 
 
-def _save_node_archives(programs: Programs, report: Report) -> None:
+def _save_node_archives(inventory: Inventory, programs: Programs, report: Report) -> None:
     programs.run("kubectl", "get", "nodes,pods,events", "--all-namespaces", "--output=wide", "--request-timeout=30s")
+    instances = inventory.list_ids("instance")
     for node in programs.get("kubectl", "nodes")["items"]:
         name = node["metadata"]["name"]
+        if name not in instances:
+            continue  # The Node of a terminated machine remains for a while, but runs no pod.
         pod = (f"pod/support-{name}", "--namespace=kube-system")
         programs.run("kubectl", "create", "--filename=-", stdin=_build_support_pod(node))
         programs.run("kubectl", "wait", *pod, "--for=jsonpath={.status.phase}=Succeeded", "--timeout=4m")

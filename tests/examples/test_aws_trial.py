@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import boto3
 import pytest
@@ -17,6 +18,7 @@ from moto.server import ThreadedMotoServer
 from agents.errors import SpecError
 from examples.aws_trial_kit.buckets import Buckets
 from examples.aws_trial_kit.clean_up import clean_up
+from examples.aws_trial_kit.diagnostics import _save_node_archives
 from examples.aws_trial_kit.programs import Programs
 from examples.aws_trial_kit.report import Report
 from examples.aws_trial_kit.trial import Trial
@@ -216,3 +218,14 @@ def test_signal_stops_kops_and_cleans_up_despite_more_signals_and_closed_output(
     (report,) = workstation.directory.glob("build/*/report.md")
     assert "| create the cluster | FAILED |" in report.read_text()
     assert "| check that nothing is left | passed |" in report.read_text()
+
+
+def test_support_archive_is_not_requested_from_the_node_of_a_terminated_machine(tmp_path: Path) -> None:
+    status = {"images": [{"names": ["registry.k8s.io/pause:3.10.1"]}]}
+    nodes = [{"metadata": {"name": name}, "status": status} for name in ("i-running", "i-terminated")]
+    programs = SimpleNamespace(get=lambda *_: {"items": nodes}, run=lambda *_, **__: "")
+    inventory = SimpleNamespace(list_ids=lambda _: ["i-running"])
+
+    _save_node_archives(inventory, programs, SimpleNamespace(directory=tmp_path))
+
+    assert [path.name for path in tmp_path.iterdir()] == ["nodeup-i-running.tar.gz"]
