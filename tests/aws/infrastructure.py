@@ -50,7 +50,20 @@ POLICIES = {
             for etcd in ("main", "events")
         ),
         _allow(["ec2:DescribeInstances", "ec2:DescribeInstanceTypes", "ec2:DescribeVolumes"], "*"),
-        _allow(["ec2:AttachVolume"], "*", Condition={"StringEquals": {"aws:ResourceTag/KubernetesCluster": CLUSTER}}),
+        _allow(
+            [
+                "autoscaling:DescribeAutoScalingGroups",
+                "elasticloadbalancing:DescribeTargetGroupAttributes",
+                "elasticloadbalancing:DescribeTargetGroups",
+                "elasticloadbalancing:DescribeTargetHealth",
+            ],
+            "*",
+        ),
+        _allow(
+            ["ec2:AttachVolume", "elasticloadbalancing:DeregisterTargets", "elasticloadbalancing:RegisterTargets"],
+            "*",
+            Condition={"StringEquals": {"aws:ResourceTag/KubernetesCluster": CLUSTER}},
+        ),
     ],
     WORKER_ROLE: [_allow(["ec2:DescribeInstanceTypes"], "*")],
 }
@@ -75,9 +88,9 @@ class Infrastructure:
 
         elb = region.client("elbv2")
         (balancer,) = elb.create_load_balancer(Name="api", Type="network", Subnets=[self._subnet])["LoadBalancers"]
-        self._api_targets = self._add_listener(balancer["LoadBalancerArn"], vpc, 443, "instance")
+        self._api_targets = add_listener(elb, balancer, 443)
         # The stand-in for kops-controller runs in the test process, not on the control plane.
-        controller_targets = self._add_listener(balancer["LoadBalancerArn"], vpc, CONTROLLER_PORT, "ip")
+        controller_targets = add_listener(elb, balancer, CONTROLLER_PORT, TargetType="ip")
         elb.register_targets(TargetGroupArn=controller_targets, Targets=[{"Id": GATEWAY}])
 
     def apply_group(self, group: str, user_data: str) -> None:
@@ -124,17 +137,34 @@ class Infrastructure:
         iam.create_instance_profile(InstanceProfileName=name)
         iam.add_role_to_instance_profile(InstanceProfileName=name, RoleName=name)
 
-    def _add_listener(self, balancer: str, vpc: str, port: int, target_type: str) -> str:
-        """Add a listener and its target group to a load balancer, and return the target group's ARN."""
-        elb = self._region.client("elbv2")
-        (group,) = elb.create_target_group(
-            Name=f"tcp-{port}", Protocol="TCP", Port=port, VpcId=vpc, TargetType=target_type,
-            HealthCheckIntervalSeconds=10, HealthCheckTimeoutSeconds=5, HealthyThresholdCount=2,
-            UnhealthyThresholdCount=2,
-        )["TargetGroups"]  # fmt: skip
-        forward = {"Type": "forward", "TargetGroupArn": group["TargetGroupArn"]}
-        elb.create_listener(LoadBalancerArn=balancer, Protocol="TCP", Port=port, DefaultActions=[forward])
-        return str(group["TargetGroupArn"])
+
+def add_listener(elb: Any, balancer: dict[str, Any], port: int, *, delay: int = 30, **settings: object) -> str:
+    """Add a listener and its target group to a load balancer, and return the target group's ARN.
+
+    `delay` is the deregistration delay in seconds. The defaults are those of kops' target group for the API.
+    """
+    defaults = {
+        "TargetType": "instance",
+        "HealthCheckIntervalSeconds": 10,
+        "HealthCheckTimeoutSeconds": 5,
+        "HealthyThresholdCount": 2,
+        "UnhealthyThresholdCount": 2,
+        "Tags": _tag_list(_CLUSTER_TAGS),
+    }
+    (group,) = elb.create_target_group(
+        Name=f"tcp-{port}", Protocol="TCP", Port=port, VpcId=balancer["VpcId"], **defaults | settings
+    )["TargetGroups"]
+    arn = str(group["TargetGroupArn"])
+    attributes = {
+        "deregistration_delay.connection_termination.enabled": "true",
+        "deregistration_delay.timeout_seconds": str(delay),
+    }
+    elb.modify_target_group_attributes(TargetGroupArn=arn, Attributes=_tag_list(attributes))
+    forward = {"Type": "forward", "TargetGroupArn": arn}
+    elb.create_listener(
+        LoadBalancerArn=balancer["LoadBalancerArn"], Protocol="TCP", Port=port, DefaultActions=[forward]
+    )
+    return arn
 
 
 def _policy_document(statements: list[Any]) -> str:

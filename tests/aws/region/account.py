@@ -165,6 +165,8 @@ class Account:
     def _permissions(call: Call, service: str) -> list[tuple[str, str]]:
         if service == "s3":
             return s3_permissions(call)
+        if service == "elasticloadbalancing" and not call.operation.startswith("Describe"):
+            return [(f"{service}:{call.operation}", call.parameters.get("TargetGroupArn", "*"))]
         kinds = {"VolumeId": "volume", "InstanceId": "instance"} if service == "ec2" else {}
         arns = [
             f"arn:aws:ec2:{REGION}:{ACCOUNT}:{kinds[name]}/{value}"
@@ -174,6 +176,8 @@ class Account:
         return [(f"{service}:{call.operation}", arn) for arn in arns or ["*"]]
 
     def _resource_tags(self, arn: str) -> dict[str, str]:
+        if arn.startswith("arn:aws:elasticloadbalancing:"):
+            return {f"aws:ResourceTag/{key}": value for key, value in self.elb.describe_tags([arn])[arn].items()}
         tags = self.ec2.tags.get(arn.rpartition("/")[2], {}) if arn.startswith("arn:aws:ec2:") else {}
         return {f"{prefix}:ResourceTag/{key}": value for key, value in tags.items() for prefix in ("aws", "ec2")}
 

@@ -1,33 +1,27 @@
 """Network Load Balancers that really forward TCP connections, with health checks.
 
-Source: "Health checks for Network Load Balancer target groups". As there, a target group without any healthy target
-fails open.
+`targets.py` decides which targets get connections, and names the sources.
 """
 
 from __future__ import annotations
 
+import http.client
 import random
 import select
 import socket
+import ssl
+import struct
 import threading
-import time
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import closing, suppress
 from typing import Any
 
 from tests.aws.region.account import Account
+from tests.aws.region.targets import Target, Targets, health_check_port
 from tests.machines.harness.network import Network
 
 _CONNECT_SECONDS = 3
-
-
-@dataclass(slots=True, kw_only=True)
-class _Target:
-    address: tuple[str, int]
-    healthy: bool = False
-    #: Number of consecutive health checks whose result differs from `healthy`.
-    contrary: int = 0
-    next_check: float = 0
+#: With this value of SO_LINGER, closing a socket sends a TCP RST.
+_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Balancers:
@@ -39,8 +33,8 @@ class Balancers:
         self._listeners: dict[tuple[str, int], socket.socket] = {}
         #: The network interfaces of each load balancer, by its ARN.
         self._interfaces: dict[str, list[str]] = {}
-        #: Targets by target group ARN and target ID.
-        self._targets: dict[str, dict[str, _Target]] = {}
+        self._is_closed = False
+        self.targets = Targets(account)
 
     def addresses(self, dns_name: str) -> list[str]:
         return self._addresses.get(dns_name, [])
@@ -60,15 +54,12 @@ class Balancers:
                     group = listener.default_actions[0].data["TargetGroupArn"]
                     for address in self._addresses[balancer.dns_name.lower()]:
                         self._listen((address, int(listener.port)), group)
-            groups = list(self._account.elb.target_groups.values())
-            for group in groups:
-                self._update_targets(group)
-        for group in groups:
-            for target in self._targets[group.arn].values():
-                _check_health(target, group)
+            self.targets.update()
+            for check in self.targets.start_checks():
+                threading.Thread(target=self._check_health, args=check, daemon=True).start()
 
     def close(self) -> None:
-        self._targets = {}
+        self._is_closed = True
         for listener in self._listeners.values():
             _close(listener)
 
@@ -101,23 +92,8 @@ class Balancers:
             for interface in self._interfaces.pop(arn):
                 self._account.ec2.enis.pop(interface, None)
 
-    def _update_targets(self, group: Any) -> None:
-        running = {instance.id: instance.private_ip for instance in self._account.instances()}
-        scaled = [
-            state.instance.id
-            for scaling_group in self._account.autoscaling.autoscaling_groups.values()
-            if group.arn in scaling_group.target_group_arns
-            for state in scaling_group.instance_states
-        ]
-        desired = (
-            {name: name for name in group.targets}
-            if group.target_type == "ip"
-            else {instance_id: running[instance_id] for instance_id in scaled if instance_id in running}
-        )
-        known = self._targets.get(group.arn, {})
-        self._targets[group.arn] = {
-            name: known.get(name) or _Target(address=(ip, int(group.port))) for name, ip in desired.items()
-        }
+    def _check_health(self, group: Any, target: Target) -> None:
+        self.targets.record_check(group, target, passed=passes_health_check(group, target))
 
     def _listen(self, address: tuple[str, int], group: str) -> None:
         if address not in self._listeners:
@@ -130,23 +106,26 @@ class Balancers:
                 threading.Thread(target=self._forward, args=(listener.accept()[0], group), daemon=True).start()
 
     def _forward(self, client: socket.socket, group: str) -> None:
-        """Copy data both ways until one side closes, or the target is deregistered or becomes unhealthy."""
-        with client, suppress(OSError):
-            targets = list(self._targets.get(group, {}).values())
-            if not targets:
-                return
-            target = random.choice([candidate for candidate in targets if candidate.healthy] or targets)
-            was_healthy = target.healthy
-            with socket.create_connection(target.address, _CONNECT_SECONDS) as server:
-                other_side = {client: server, server: client}
-                for side in other_side:
-                    side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                while target in self._targets.get(group, {}).values() and (target.healthy or not was_healthy):
-                    was_healthy = target.healthy
-                    for side in select.select(list(other_side), [], [], 1)[0]:
-                        if not (data := side.recv(65536)):
-                            return
-                        other_side[side].sendall(data)
+        """Connect a client to a target. The client gets a RST if that fails, and no other target is tried."""
+        with client:
+            with suppress(OSError):
+                if (targets := self.targets.list_routable(group)) and self._copy(client, random.choice(targets)):
+                    return
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+
+    def _copy(self, client: socket.socket, target: Target) -> bool:
+        """Copy data both ways. Return True when one side closes, or False when the balancer resets the connection."""
+        resets = target.resets
+        with socket.create_connection(target.address, _CONNECT_SECONDS) as server:
+            other_side = {client: server, server: client}
+            for side in other_side:
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while target.resets == resets and not self._is_closed:
+                for side in select.select(list(other_side), [], [], 1)[0]:
+                    if not (data := side.recv(65536)):
+                        return True
+                    other_side[side].sendall(data)
+        return False
 
 
 def _close(listener: socket.socket) -> None:
@@ -154,13 +133,23 @@ def _close(listener: socket.socket) -> None:
     listener.close()
 
 
-def _check_health(target: _Target, group: Any) -> None:
-    if time.monotonic() < target.next_check:
-        return
-    target.next_check = time.monotonic() + int(group.health_check_interval_seconds)
-    with socket.socket() as probe:
-        probe.settimeout(1)
-        passed = probe.connect_ex(target.address) == 0
-    target.contrary = 0 if passed == target.healthy else target.contrary + 1
-    if target.contrary >= int(group.unhealthy_threshold_count if target.healthy else group.healthy_threshold_count):
-        target.healthy, target.contrary = passed, 0
+def passes_health_check(group: Any, target: Target) -> bool:
+    """Send one health check. HTTP and HTTPS accept the default status codes, and any certificate."""
+    host, traffic_port = target.address
+    address = host, health_check_port(group, traffic_port)
+    timeout = int(group.health_check_timeout_seconds)
+    if group.health_check_protocol == "HTTPS":
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
+        tls.maximum_version = ssl.TLSVersion.TLSv1_2  # The guide says that a target with only TLS 1.3 fails.
+        connection = http.client.HTTPSConnection(*address, timeout=timeout, context=tls)
+    else:
+        connection = http.client.HTTPConnection(*address, timeout=timeout)
+    with suppress(OSError, http.client.HTTPException), closing(connection):
+        connection.connect()
+        if group.health_check_protocol not in {"HTTP", "HTTPS"}:
+            return True
+        connection.request("GET", group.health_check_path or "/")
+        return http.client.OK <= connection.getresponse().status < http.client.BAD_REQUEST
+    return False

@@ -66,6 +66,7 @@ class Region:
         with self._stack as stack:
             stack.enter_context(network.entered())
             stack.enter_context(self.account.patch_moto())
+            stack.enter_context(self.balancers.targets.patch_moto())
             self._register_image()
             stack.enter_context(serve_dns(GATEWAY, self._lookup))
             tls = tls_context(self._authority, GATEWAY, *DOWNLOAD_HOSTS, *REGISTRY_HOSTS)
@@ -87,9 +88,10 @@ class Region:
             self._clients[service] = self._stack.enter_context(closing(client))
         return self._clients[service]
 
-    def load_balancer_address(self) -> str:
-        """Return an address of the region's only load balancer, once it is provisioned."""
-        (balancer,) = self.client("elbv2").describe_load_balancers()["LoadBalancers"]
+    def load_balancer_address(self, prefix: str = "api") -> str:
+        """Return an address of the load balancer whose name starts with the prefix, once it is provisioned."""
+        balancers = self.client("elbv2").describe_load_balancers()["LoadBalancers"]
+        (balancer,) = (item for item in balancers if item["LoadBalancerName"].startswith(prefix))
         return eventually(
             lambda: self.balancers.addresses(balancer["DNSName"].lower()), within=30, what="the load balancer"
         )[0]
