@@ -28,7 +28,7 @@ CONNECT_SECONDS, READ_SECONDS, ATTEMPTS = aws_config.CONNECT_SECONDS, aws_config
 _MIN_INSTANCE_KEYS_LIFETIME = timedelta(minutes=10)
 
 #: The services for which kops assumes KOPS_AWS_ROLE_ARN. It does not assume that role for the state store.
-_KOPS_ROLE_SERVICES = frozenset({"ec2", "autoscaling"})
+_KOPS_ROLE_SERVICES = frozenset({"ec2", "autoscaling", "elbv2"})
 
 #: Error codes that can be fixed only by changing the IAM permissions or the instance's role.
 _ACCESS_DENIED_CODES = frozenset({"UnauthorizedOperation", "AccessDenied", "OptInRequired", "InvalidClientTokenId"})
@@ -132,7 +132,8 @@ def _convert_client_error(error: ClientError, service: str, operation: str) -> A
         return AccessError(message, hint=hint)
     if code in _ACCESS_DENIED_CODES:
         # Build the IAM action name, such as ec2:AttachVolume.
-        action = f"{service}:{''.join(word.capitalize() for word in operation.split('_'))}"
+        prefix = "elasticloadbalancing" if service == "elbv2" else service
+        action = f"{prefix}:{''.join(word.capitalize() for word in operation.split('_'))}"
         return AccessError(message, hint=f"the instance's IAM role must allow {action}")
     headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
     return CloudApiError(message, answer=code, pause=parse_retry_after(headers.get("retry-after"), datetime.now(UTC)))

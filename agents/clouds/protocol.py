@@ -129,3 +129,43 @@ class AutoScaling(Protocol):
     def complete_lifecycle_action(self, *, group: str, hook: str, instance_id: str) -> bool:
         """Let an instance that is waiting in a lifecycle hook continue. Return False if it was not waiting."""
         ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _TargetHealth:
+    """One target of an AWS target group."""
+
+    instance: str
+    port: int
+    #: Such as "initial", "healthy", "unhealthy", "draining" or "unused".
+    state: str
+    #: A number, or "" if the API does not report it.
+    health_check_port: str = ""
+
+
+class _TargetGroups(Protocol):  # noqa: PYI046 - other folders use it
+    """Interface to the target groups of an AWS region, which are identified by their ARNs."""
+
+    def list_groups(self) -> list[str]:
+        """Return the groups through which a load balancer sends traffic to instances."""
+        ...
+
+    def list_targets(self, group: str) -> list[_TargetHealth]:
+        """Return the targets of a group. A deleted group has none."""
+        ...
+
+    def deregister(self, group: str, instance: str, port: int) -> None:
+        """Start to drain a target."""
+        ...
+
+    def register(self, group: str, instance: str, port: int) -> None:
+        """Register a target, unless the group or the instance is gone."""
+        ...
+
+    def read_tags(self, group: str) -> dict[str, str]:
+        """Return the tags of a group."""
+        ...
+
+    def list_replacing_groups(self, cluster: str) -> set[str]:
+        """Return the groups whose health decides whether Auto Scaling terminates an instance of a cluster."""
+        ...

@@ -90,6 +90,8 @@ class AppliedConfiguration:
     keys: NodeKeys | None = None
     #: The public key to which rollouts encrypt this node's configuration. Releases up to 0.4.0 have none.
     sealing_key: str = field(default="", metadata={"omitempty": True})
+    #: True if this node's coordinator takes nodes out of load balancers. Releases up to 0.5.0 do not.
+    drains_balancers: bool = field(default=False, metadata={"omitempty": True})
 
 
 class TaskPhase(Enum):

@@ -34,6 +34,7 @@ from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
 from nodeup.cluster.removal.identity import require_named_cluster
+from nodeup.cluster.rollout.client._balancers import add_balancers
 from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
@@ -191,6 +192,7 @@ def _make_proposal(
     with interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
         plan = rehearse_downgrade(api, clock, replace(plan, allows_downgrade=arguments.allow_downgrade), survey)
+    plan = add_balancers(api, plan, survey.groups, survey.nodes, environment)
     repeated = (option for option in repeat_options(arguments, _REPEATED_OPTIONS) if option != "--allow-downgrade")
     command = " ".join(("nodeup rollout --allow-downgrade", *repeated))
     plan = add_restore_steps(plan, state=source.rpartition("/")[0], command=command, environment=environment)

@@ -65,6 +65,7 @@ SIDE_EFFECT_FREE = (
     "io.BytesIO",
     "agents.cli.tables",
     "agents.clouds.aws_partitions",
+    "agents.clouds.protocol._TargetHealth",
     "agents.clouds.volume",
     "agents.host.distribution",
     "agents.host.exit_reason",

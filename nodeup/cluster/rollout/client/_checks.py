@@ -263,6 +263,13 @@ def _check_tight_budgets(plan: RolloutPlan) -> Finding:
     )
 
 
+def _check_balancers(plan: RolloutPlan) -> Finding:
+    return Finding(
+        items=plan.dropped_requests,
+        heading="These load balancers will drop requests until their health checks notice that a node is down:",
+    )
+
+
 def _check_tokens(plan: RolloutPlan) -> Finding:
     effects = (
         "After a promotion, kubelets replace default tokens within an hour.",
@@ -302,6 +309,7 @@ _CHECKS = (
     _check_ignored_settings,
     _check_skipped_nodes,
     _check_tight_budgets,
+    _check_balancers,
     _check_tokens,
     _check_warnings,
 )

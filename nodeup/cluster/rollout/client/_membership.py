@@ -47,9 +47,14 @@ def write_group_labels(api: KubeApi, nodes: Sequence[ClusterNode]) -> None:
             )
 
 
-def _fetch_aws_groups(cluster: str, spec: Section, environment: Mapping[str, str]) -> dict[str, str]:
+def find_aws_region(spec: Section) -> str:
+    """Return the region of a cluster on AWS, or "" if its spec has no zone."""
     matches = (_AWS_REGION.match(subnet.text("zone")) for subnet in spec.sections("subnets"))
-    if not (region := next((match[0] for match in matches if match), "")):
+    return next((match[0] for match in matches if match), "")
+
+
+def _fetch_aws_groups(cluster: str, spec: Section, environment: Mapping[str, str]) -> dict[str, str]:
+    if not (region := find_aws_region(spec)):
         return {}
     try:
         return fetch_aws_instance_groups(region, cluster, environment)

@@ -107,6 +107,8 @@ class RolloutPlan:
     rehearsal_problem: str = ""
     #: The lines that describe the path through the backup, if objects prevent a downgrade.
     restore_steps: tuple[str, ...] = ()
+    #: The load balancers that may send requests to a node that cannot serve them, each with the reason.
+    dropped_requests: tuple[str, ...] = ()
 
     @property
     def included_cohorts(self) -> tuple[CohortPreview, ...]:

@@ -138,10 +138,18 @@ def _format_procedure(plan: RolloutPlan) -> Iterator[str]:
     elif any(group.is_included and changes_control_plane(group) for group in plan.groups):
         yield "The rehearsal is skipped."
     yield "Control-plane nodes are updated one at a time. Every other group starts with one canary."
+    yield from _format_balancers(rollout)
     if rollout.soak_time:
         yield f"The cluster must stay healthy for {format_age(rollout.soak_time)} after each canary and at the end."
     if rollout.ignored_budgets:
         yield f"A drain deletes the pods that these budgets protect: {', '.join(rollout.ignored_budgets)}"
+
+
+def _format_balancers(rollout: Rollout) -> Iterator[str]:
+    if rollout.balancer_region:
+        yield "A node leaves its target groups for a drain or a restart of its API server, until it is healthy again."
+    if delay := max(group.balancer_delay for group in rollout.groups):
+        yield f"Load balancers that the rollout cannot observe get {format_age(delay)} to use a node again."
 
 
 def _format_stopped(stopped: Rollout, *, is_replaced: bool) -> tuple[str, ...]:

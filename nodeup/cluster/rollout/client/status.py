@@ -73,7 +73,8 @@ def describe_changes(old: Rollout | None, new: Rollout) -> Iterator[str]:
         yield from (f"rehearsal: {line}" for line in (*new.rehearsal_report, "passed"))
     before = {node.uid: (node.step, node.message) for node in old.active} if old else {}
     for node in new.active:
-        if node.step is not NodeStep.FINISHING and before.get(node.uid) != (node.step, node.message):
+        is_reported = node.step is not NodeStep.FINISHING or (node.targets is not None and node.message)
+        if is_reported and before.get(node.uid) != (node.step, node.message):
             yield f"{node.name}: {node.step.value.lower()}" + (f": {node.message}" if node.message else "")
     if new.message and (old is None or old.message != new.message):
         yield new.message

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from agents.kube.node_annotations import TaskPhase
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.coordinator._steps import get_task_status
-from nodeup.cluster.rollout.objects.nodes import has_configuration, needs_requested_reboot
+from nodeup.cluster.rollout.coordinator._steps import get_task_status, has_balancers
+from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration, needs_requested_reboot
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeMetadata, NodeStep, Rollout
 from nodeup.cluster.rollout.objects.task import Task, TaskKind
 
@@ -30,8 +30,15 @@ class Deliver:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FindTargets:
+    """Look up the target groups that contain a node."""
+
+    node: ActiveNode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Drain:
-    """Take a node out of service, and request the eviction of its pods once."""
+    """Take a node out of service and out of its load balancers, and then request the eviction of its pods once."""
 
     node: ActiveNode
     needs_cordon: bool
@@ -52,7 +59,7 @@ class Release:
     metadata: NodeMetadata = field(default_factory=NodeMetadata)
 
 
-NodeAction = Deliver | Drain | UpdateAddons | Release
+NodeAction = Deliver | FindTargets | Drain | UpdateAddons | Release
 
 
 def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
@@ -64,9 +71,7 @@ def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
         elif (node := nodes.find(active.name, active.uid)) is None:
             continue
         elif active.step is NodeStep.DRAINING:
-            # The rollout has a message while the health gate is closed.
-            if not rollout.message:
-                actions.append(Drain(node=active, needs_cordon=active.cordoned and not node.is_cordoned))
+            actions += _list_drain_actions(rollout, active, node)
         # The annotation is the last write of a delivery, so an interrupted delivery is repeated.
         elif node.task != active.task:
             actions.append(Deliver(node=active, task=_build_task(rollout, active, nodes)))
@@ -77,6 +82,13 @@ def list_actions(rollout: Rollout, nodes: NodeIndex) -> tuple[NodeAction, ...]:
         ):
             actions.append(UpdateAddons(node=active))
     return tuple(actions)
+
+
+def _list_drain_actions(rollout: Rollout, active: ActiveNode, node: ClusterNode) -> list[NodeAction]:
+    if active.targets is None and has_balancers(rollout, active):
+        return [FindTargets(node=active)]
+    # The rollout has a message while the health gate is closed.
+    return [] if rollout.message else [Drain(node=active, needs_cordon=active.cordoned and not node.is_cordoned)]
 
 
 def _select_metadata(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> NodeMetadata:

@@ -16,6 +16,7 @@ from nodeup.cluster.rollout.coordinator._record_edits import (
     set_message,
     shorten,
 )
+from nodeup.cluster.rollout.coordinator._return import decide_return
 from nodeup.cluster.rollout.coordinator._soak import (
     describe_wait,
 )
@@ -41,14 +42,29 @@ def advance_node(
     """Return the record after one decision about an active node."""
     if active.step is NodeStep.FINISHING:
         if seen.is_released:
-            return replace(rollout, active=tuple(item for item in rollout.active if item.uid != active.uid))
+            return _return_node(rollout, active, cluster.nodes.find(active.name, active.uid), seen)
         return set_message(rollout, active, seen.error)
     if (node := cluster.nodes.find(active.name, active.uid)) is None:
         return enter_step(rollout, active, NodeStep.FINISHING, now)
-    if active.step is NodeStep.DRAINING and not (active.cordoned or node.is_cordoned):
+    if active.targets is None and seen.targets is not None:
+        active = replace(active, targets=seen.targets)
+        rollout = replace_node(rollout, active)
+    if active.step is NodeStep.DRAINING and not (active.keeps_pods or active.cordoned or node.is_cordoned):
         active = replace(active, cordoned=True)
         rollout = replace_node(rollout, active)
     return _record_outcome(rollout, active, cluster, seen, now)
+
+
+def _return_node(rollout: Rollout, active: ActiveNode, node: ClusterNode | None, seen: StepObservation) -> Rollout:
+    """Remove a released node from the record once it serves traffic, or once that has failed."""
+    outcome = decide_return(rollout, active, node, seen)
+    if isinstance(outcome, Wait):
+        return set_message(rollout, active, outcome.message)
+    if outcome is not None:
+        # An earlier failure would hide this one, and a resumed rollout does not visit the node again.
+        rollout = replace(rollout, left_out=shorten((*rollout.left_out, outcome.message, *outcome.details)))
+        rollout = record_failure(replace(rollout, passed_canaries=()), active.name, active.step, outcome)
+    return replace(rollout, active=tuple(item for item in rollout.active if item.uid != active.uid))
 
 
 def _record_outcome(
@@ -60,7 +76,8 @@ def _record_outcome(
             return set_message(rollout, active, message)
         case Advance(NodeStep.FINISHING):
             return _finish_node(rollout, active, node, seen, now)
-        case Advance(step) if active.step is NodeStep.PREPARING:
+        case Advance(step, keeps_pods) if active.step is NodeStep.PREPARING:
+            active = replace(active, keeps_pods=keeps_pods)
             active = replace(active, reboots=needs_reboot(rollout, node, seen), addon_versions=_list_versions(seen))
             return _leave_preparing(_note_ignored_settings(rollout, active, seen), active, step, cluster, now)
         case Advance(step):
@@ -129,7 +146,7 @@ def _disrupt_node(rollout: Rollout, active: ActiveNode, step: NodeStep, cluster:
     health = record_workloads(rollout.health, node, cluster.pods, now)
     if step is NodeStep.APPLYING:
         health = record_change(health, node, cluster.nodes.groups[active.group].target, cluster.pods)
-    else:
+    elif not active.keeps_pods:
         # The cordon is recorded before it is set, so that any later coordinator lifts it.
         active = replace(active, cordoned=not node.is_cordoned)
     return enter_step(replace(rollout, health=health), active, step, now)

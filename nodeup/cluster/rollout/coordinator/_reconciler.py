@@ -17,17 +17,26 @@ from agents.kube.drain import evict_pods
 from agents.kube.node_annotations import TaskPhase
 from agents.pki.sealing import SealingKey
 from nodeup.bootstrap.messages import NodeConfig
-from nodeup.cluster.rollout.coordinator._actions import Deliver, Drain, NodeAction, Release, UpdateAddons, list_actions
+from nodeup.cluster.rollout.coordinator._actions import (
+    Deliver,
+    Drain,
+    FindTargets,
+    NodeAction,
+    Release,
+    UpdateAddons,
+    list_actions,
+)
 from nodeup.cluster.rollout.coordinator._addon_update import mark_outdated_nodes, update_addons
+from nodeup.cluster.rollout.coordinator._balancers import BALANCER_INTERVAL, Balancers, TargetQueue
 from nodeup.cluster.rollout.coordinator._decide import Observations, decide
 from nodeup.cluster.rollout.coordinator._gate_monitor import GateMonitor
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.coordinator._pod_index import PodIndex
-from nodeup.cluster.rollout.coordinator._steps import StepObservation, get_task_status
+from nodeup.cluster.rollout.coordinator._steps import StepObservation, get_balancer_delay, get_task_status
 from nodeup.cluster.rollout.coordinator.cleanup import release_node, take_out_of_service
 from nodeup.cluster.rollout.objects.addons import AddonPod, find_outdated_pods
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, withdraw_task
-from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase, _BalancerTarget
 from nodeup.cluster.rollout.objects.store import StoredRollout, delete_configurations, read_configuration, write_rollout
 from nodeup.cluster.rollout.objects.task import Task, TaskResult
 
@@ -41,6 +50,8 @@ _REDELIVERY_INTERVAL = timedelta(seconds=30)
 #: Even an ignored budget is honored for this long, so that an operator can move a database's primary after the cordon.
 _BUDGET_PATIENCE = timedelta(seconds=30)
 _ADDONS_INTERVAL = timedelta(seconds=5)
+#: The time for a controller to take a labeled node out of a load balancer that the coordinator cannot observe.
+_LABEL_TIME = timedelta(minutes=1)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -54,6 +65,9 @@ class _Step:
     seen: StepObservation = field(default_factory=StepObservation)
     act_at: float = -math.inf
     replaced_addons: set[str] = field(default_factory=set)
+    failing_since: float | None = None
+    #: The targets that have not left or joined their groups yet.
+    queue: TargetQueue | None = None
 
 
 class Reconciler:
@@ -69,6 +83,7 @@ class Reconciler:
         self.stored, self.nodes, self.pods = stored, nodes, PodIndex()
         self._api, self._clock, self._key = api, clock, key
         self._gate = GateMonitor(api, clock, nodes, self.pods)
+        self._balancers = Balancers(clock)
         self._steps: dict[str, _Step] = {}
         self._configurations: dict[str, tuple[NodeConfig, bool]] = {}
         self._is_cleaned_up = False
@@ -155,7 +170,8 @@ class Reconciler:
             if status is not None and step.node.step is NodeStep.PREPARING and status.message != step.message:
                 # A node keeps reporting during a long download, and ends a stalled one itself.
                 step.message, step.since = status.message, now
-            observed[uid] = replace(step.seen, waited=timedelta(seconds=now - step.since))
+            failing_for = timedelta(seconds=0 if step.failing_since is None else now - step.failing_since)
+            observed[uid] = replace(step.seen, waited=timedelta(seconds=now - step.since), failing_for=failing_for)
         gate = self._gate.observe(self.stored.rollout)
         return Observations(steps=observed, is_cleaned_up=self._is_cleaned_up, gate=gate)
 
@@ -177,6 +193,7 @@ class Reconciler:
             if error != step.seen.error:
                 log.warning("node %s: %s", action.node.name, error)
         step.seen = replace(step.seen, error=error)
+        step.failing_since = (step.failing_since or self._clock.monotonic()) if error else None
         step.act_at = math.inf if delay is None else self._clock.monotonic() + delay.total_seconds()
 
     def _perform(self, action: NodeAction, step: _Step) -> timedelta | None:
@@ -186,15 +203,10 @@ class Reconciler:
             case Deliver():
                 self._deliver(action.task, node)
                 return _REDELIVERY_INTERVAL
+            case FindTargets():
+                return self._find_targets(node, step)
             case Drain():
-                if action.needs_cordon or step.seen.drain is None:
-                    take_out_of_service(self._api, node.name, uid=node.uid)
-                rollout = self.stored.rollout
-                patience = min(_BUDGET_PATIENCE, rollout.drain_timeout / 2).total_seconds()
-                ignored = rollout.ignored_budgets if self._clock.monotonic() - step.since >= patience else ()
-                drain = evict_pods(self._api, node.name, previous=step.seen.drain, ignored_budgets=ignored)
-                step.seen = replace(step.seen, drain=drain)
-                return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL
+                return self._drain(action, step)
             case UpdateAddons():
                 awaited = update_addons(
                     self._api, node.name, versions=node.addon_versions or (), replaced=step.replaced_addons
@@ -203,18 +215,69 @@ class Reconciler:
                 step.replaced_addons.add(awaited)
                 return _POLL_INTERVAL if awaited else None
             case Release():
-                release_node(
-                    self._api,
-                    node.name,
-                    uid=node.uid,
-                    uncordon=node.cordoned,
-                    stays_cordoned=node.stays_cordoned,
-                    metadata=action.metadata,
-                )
-                step.seen = replace(step.seen, is_released=True)
-                return None
+                return self._release(action, step)
             case _:
                 assert_never(action)
+
+    def _find_targets(self, node: ActiveNode, step: _Step) -> timedelta:
+        rollout = self.stored.rollout
+        targets: tuple[_BalancerTarget, ...] | None = ()
+        if rollout.balancer_region:
+            instances = {item.instance_id for item in self.nodes}
+            targets = self._balancers.find_targets(rollout, self.nodes[node.name].instance_id, instances)
+        if targets is None and step.seen.error:
+            raise AgentError(step.seen.error)  # The error stands until a listing has succeeded.
+        step.seen = replace(step.seen, targets=targets)
+        return _POLL_INTERVAL if targets is None else timedelta()
+
+    def _drain(self, action: Drain, step: _Step) -> timedelta | None:
+        node, rollout = action.node, self.stored.rollout
+        if not node.keeps_pods and (action.needs_cordon or step.seen.awaited_groups is None):
+            take_out_of_service(self._api, node.name, uid=node.uid)
+        if step.seen.awaited_groups != "" and not self._leave_balancers(node, step):
+            return BALANCER_INTERVAL
+        if node.keeps_pods:
+            return None
+        patience = min(_BUDGET_PATIENCE, rollout.drain_timeout / 2).total_seconds()
+        ignored = rollout.ignored_budgets if self._clock.monotonic() - step.since >= patience else ()
+        drain = evict_pods(self._api, node.name, previous=step.seen.drain, ignored_budgets=ignored)
+        step.seen = replace(step.seen, drain=drain)
+        return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL
+
+    def _leave_balancers(self, node: ActiveNode, step: _Step) -> bool:
+        """Take one step, and return True if no load balancer sends traffic to the node any more."""
+        step.queue = step.queue or TargetQueue(pending=list(node.targets or ()))
+        awaited = self._balancers.deregister(step.queue)
+        delay = timedelta() if node.keeps_pods else min(get_balancer_delay(self.stored.rollout, node), _LABEL_TIME)
+        if not awaited and self._clock.monotonic() - step.since < delay.total_seconds():
+            awaited = "the load balancers"
+        if step.seen.awaited_groups and not awaited:
+            step.since = self._clock.monotonic()  # The drain timeout is for the pods.
+        step.seen = replace(step.seen, awaited_groups=awaited)
+        return not awaited
+
+    def _release(self, action: Release, step: _Step) -> timedelta | None:
+        """Put a node back into service, then into its target groups, and then watch its health there."""
+        node = action.node
+        if not step.seen.is_released:
+            release_node(
+                self._api,
+                node.name,
+                uid=node.uid,
+                uncordon=node.cordoned,
+                stays_cordoned=node.stays_cordoned,
+                metadata=action.metadata,
+            )
+            step.seen = replace(step.seen, is_released=True)
+        step.queue = step.queue or TargetQueue(pending=list(node.targets or ()))
+        if not step.seen.is_registered:
+            if self._balancers.register(step.queue):
+                return _POLL_INTERVAL
+            step.seen = replace(step.seen, is_registered=True)
+            step.queue = TargetQueue(pending=list(node.targets or ()))
+        awaited = self._balancers.await_traffic(step.queue)
+        step.seen = replace(step.seen, awaited_groups=awaited)
+        return BALANCER_INTERVAL if awaited else None
 
     def _deliver(self, task: Task, node: ActiveNode) -> None:
         """Deliver a task. A node without a key gets only a configuration that etcd already holds unencrypted."""

@@ -16,10 +16,19 @@ from datetime import datetime, timedelta
 from agents.kube.node_annotations import TaskPhase, TaskStatus
 from agents.kube.pods import DrainProgress
 from agents.values.durations import format_age
+from nodeup.cluster.rollout.coordinator._traffic import interrupts_api
 from nodeup.cluster.rollout.objects.addons import AddonPod, needs_drain
 from nodeup.cluster.rollout.objects.drains import find_drain_obstacle
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, needs_requested_reboot
-from nodeup.cluster.rollout.objects.record import ActiveNode, GroupTarget, NodeStep, Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects.record import (
+    _BALANCER_FAILURE,
+    ActiveNode,
+    GroupTarget,
+    NodeStep,
+    Rollout,
+    RolloutPhase,
+    _BalancerTarget,
+)
 from nodeup.cluster.rollout.objects.task import TaskResult
 from nodeup.cluster.rollout.unsafe import UNSAFE_PREFIX
 
@@ -33,6 +42,8 @@ _REPAIR_RESPONSE_TIMEOUT = timedelta(minutes=1)
 #: Time for load balancers to drop the node, and for pods that were scheduled just before the cordon to appear. The same
 #: default as `kops rolling-update cluster --post-drain-delay`.
 _MIN_DRAIN_TIME = timedelta(seconds=5)
+#: The longest deregistration delay that AWS allows is an hour.
+_DEREGISTRATION_TIMEOUT = timedelta(minutes=70)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,10 +60,17 @@ class StepObservation:
     is_released: bool = False
     #: The error of the most recent action for this step, or "".
     error: str = ""
+    #: For how long every action has failed.
+    failing_for: timedelta = timedelta()
     #: The outdated addon pods when the node finished preparing, or None if kops had not marked the Node.
     outdated_addons: tuple[AddonPod, ...] | None = None
     #: The DaemonSet whose new pod is awaited, or "" once all addons are updated, or None before the first attempt.
     awaited_addon: str | None = None
+    #: The node's targets, once they have been looked up.
+    targets: tuple[_BalancerTarget, ...] | None = None
+    #: The target groups that the node is still leaving or joining, or "" if it is done, or None before the first step.
+    awaited_groups: str | None = None
+    is_registered: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +85,8 @@ class Advance:
     """The step succeeded, and the node goes on to `step`."""
 
     step: NodeStep
+    #: See `ActiveNode.keeps_pods`.
+    keeps_pods: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +133,7 @@ def decide_step(  # noqa: PLR0913
     if is_untouched and (rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.STOPPED} or node.is_scaling_down):
         return Cancel()
     if active.step is NodeStep.DRAINING:
-        outcome = _decide_drain(rollout, node, seen, now)
+        outcome = _decide_departure(rollout, active, seen) or _decide_drain(rollout, node, seen, now)
     elif status is None or status.phase is not TaskPhase.SUCCEEDED:
         return _decide_unsuccessful_task(rollout, active, node, seen)
     elif active.step is NodeStep.PREPARING:
@@ -189,6 +209,8 @@ def _decide_after_prepare(
     group = next(group for group in rollout.groups if group.name == active.group)
     is_disruptive = needs_reboot(rollout, node, seen) or needs_drain(seen.outdated_addons or ()) or _evicts_pods(group)
     if not (preview.drain_reasons or is_disruptive):
+        if has_balancers(rollout, active) and interrupts_api(preview):
+            return Advance(NodeStep.DRAINING, keeps_pods=True)
         return Advance(NodeStep.APPLYING)
     if not group.may_drain:
         return Fail("the node needs a drain that was not approved; plan it with nodeup rollout", preview.drain_reasons)
@@ -198,6 +220,28 @@ def _decide_after_prepare(
 def _evicts_pods(group: GroupTarget) -> bool:
     """Return True if the group gets a taint that deletes pods without regard to their disruption budgets."""
     return any(taint.endswith(":NoExecute") for taint in group.node_metadata.taints)
+
+
+def _decide_departure(rollout: Rollout, active: ActiveNode, seen: StepObservation) -> StepOutcome | None:
+    """Return None once the load balancers send no more traffic to a node whose pods must be evicted."""
+    if seen.awaited_groups == "" or not has_balancers(rollout, active):
+        return Advance(NodeStep.APPLYING) if active.keeps_pods else None
+    if seen.error and seen.failing_for >= rollout.health_timeout:
+        advice = "to go on although requests may be dropped, run: nodeup rollout resume --force"
+        return Fail(f"{_BALANCER_FAILURE}: {seen.error}", (advice,))
+    if seen.waited >= _DEREGISTRATION_TIMEOUT:
+        return Fail(f"{_BALANCER_FAILURE}: {seen.awaited_groups} did not finish draining")
+    return Wait(seen.error or (f"draining the connections of {seen.awaited_groups}" if seen.awaited_groups else ""))
+
+
+def has_balancers(rollout: Rollout, active: ActiveNode) -> bool:
+    """Return True if a node may have to leave load balancers before its change."""
+    return bool(rollout.balancer_region or active.targets or get_balancer_delay(rollout, active))
+
+
+def get_balancer_delay(rollout: Rollout, active: ActiveNode) -> timedelta:
+    """Return the `balancer_delay` of a node's group."""
+    return next(group.balancer_delay for group in rollout.groups if group.name == active.group)
 
 
 def _decide_drain(rollout: Rollout, node: ClusterNode, seen: StepObservation, now: datetime) -> StepOutcome:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 
 from agents.clock import Clock
-from agents.errors import NotFoundError
+from agents.errors import AgentError, NotFoundError
 from agents.kube.api import Document, KubeApi
+from nodeup.cluster.rollout.coordinator import _balancers
+from nodeup.cluster.rollout.coordinator._traffic import format_register_command
 from nodeup.cluster.rollout.coordinator.transitions import abort
 from nodeup.cluster.rollout.objects.delivery import withdraw_task
 from nodeup.cluster.rollout.objects.marks import build_drain_patch, build_release_patch
@@ -70,8 +72,20 @@ def _try_abort(api: KubeApi, clock: Clock) -> Rollout:
     delete_configurations(api, rollout_id=rollout.id)
     cordoned = " ".join(node.name for node in finishing if node.stays_cordoned)
     message = f"once their tasks have ended and they are healthy, run: kubectl uncordon {cordoned}" if cordoned else ""
-    aborted = replace(rollout, phase=RolloutPhase.ABORTED, active=(), message=message, finished=clock.now())
+    left_out = (*rollout.left_out, *(line for node in finishing for line in _register_targets(node)))
+    aborted = replace(
+        rollout, phase=RolloutPhase.ABORTED, active=(), message=message, left_out=left_out, finished=clock.now()
+    )
     return write_rollout(api, aborted, replaces=stored).rollout
+
+
+def _register_targets(node: ActiveNode) -> Iterator[str]:
+    """Put a node back into its target groups with the operator's credentials, and yield what is left to do."""
+    for target in node.targets or ():
+        try:
+            _balancers.connect(_balancers.get_region(target)).register(target.group, target.instance, target.port)
+        except AgentError as error:
+            yield f"{node.name} may be missing from a load balancer ({error}); run: {format_register_command(target)}"
 
 
 def _is_in_disruptive_task(node: ActiveNode) -> bool:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from agents.errors import RefusedError
-from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects.record import _BALANCER_FAILURE, Rollout, RolloutPhase
 
 
 def pause(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001 - all transitions have the same signature
@@ -32,6 +32,8 @@ def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
 def force_resume(rollout: Rollout, now: datetime) -> Rollout:
     """Resume, and make the health gate excuse the problems that the cluster has now."""
     resumed = resume(rollout, now)
+    if rollout.failure and rollout.failure.message.startswith(_BALANCER_FAILURE):
+        resumed = replace(resumed, balancer_region="")
     return replace(
         resumed, health=replace(resumed.health, accepts_problems=True), failed_repairs=rollout.failed_repairs
     )

@@ -34,6 +34,7 @@ from nodeup.cluster.rollout.objects.configuration import compute_revision
 from nodeup.load import restrict_to_role
 from nodeup.resources.certificate import BootstrapCertificates
 from nodeup.session.model import NodeSession
+from nodeup.spec.boot import Role
 from nodeup.spec.node import NodeSpec
 
 log = logging.getLogger(__name__)
@@ -145,6 +146,7 @@ def _describe(session: NodeSession) -> AppliedConfiguration:
         rollout="" if previous is None else previous.rollout,
         keys=keys and date_token_signer(keys, previous.keys if previous else None, session.clock.now()),
         sealing_key=ensure_sealing_key(session.host).public,
+        drains_balancers=boot.role is Role.CONTROL_PLANE,
     )
 
 

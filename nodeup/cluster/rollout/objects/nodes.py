@@ -84,6 +84,8 @@ class ClusterNode:
     is_reboot_pending: bool | None = None
     #: Why the machine was handed to upstream's nodeup, or "" if it was not.
     handover_reason: str = ""
+    #: The last part of the providerID, which on AWS is the instance ID. It is "" if the node may have forged it.
+    instance_id: str = ""
 
     @property
     def has_api_server(self) -> bool:
@@ -166,6 +168,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         volumes_in_use=len(status.get("volumesInUse") or ()),
         is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
         handover_reason="" if applied else re.sub(r"[^ -~]", "?", get_annotation(node, _HANDOVER_ANNOTATION)[:200]),
+        instance_id=((node.get("spec") or {}).get("providerID") or "").rpartition("/")[2] if labels else "",
     )
 
 

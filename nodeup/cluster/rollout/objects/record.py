@@ -23,6 +23,8 @@ DEFAULT_DRAIN_TIMEOUT = timedelta(minutes=15)
 DEFAULT_SOAK_TIME = timedelta(seconds=30)
 #: The words that identify a line of `Rollout.left_out` as an ignored setting, which the next plan repeats.
 IGNORED_SETTING = "ignore a setting"
+#: The start of the failure after which `resume --force` continues without the target groups.
+_BALANCER_FAILURE = "cannot take the node out of its load balancers"
 
 
 class RolloutPhase(Enum):
@@ -83,6 +85,8 @@ class GroupTarget:
     source_revisions: tuple[str, ...] = ()
     #: The CAs that a worker must trust and have its certificates from, by keyset. The revision does not cover them.
     keysets: Mapping[str, KeyUse] = field(default_factory=dict)
+    #: How long the load balancers that the coordinator cannot observe need until they use a node again.
+    balancer_delay: timedelta = timedelta()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +100,20 @@ class MachineSettings:
     seen: datetime
     #: The values as short text, by their field name in the InstanceGroup.
     fields: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _BalancerTarget:
+    """The registration of a node in an AWS target group, before the rollout took the node out."""
+
+    #: The ARN of the target group.
+    group: str
+    instance: str
+    port: int
+    #: The number of healthy targets in the group, or 0 if this one was unhealthy.
+    healthy_before: int
+    #: True if Auto Scaling would terminate an instance that leaves the group.
+    stays_registered: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +139,10 @@ class ActiveNode:
     addon_versions: tuple[str, ...] | None = None
     #: True if the node failed and may be unhealthy, so that it must not get any pods.
     stays_cordoned: bool = False
+    #: True if the node is drained only of its load balancers' connections, because its API server restarts.
+    keeps_pods: bool = False
+    #: The targets that must be registered again, or None if the node has not started to leave its load balancers.
+    targets: tuple[_BalancerTarget, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -240,6 +262,8 @@ class Rollout:
     selected_groups: tuple[str, ...] = ()
     #: The sealing keys of the control-plane nodes that can decrypt the stored configurations.
     coordinator_keys: tuple[str, ...] = ()
+    #: The AWS region in which the coordinator takes nodes out of their target groups, or "".
+    balancer_region: str = ""
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()

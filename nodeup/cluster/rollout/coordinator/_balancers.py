@@ -1,0 +1,183 @@
+"""Take nodes out of their target groups and put them back, in short steps. `_traffic` makes the decisions."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import cache
+
+from agents.clock import Clock
+from agents.clouds.protocol import CloudApiError, _TargetGroups, _TargetHealth
+from agents.clouds.select import _create_target_groups_client
+from agents.errors import AccessError
+from agents.waiting import delays_within, retry
+from nodeup.cluster.rollout.coordinator._traffic import (
+    Departure,
+    decide_departure,
+    format_group,
+    is_serving,
+    needs_registration,
+    select_targets,
+)
+from nodeup.cluster.rollout.objects.record import Rollout, _BalancerTarget
+
+log = logging.getLogger(__name__)
+
+BALANCER_INTERVAL = timedelta(seconds=2)
+#: One step handles at most this many targets, so that the coordinator can renew its Lease in time.
+_TARGETS_PER_STEP = 8
+#: The nodes of a batch share one listing of the region's target groups.
+_LISTING_SECONDS = 15
+_THROTTLING_PATIENCE = timedelta(seconds=30)
+#: A target that the coordinator may not deregister may belong to a controller, which gets this long to see the label.
+_CONTROLLER_SECONDS = 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Listing:
+    groups: dict[str, list[_TargetHealth]]
+    replacing: set[str]
+
+
+@dataclass(slots=True, kw_only=True)
+class TargetQueue:
+    """The targets of one node that have not reached a goal yet. A new coordinator starts with all of them."""
+
+    pending: list[_BalancerTarget]
+    #: The monotonic time at which the deregistration of a target was denied.
+    denied: dict[_BalancerTarget, float] = field(default_factory=dict)
+
+    def advance(self, has_arrived: Callable[[_BalancerTarget], bool]) -> str:
+        """Process some targets in turn. Return the names of the groups that remain, or "" if there are none."""
+        for target in self.pending[:_TARGETS_PER_STEP]:
+            self.pending.append(self.pending.pop(0))
+            if has_arrived(target):
+                self.pending.pop()
+        return ", ".join(sorted(set(map(format_group, self.pending))))
+
+
+def connect(region: str) -> _TargetGroups:
+    """Return a client with this machine's AWS identity."""
+    return _create_target_groups_client(region, os.environ)
+
+
+class Balancers:
+    """A coordinator's access to the target groups. Every method can be repeated, also after an error."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._connect = cache(connect)
+        self._listing: Future[_Listing] | None = None
+        self._listed_at = -math.inf
+        #: The groups that contain only instances of other clusters.
+        self._foreign: set[str] = set()
+        self._health: dict[str, tuple[float, list[_TargetHealth]]] = {}
+
+    def find_targets(
+        self, rollout: Rollout, instance: str, instances: Collection[str]
+    ) -> tuple[_BalancerTarget, ...] | None:
+        """Return the targets of one of the cluster's `instances`, or None while they are being listed."""
+        is_stale = self._clock.monotonic() - self._listed_at > _LISTING_SECONDS
+        if self._listing is None or (self._listing.done() and is_stale):
+            self._listing = self._start_listing(rollout, instances)
+        with suppress(TimeoutError):
+            listing = self._listing.result(timeout=1)
+            return select_targets(instance, listing.groups, listing.replacing)
+        return None
+
+    def deregister(self, queue: TargetQueue) -> str:
+        """Take a step towards leaving the groups. Return those that may still send traffic."""
+
+        def has_left(target: _BalancerTarget) -> bool:
+            departure = decide_departure(target, self._read_health(target))
+            if departure is not Departure.DEREGISTER:
+                return departure is Departure.DONE
+            if target in queue.denied:
+                return self._clock.monotonic() - queue.denied[target] >= _CONTROLLER_SECONDS
+            try:
+                self._get_client(target).deregister(target.group, target.instance, target.port)
+            except AccessError as error:
+                _ignore_denial(error)
+                queue.denied[target] = self._clock.monotonic()
+            self._health.pop(target.group, None)
+            return False
+
+        return queue.advance(has_left)
+
+    def register(self, queue: TargetQueue) -> str:
+        """Take a step towards rejoining the groups. Return those that still lack their target."""
+
+        def is_back(target: _BalancerTarget) -> bool:
+            self._health.pop(target.group, None)
+            if needs_registration(target, self._read_health(target)):
+                try:
+                    self._get_client(target).register(target.group, target.instance, target.port)
+                except AccessError as error:
+                    # A controller has taken this target out, and puts it back now that the label is gone.
+                    _ignore_denial(error)
+                self._health.pop(target.group, None)
+            return True
+
+        return queue.advance(is_back)
+
+    def await_traffic(self, queue: TargetQueue) -> str:
+        """Return the groups that do not use their target yet. A group without targets has been deleted."""
+        return queue.advance(lambda target: not (targets := self._read_health(target)) or is_serving(target, targets))
+
+    def _get_client(self, target: _BalancerTarget) -> _TargetGroups:
+        return self._connect(get_region(target))
+
+    def _read_health(self, target: _BalancerTarget) -> Sequence[_TargetHealth]:
+        """Return the targets of a group. The nodes of a batch share one request in each interval."""
+        read_at, targets = self._health.get(target.group, (-math.inf, []))
+        if self._clock.monotonic() - read_at >= BALANCER_INTERVAL.total_seconds():
+            targets = self._get_client(target).list_targets(target.group)
+            self._health[target.group] = (self._clock.monotonic(), targets)
+        return targets
+
+    def _start_listing(self, rollout: Rollout, instances: Collection[str]) -> Future[_Listing]:
+        """List the groups in a thread, because a region can have hundreds and each needs a request."""
+
+        def run() -> _Listing:
+            try:
+                return self._list(rollout, instances)
+            finally:
+                self._listed_at = self._clock.monotonic()
+
+        pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="target-groups")
+        future = pool.submit(run)
+        pool.shutdown(wait=False)
+        return future
+
+    def _list(self, rollout: Rollout, instances: Collection[str]) -> _Listing:
+        client = self._connect(rollout.balancer_region)
+        groups = {}
+        for arn in set(client.list_groups()) - self._foreign:
+            targets = self._list_patiently(client, arn)
+            if any(target.instance in instances for target in targets):
+                groups[arn] = targets
+            elif targets:
+                self._foreign.add(arn)
+        return _Listing(groups=groups, replacing=client.list_replacing_groups(rollout.cluster) if groups else set())
+
+    def _list_patiently(self, client: _TargetGroups, arn: str) -> list[_TargetHealth]:
+        delays = delays_within(self._clock, _THROTTLING_PATIENCE, BALANCER_INTERVAL)
+        return retry(lambda: client.list_targets(arn), on=CloudApiError, delays=delays, sleep=self._clock.sleep)
+
+
+def get_region(target: _BalancerTarget) -> str:
+    """Return the region in the ARN of a target's group."""
+    return target.group.split(":")[3]
+
+
+def _ignore_denial(error: AccessError) -> None:
+    """Raise the error again unless a policy has denied the request, which the plan has announced."""
+    if "AccessDenied" not in str(error):
+        raise error
+    log.warning("%s", error)
