@@ -18,7 +18,7 @@ from tests.fakes.kube_api import merge_patch
 
 NODES = "/api/v1/nodes"
 PODS = "/api/v1/pods"
-_COLLECTIONS = ("nodes", "pods", "secrets", "roles", "rolebindings", "leases", "hosts", "daemonsets")
+_COLLECTIONS = ("nodes", "pods", "secrets", "roles", "rolebindings", "leases", "hosts", "daemonsets", "configmaps")
 
 
 class Crash(BaseException):
@@ -91,8 +91,10 @@ class MemoryKubeApi:
 
     iter_pages = KubeApi.iter_pages
 
-    def iter_objects(self, path: str, *, fields: str = "") -> Iterator[Document]:
-        yield from self.get(path, {"fields": fields})["items"]
+    def iter_objects(self, path: str, *, fields: str = "", labels: str = "") -> Iterator[Document]:
+        required = dict(term.split("=") for term in labels.split(",") if term).items()
+        items = self.get(path, {"fields": fields})["items"]
+        yield from (item for item in items if required <= item["metadata"].get("labels", {}).items())
 
     def watch(
         self, path: str, *, timeout: timedelta, fields: str = "", resource_version: str = ""

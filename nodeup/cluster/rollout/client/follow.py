@@ -20,7 +20,7 @@ from nodeup.cluster.rollout.coordinator.leadership import LEASE_NAME
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
 from nodeup.cluster.rollout.coordinator.progress import GroupProgress, summarize_groups
 from nodeup.cluster.rollout.objects.addons import note_outdated_addons
-from nodeup.cluster.rollout.objects.nodes import ClusterNode, is_up_to_date, parse_node
+from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration, is_up_to_date, parse_node
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import StoredRollout, parse_rollout
@@ -126,7 +126,8 @@ class Follower:
             active.stays_cordoned
             or document is None
             or group is None
-            or not is_up_to_date(parse_node(document, {}), group, rollout)
+            or not is_up_to_date(node := parse_node(document, {}), group, rollout)
+            or not has_configuration(node, group, rollout)
         ):
             return
         if self._pending is None:
@@ -179,6 +180,8 @@ def _note_late_marks(rollout: Rollout, nodes: Sequence[ClusterNode]) -> Rollout:
         if rollout.reboot_if_needed
         else "the addons of {} are outdated: run nodeup rollout again"
     )
+    if rollout.reboot_if_needed and any(node.needs_addon_update for node in nodes if node.name in marked):
+        line += ", and would also apply a pending change of an addon: review that with nodeup rollout"
     return replace(rollout, left_out=(line.format(format_names(marked)),))
 
 

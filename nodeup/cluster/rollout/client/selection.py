@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from agents.errors import NotFoundError, RefusedError, SpecError
 from nodeup.cluster.grouping import group_by
-from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL, ClusterNode, is_up_to_date
+from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL, ClusterNode, has_revision, is_up_to_date
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 
 NOT_READY_FIX = "run nodeup doctor on the node; if it recovers too late for this rollout, run nodeup rollout again"
@@ -144,8 +144,9 @@ def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str
             "run kops update cluster --yes, or remove the node if its group is gone; on bare metal, see the warning",
         )
     if is_up_to_date(node, group, rollout):
-        return _explain_damage(node) or (_explain_missed_reboot(node) if rollout.reboot_if_needed else None)
-    if node.group in karpenter:
+        missed = _explain_missed_reboot(node, group, karpenter) if rollout.reboot_if_needed else None
+        return _explain_damage(node) or missed
+    if node.group in karpenter and not rollout.reboot_if_needed:
         return (
             f"Karpenter manages instance group {node.group}, and replaces its nodes when their user data changes",
             "wait for Karpenter, or delete the node's NodeClaim",
@@ -153,12 +154,13 @@ def _explain_skip(rollout: Rollout, node: ClusterNode, karpenter: Collection[str
     return None if _is_available(node, group) else ("the node is not Ready", NOT_READY_FIX)
 
 
-def _explain_missed_reboot(node: ClusterNode) -> tuple[str, str]:
+def _explain_missed_reboot(node: ClusterNode, group: GroupTarget, karpenter: Collection[str]) -> tuple[str, str]:
     if node.is_reboot_pending:
-        return (
-            "the node needs a reboot, but that would also apply a pending change of its configuration",
-            "review and apply the change with nodeup rollout, and run this command again",
-        )
+        subject = "an addon" if node.needs_addon_update and has_revision(node, group) else "its configuration"
+        fix = "review and apply the change with nodeup rollout, and run this command again"
+        if node.group in karpenter:
+            fix = "review the change, and run kubectl delete node NODE, so that Karpenter drains and replaces the node"
+        return (f"the node needs a reboot, but that would also apply a pending change of {subject}", fix)
     return (
         "the node does not report whether it needs a reboot",
         "check protokube status on the node; upgrade agents of 0.4.0 or earlier with --agents URL",

@@ -89,7 +89,9 @@ def make_plan(
     """Ask the nodes for previews, and return the plan. `timeout` is the time that a node has to respond."""
     karpenter = {name for name, group in survey.groups.items() if is_managed_by_karpenter(group)}
     failed = previous.failure.node if previous and previous.failure else ""
-    cohorts = find_cohorts(draft, [node for node in survey.selected if node.group not in karpenter], failed=failed)
+    # Karpenter replaces a node for a new configuration, but knows nothing about a pending reboot.
+    candidates = [node for node in survey.selected if draft.reboot_if_needed or node.group not in karpenter]
+    cohorts = find_cohorts(draft, candidates, failed=failed)
     marked = {node.name for node in survey.selected if node.needs_addon_update and draft.updates_addons}
     previews = [
         _add_addons(api, preview, marked)

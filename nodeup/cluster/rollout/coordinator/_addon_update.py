@@ -9,9 +9,15 @@ from dataclasses import replace
 from agents.errors import NotFoundError
 from agents.kube.api import KubeApi
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
-from nodeup.cluster.rollout.objects.addons import ADDON_PODS_PATH, find_nodes_with_outdated_pods, list_addon_pods
+from nodeup.cluster.rollout.objects.addons import (
+    ADDON_PODS_PATH,
+    _has_outdated_kops_addon,
+    find_nodes_with_outdated_pods,
+    list_addon_pods,
+)
 from nodeup.cluster.rollout.objects.delivery import annotate_node
 from nodeup.cluster.rollout.objects.nodes import NEEDS_UPDATE_ANNOTATION
+from nodeup.cluster.rollout.objects.record import NodeStep, Rollout
 from nodeup.cluster.rollout.objects.secrets import delete_if_exists
 
 
@@ -19,9 +25,31 @@ def mark_outdated_nodes(api: KubeApi, nodes: NodeIndex) -> None:
     """Set kops' mark on the nodes of the rollout that lack it although they have outdated pods."""
     for name in find_nodes_with_outdated_pods(api):
         if (node := nodes.get(name)) is not None and node.group in nodes.groups and not node.needs_addon_update:
-            with suppress(NotFoundError):
-                annotate_node(api, name, {NEEDS_UPDATE_ANNOTATION: ""})
-                nodes.update(name, replace(node, needs_addon_update=True))
+            _mark(api, nodes, name)
+
+
+def mark_before_reboot(api: KubeApi, nodes: NodeIndex, old: Rollout, new: Rollout) -> bool:
+    """Mark the nodes with outdated pods that `new` would drain or reboot without approval. Return True if any has some.
+
+    The kubelet's graceful shutdown fails every pod (pkg/kubelet/nodeshutdown), and the DaemonSet controller replaces a
+    failed pod from its current template, whatever the update strategy is. Any restart reads the current ConfigMap.
+    """
+    steps = {(node.uid, node.step) for node in old.active}
+    names = [
+        node.name
+        for node in (new.active if new.reboot_if_needed else ())
+        if node.step in {NodeStep.DRAINING, NodeStep.APPLYING} and (node.uid, node.step) not in steps
+        if not nodes[node.name].needs_addon_update and _has_outdated_kops_addon(api, node.name)
+    ]
+    for name in names:
+        _mark(api, nodes, name)
+    return bool(names)
+
+
+def _mark(api: KubeApi, nodes: NodeIndex, name: str) -> None:
+    with suppress(NotFoundError):
+        annotate_node(api, name, {NEEDS_UPDATE_ANNOTATION: ""})
+    nodes.update(name, replace(nodes[name], needs_addon_update=True))
 
 
 def update_addons(api: KubeApi, node: str, *, versions: Collection[str], replaced: Collection[str]) -> str:

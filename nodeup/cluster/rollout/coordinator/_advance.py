@@ -165,6 +165,7 @@ def _finish_node(
             health = replace(
                 rollout.health, unsoaked_node=active.name, unsoaked_group=active.group, has_undone_drain=False
             )
+            health = replace(health, has_lost_task=False)
             tried = tuple(sorted({*rollout.tried_addons, *(active.addon_versions or ())}))
             rollout = replace(rollout, health=health, tried_addons=tried)
     return enter_step(rollout, active, NodeStep.FINISHING, now)

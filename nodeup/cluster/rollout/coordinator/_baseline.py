@@ -67,6 +67,7 @@ def start_batch(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthReco
         },
         workloads=workloads,
         damaged_workloads=damaged,
+        has_lost_capacity=False,
     )
 
 
@@ -91,6 +92,7 @@ def record_change(health: HealthRecord, node: ClusterNode, group: GroupTarget, p
             entry,
             known_problems=tuple(problem for problem in known if problem in earlier.known_problems),
             daemon_sets=tuple(sorted({*entry.daemon_sets, *earlier.daemon_sets})),
+            is_retry=True,
         )
     others = {name: item for name, item in health.changed.items() if name != node.name}
     return replace(

@@ -33,6 +33,8 @@ class Problem:
     place: str = ""
     #: True if waiting cannot help.
     is_permanent: bool = False
+    #: True if the workload merely has too few ready pods.
+    lacks_pods: bool = False
 
     @property
     def key(self) -> tuple[str, ...]:

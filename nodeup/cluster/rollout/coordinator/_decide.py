@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from agents.values.names import format_names
 from nodeup.cluster.rollout.coordinator._advance import advance_node
 from nodeup.cluster.rollout.coordinator._baseline import refresh_baseline
 from nodeup.cluster.rollout.coordinator._cluster import Cluster, Problem
@@ -18,6 +19,13 @@ from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.coordinator._record_edits import (
     record_failure,
     start_node,
+)
+from nodeup.cluster.rollout.coordinator._removals import (
+    REMOVAL_TIMEOUT,
+    accept_cordons,
+    excuse_lost_pods,
+    list_leaving,
+    note_removals,
 )
 from nodeup.cluster.rollout.coordinator._soak import (
     GateObservation,
@@ -53,6 +61,7 @@ def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime
     if rollout.continues:
         return wait_for_window(rollout, now)
     cluster = Cluster(nodes=nodes, pods=seen.gate.pods, replicas=seen.gate.replicas)
+    rollout = replace(rollout, health=note_removals(rollout, nodes))
     rollout = replace(rollout, health=refresh_baseline(rollout, cluster, now))
     had_active_nodes = bool(rollout.active)
     # A failure must be known before any other node of the batch takes its next step.
@@ -73,7 +82,7 @@ def decide(rollout: Rollout, nodes: NodeIndex, seen: Observations, now: datetime
 
 def _pass_gate(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
     if problems := find_problems(rollout, cluster):
-        return _wait_at_gate(rollout, problems, gate)
+        return _wait_at_gate(rollout, cluster, problems, gate)
     if rollout.active:
         return replace(rollout, message="")
     if rollout.needs_rehearsal and not rollout.downgrade:
@@ -81,11 +90,14 @@ def _pass_gate(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: d
     return _continue(rollout, cluster, gate, now)
 
 
-def _wait_at_gate(rollout: Rollout, problems: Sequence[Problem], gate: GateObservation) -> Rollout:
+def _wait_at_gate(rollout: Rollout, cluster: Cluster, problems: Sequence[Problem], gate: GateObservation) -> Rollout:
     # The steps of disrupted nodes have their own timeouts.
     if any(node.step is NodeStep.APPLYING for node in rollout.active) and not problems[0].is_permanent:
         return rollout
-    return _wait_or_stop(rollout, decide_closed_gate(rollout, problems, gate), node=problems[0].node)
+    outcome = decide_closed_gate(rollout, problems, gate)
+    if isinstance(outcome, Fail) and (health := excuse_lost_pods(rollout, cluster, problems)) is not None:
+        return replace(rollout, health=health)
+    return _wait_or_stop(rollout, outcome, node=problems[0].node)
 
 
 def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
@@ -110,7 +122,23 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
         return wait_for_window(replace(rollout, needs_rehearsal=bool(rollout.downgrade)), now)
     if admission.stuck_advice and gate.open_for >= rollout.drain_timeout:
         return _wait_or_stop(rollout, Fail(f"timed out {admission.message}", (admission.stuck_advice,)))
-    return _start_admitted(rollout, admission, cluster.nodes, now)
+    return _start_staying(rollout, admission, cluster.nodes, gate, now)
+
+
+def _start_staying(
+    rollout: Rollout, admission: Admission, nodes: NodeIndex, gate: GateObservation, now: datetime
+) -> Rollout:
+    """Start the admitted nodes. Each node of their group that is about to leave takes one of their places."""
+    if admission.nodes and (leaving := list_leaving(rollout, nodes, admission.nodes[0].group)):
+        staying = tuple(node for node in admission.nodes if node not in leaving)
+        if (slots := len(admission.nodes) - len(leaving)) > 0:
+            admission = replace(admission, nodes=staying[:slots])
+        elif gate.open_for >= REMOVAL_TIMEOUT:
+            rollout = replace(rollout, health=accept_cordons(rollout.health, leaving))
+        else:
+            names = format_names(sorted(node.name for node in leaving))
+            return replace(rollout, message=f"waiting for {names} to be removed or uncordoned")
+    return _start_admitted(rollout, admission, nodes, now)
 
 
 def _start_admitted(rollout: Rollout, admission: Admission, nodes: NodeIndex, now: datetime) -> Rollout:

@@ -40,6 +40,10 @@ class NodeIndex:
         self.control_planes: dict[str, ClusterNode] = {}
         #: All nodes that have an abnormal condition.
         self.unhealthy: dict[str, ClusterNode] = {}
+        #: The nodes that something else has taken out of service, except those that are being scaled down.
+        self.cordoned: dict[str, ClusterNode] = {}
+        #: The last state of the Nodes that were deleted since the record was last decided, by UID.
+        self.deleted: dict[str, ClusterNode] = {}
         for node in nodes:
             self.update(node.name, node)
 
@@ -68,9 +72,13 @@ class NodeIndex:
         """Record the new state of a Node. None means that it was deleted."""
         if (old := self._nodes.pop(name, None)) is not None:
             self._remove(old)
+            if node is None or node.uid != old.uid:
+                self.deleted[old.uid] = old
         if node is not None:
             self._nodes[name] = node
             self._add(node)
+            if node.is_being_removed and not node.is_scaling_down:
+                self.cordoned[name] = node
 
     def _add(self, node: ClusterNode) -> None:
         group = self.groups.get(node.group)
@@ -93,6 +101,7 @@ class NodeIndex:
     def _remove(self, node: ClusterNode) -> None:
         self.control_planes.pop(node.name, None)
         self.unhealthy.pop(node.name, None)
+        self.cordoned.pop(node.name, None)
         if (group := self.groups.get(node.group)) is None:
             return
         group.size -= 1

@@ -26,7 +26,7 @@ from nodeup.cluster.rollout.coordinator._actions import (
     UpdateAddons,
     list_actions,
 )
-from nodeup.cluster.rollout.coordinator._addon_update import mark_outdated_nodes, update_addons
+from nodeup.cluster.rollout.coordinator._addon_update import mark_before_reboot, mark_outdated_nodes, update_addons
 from nodeup.cluster.rollout.coordinator._balancers import BALANCER_INTERVAL, Balancers, TargetQueue
 from nodeup.cluster.rollout.coordinator._decide import Observations, decide
 from nodeup.cluster.rollout.coordinator._gate_monitor import GateMonitor
@@ -99,11 +99,15 @@ class Reconciler:
         """
         previous = self.stored
         self._check_addons()
-        rollout = decide(previous.rollout, self.nodes, self._observe(), self._clock.now())
+        seen = self._observe()
+        rollout = decide(previous.rollout, self.nodes, seen, self._clock.now())
+        while mark_before_reboot(self._api, self.nodes, previous.rollout, rollout):
+            rollout = decide(previous.rollout, self.nodes, seen, self._clock.now())
         if rollout != previous.rollout:
             self.stored = write_rollout(self._api, rollout, replaces=previous)
             _log_changes(previous.rollout, rollout)
             self._track_steps()
+        self.nodes.deleted.clear()
         has_acted = False
         for action in list_actions(self.stored.rollout, self.nodes):
             step = self._steps[action.node.uid]

@@ -26,7 +26,8 @@ def decide_return(
         commands = tuple(map(format_register_command, active.targets))
         return Fail(f"cannot put node {active.name} back into its load balancers: {seen.error}", commands)
     is_going_on = rollout.phase in {RolloutPhase.RUNNING, RolloutPhase.PAUSED}
-    if not is_going_on or active.stays_cordoned or node is None or node.is_scaling_down:
+    is_going_away = node is None or node.is_scaling_down or node.has_termination_notice
+    if not is_going_on or active.stays_cordoned or is_going_away:
         return None
     return _await_traffic(rollout, active, seen)
 

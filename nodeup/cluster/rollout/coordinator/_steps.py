@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from agents.kube.node_annotations import TaskPhase, TaskStatus
 from agents.kube.pods import DrainProgress
 from agents.values.durations import format_age
+from nodeup.cluster.rollout.coordinator._removals import is_leaving
 from nodeup.cluster.rollout.coordinator._traffic import interrupts_api
 from nodeup.cluster.rollout.objects.addons import AddonPod, needs_drain
 from nodeup.cluster.rollout.objects.drains import find_drain_obstacle
@@ -130,7 +131,9 @@ def decide_step(  # noqa: PLR0913
     """
     status, now = get_task_status(active, node), now or active.since + seen.waited
     is_untouched = active.step is not NodeStep.APPLYING or (status is not None and status.phase is TaskPhase.WAITING)
-    if is_untouched and (rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.STOPPED} or node.is_scaling_down):
+    if is_untouched and (
+        rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.STOPPED} or _must_skip(rollout, active, node)
+    ):
         return Cancel()
     if active.step is NodeStep.DRAINING:
         outcome = _decide_departure(rollout, active, seen) or _decide_drain(rollout, node, seen, now)
@@ -146,6 +149,15 @@ def decide_step(  # noqa: PLR0913
         return outcome
     # This wait has no limit, so an untouched node could otherwise be drained long after the window.
     return Cancel() if active.step is NodeStep.PREPARING and rollout.is_outside_window(now) else Wait(reason)
+
+
+def _must_skip(rollout: Rollout, active: ActiveNode, node: ClusterNode) -> bool:
+    """Return True if a node is about to be removed, or if its reboot would update an addon without approval."""
+    if rollout.reboot_if_needed and node.needs_addon_update:
+        return True
+    # A rehearsal changes nothing, and an unavailable node may have been cordoned for its repair.
+    may_leave = active.step is not NodeStep.REHEARSING and node.is_available and is_leaving(rollout, node)
+    return node.is_scaling_down or may_leave
 
 
 def is_repair(rollout: Rollout, node: ClusterNode) -> bool:

@@ -87,6 +87,9 @@ class WatchCache(ABC, Generic[_T]):
             changed, self._changed = self._changed, set()
             return {key: self._summaries.get(key) for key in changed}
 
+    def _note_deletion(self, document: Document) -> None:
+        """Receive the final state of an object, before it leaves the copy."""
+
     @abstractmethod
     def _list(self) -> tuple[dict[str, _T], str]:
         """Return the result of `list_summaries`."""
@@ -120,6 +123,8 @@ class WatchCache(ABC, Generic[_T]):
                 if self._closed.is_set():
                     return
                 version, self._relist_interval = document["metadata"]["resourceVersion"], RETRY_INTERVAL
+                if kind == "DELETED":
+                    self._note_deletion(document)
                 if kind != "BOOKMARK":
                     self._store(get_key(document), None if kind == "DELETED" else self._summarize_event(kind, document))
             # An API server that is shutting down ends every watch at once.

@@ -31,7 +31,8 @@ def check_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
     for name in list_short_workloads(rollout, pods):
         before = health.workloads[name].ready
         if pods.ready[name] < (expected := min(before, cluster.replicas.get(name, before))):
-            yield Problem(message=f"{name} has {pods.ready[name]} of {expected} pods ready", workload=name)
+            message = f"{name} has {pods.ready[name]} of {expected} pods ready"
+            yield Problem(message=message, workload=name, lacks_pods=True)
 
 
 def locate_unready_pods(rollout: Rollout, cluster: Cluster, *, include_bound: bool = True) -> dict[str, list[str]]:

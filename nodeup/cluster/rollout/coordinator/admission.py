@@ -182,6 +182,10 @@ def check_disruption(rollout: Rollout, nodes: NodeIndex, node: ClusterNode, now:
     """
     if node.name in nodes.control_planes:
         return _check_other_control_planes(rollout, nodes, node)
+    # A node that has just gone down may have been reclaimed. If it got its task, the change would be blamed for that.
+    is_known = node.name in rollout.health.unavailable_nodes or node.name in rollout.health.changed
+    if not (node.is_ready or is_known or _is_lost(rollout, nodes, node, now)):
+        return _format_wait([node])
     disrupted = list_disrupted(rollout)
     # A node that is already drained or unavailable does not become any less available.
     if (group := nodes.groups.get(node.group)) is None or node.name in disrupted or not node.is_available:

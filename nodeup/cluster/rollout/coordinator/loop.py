@@ -18,13 +18,13 @@ from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import ROLLOUT_SECRET
 from agents.pki.sealing import SealingKey
+from nodeup.cluster.rollout.coordinator._node_feed import NodeFeed
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
 from nodeup.cluster.rollout.coordinator._pod_cache import PodCache
 from nodeup.cluster.rollout.coordinator._reconciler import Reconciler
 from nodeup.cluster.rollout.coordinator._restores import pause_after_restore, was_restored
 from nodeup.cluster.rollout.coordinator._watch_cache import RETRY_INTERVAL, WATCH_TIMEOUT
 from nodeup.cluster.rollout.coordinator.leadership import Leadership
-from nodeup.cluster.rollout.coordinator.node_cache import NodeCache
 from nodeup.cluster.rollout.objects.record import NodeStep
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import StoredRollout, read_rollout, write_rollout
@@ -137,7 +137,7 @@ class _Term:
 
     number: int
     reconciler: Reconciler
-    nodes: NodeCache
+    nodes: NodeFeed
     pods: PodCache
 
     @property
@@ -210,7 +210,7 @@ class _Coordinator:
         """List the Nodes after the record was read, so that they are at least as recent as the record."""
         self._end_term()
         reconciler = Reconciler(self._api, self._clock, stored, NodeIndex(stored.rollout), self._key)
-        self._term = _Term(number, reconciler, NodeCache(self._api, on_change=self._wake.set), PodCache(self._api))
+        self._term = _Term(number, reconciler, NodeFeed(self._api, on_change=self._wake.set), PodCache(self._api))
         self._term.nodes.start()
         self._term.pods.start()
 
@@ -221,8 +221,7 @@ class _Coordinator:
             self._term = None
 
     def _reconcile(self, term: _Term) -> None:
-        for name, node in term.nodes.take_changes().items():
-            term.reconciler.nodes.update(name, node)
+        term.nodes.update(term.reconciler.nodes)
         for key, pod in term.pods.take_changes().items():
             term.reconciler.pods.update(key, pod)
         if self._should_yield_to_recipient(term.reconciler):

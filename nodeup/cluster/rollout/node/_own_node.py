@@ -114,6 +114,16 @@ class OwnNode:
         except AgentError as error:
             log.info("cannot report the progress of task %s: %s", task_id, error)
 
+    def report_start(self, task_id: str) -> None:
+        """Report that the node is about to change, or raise AgentError.
+
+        The coordinator does not blame the change for the loss of a node that has not reported this.
+        """
+        status = TaskStatus(task=task_id, phase=TaskPhase.RUNNING, message="starting")
+        annotations = {TASK_STATUS_ANNOTATION: format_annotation(status)}
+        self.call_with_retries(lambda api: annotate_node(api, self.name, annotations))
+        self._last_status = status
+
     def report_outcome(
         self,
         task_id: str,

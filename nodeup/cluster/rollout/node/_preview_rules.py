@@ -14,6 +14,7 @@ from nodeup.cluster.rollout.node._preview_change import (
     index_volumes,
     list_packages,
     read_kubelet_root,
+    read_runtime_version,
     read_sysctls,
 )
 from nodeup.cluster.rollout.node._preview_cluster import find_cluster_notes
@@ -65,6 +66,11 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
         notes.append(f"packages that are no longer listed stay installed: {', '.join(removed)}")
     if change.reboot or find_reboot_reasons(change):
         return tuple(notes)
+    # Source: LoadDefaultProfile in containerd's contrib/apparmor/apparmor.go.
+    before = read_runtime_version(change.current)
+    after = read_runtime_version(change.candidate)
+    if before and after and before != after:
+        notes.append("on a machine with AppArmor, containerd's previous default profile stays until the next reboot")
     if removed := sorted(read_sysctls(old).keys() - read_sysctls(new).keys()):
         # nodeup can restore an earlier value only if it recorded one, which upstream and 0.3.0 did not.
         notes.append(f"removed kernel parameters may keep their values until the next reboot: {', '.join(removed)}")

@@ -226,6 +226,7 @@ class _Executor:
             with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_PATIENCE, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
+                    self.node.report_start(task.id)
                     return self._run_trial(self._prepare_trial(task, config, node_uid))
             wait(obstacle)
             self.clock.sleep(ETCD_POLL_INTERVAL)

@@ -107,6 +107,13 @@ def needs_drain(pods: Iterable[AddonPod]) -> bool:
     return any(pod.daemon_set not in _INDEPENDENT_ADDONS for pod in pods)
 
 
+def _has_outdated_kops_addon(api: KubeApi, node_name: str) -> bool:
+    """Return True if a node runs an outdated pod of one of kops' addons."""
+    addons = {addon.uid: addon for addon in _list_addons(api) if addon.is_from_kops}
+    pods = api.iter_objects(ADDON_PODS_PATH, fields=f"spec.nodeName={node_name}") if addons else ()
+    return any(addon.is_outdated(pod) for pod in pods if (addon := addons.get(get_controller(pod).get("uid", ""))))
+
+
 def _list_addons(api: KubeApi) -> Iterator[_Addon]:
     for item in tuple(api.iter_objects(_DAEMON_SETS_PATH)):
         metadata, spec = item["metadata"], item["spec"]

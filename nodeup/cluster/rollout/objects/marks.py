@@ -18,12 +18,17 @@ _MARKS_ANNOTATION = "node-agents.kops.k8s.io/marks"
 _CORDON = "cordon"
 #: The API server derives this name from our client's User-Agent.
 _FIELD_MANAGER = "node-agents"
-#: The metadata of a drained node, by field. The label takes the node out of the load balancers of Services. The
-#: annotation keeps the cluster autoscaler from deleting the node just because it is empty.
-_DRAIN_MARKS = {
-    "labels": "node.kubernetes.io/exclude-from-external-load-balancers",
-    "annotations": "cluster-autoscaler.kubernetes.io/scale-down-disabled",
-}
+_EXCLUDED_LABEL = "node.kubernetes.io/exclude-from-external-load-balancers"
+#: The metadata of a drained node, with its field. The label takes the node out of the load balancers of Services. The
+#: annotations keep the cluster autoscaler and Karpenter from deleting the node just because it is empty.
+_DRAIN_MARKS = (
+    ("labels", _EXCLUDED_LABEL),
+    ("annotations", "cluster-autoscaler.kubernetes.io/scale-down-disabled"),
+    ("annotations", "karpenter.sh/do-not-disrupt"),
+)
+#: The handler's value of `_EXCLUDED_LABEL`, and the prefix of its taints (its pkg/node/node.go). With kops' defaults,
+#: it sets the label and a cordon, but no taint.
+_TERMINATION_HANDLER = "aws-node-termination-handler"
 
 
 def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
@@ -37,7 +42,7 @@ def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
 def build_drain_patch(node: Mapping[str, Any]) -> dict[str, Any]:
     """Return the merge patch that prepares a Node for its drain."""
     patch, marks = _start_patch(node), _read_marks(node)
-    for field, name in _DRAIN_MARKS.items():
+    for field, name in _DRAIN_MARKS:
         if name not in (node["metadata"].get(field) or {}):
             patch["metadata"][field][name] = "true"
             marks.add(name)
@@ -50,7 +55,11 @@ def build_release_patch(node: Mapping[str, Any], *, cordon: bool | None, metadat
     The patch cordons or uncordons the Node according to `cordon`. With None, it does neither.
     """
     patch, marks = _start_patch(node), _read_marks(node)
-    for field, name in _DRAIN_MARKS.items():
+    if _has_handler_label(node):
+        # The handler has taken the node out of service too, and its machine may be gone in a moment.
+        marks.discard(_EXCLUDED_LABEL)
+        cordon = cordon or None
+    for field, name in _DRAIN_MARKS:
         if name in marks:
             patch["metadata"][field][name] = None
             marks.remove(name)
@@ -58,6 +67,17 @@ def build_release_patch(node: Mapping[str, Any], *, cordon: bool | None, metadat
     if metadata.taints or metadata.removed_taints:
         patch["spec"]["taints"] = _merge_taints((node.get("spec") or {}).get("taints") or [], metadata)
     return _finish_patch(node, patch, marks, cordon=cordon)
+
+
+def _has_termination_notice(node: Mapping[str, Any]) -> bool:
+    """Return True if aws-node-termination-handler has taken a Node out of service."""
+    taints = (node.get("spec") or {}).get("taints") or ()
+    return _has_handler_label(node) or any(taint["key"].startswith(f"{_TERMINATION_HANDLER}/") for taint in taints)
+
+
+def _has_handler_label(node: Mapping[str, Any]) -> bool:
+    """Return True if the handler's label is in effect. `kubectl uncordon` leaves it behind."""
+    return _is_cordoned(node) and (node["metadata"].get("labels") or {}).get(_EXCLUDED_LABEL) == _TERMINATION_HANDLER
 
 
 def _start_patch(node: Mapping[str, Any]) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from agents.kube.node_annotations import (
     parse_task_status,
 )
 from agents.values.versions import Version
-from nodeup.cluster.rollout.objects.marks import is_cordoned_by_rollout
+from nodeup.cluster.rollout.objects.marks import _has_termination_notice, is_cordoned_by_rollout
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 
 #: kops-controller sets this label from the instance's cloud tags. NodeRestriction stops a kubelet from setting it.
@@ -36,8 +36,11 @@ LOST_AFTER = timedelta(minutes=5)
 #: The problems with which `kops validate cluster` does not count a node as ready (pkg/validation/node_conditions.go).
 UNAVAILABLE_PROBLEMS = frozenset({"NotReady", "NetworkUnavailable"})
 _ABNORMAL_CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure")
-#: The taints with which the cluster autoscaler and Karpenter start to remove a node.
-_SCALE_DOWN_TAINTS = frozenset({"ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"})
+#: The taints with which the cluster autoscaler and Karpenter start to remove a node, and with which
+#: aws-node-termination-handler announces that the cloud reclaims it.
+_SCALE_DOWN_TAINTS = frozenset(
+    {"ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "aws-node-termination-handler/spot-itn"}
+)
 #: Set by nodeup/data/node-agents.sh. It remains if the machine is migrated later.
 _HANDOVER_ANNOTATION = "node-agents.kops.k8s.io/handed-over"
 _EC2_NODE_NAME = re.compile(r"i-[0-9a-f]{8,17}")
@@ -78,6 +81,8 @@ class ClusterNode:
     is_cordoned_by_rollout: bool = False
     #: True if an autoscaler has started to drain the node in order to delete it.
     is_scaling_down: bool = False
+    #: True if aws-node-termination-handler has marked the node. It may survive, for example after maintenance.
+    has_termination_notice: bool = False
     #: The number of attachable volumes that the kubelet has not unmounted yet.
     volumes_in_use: int = 0
     #: Whether installed updates wait for a reboot, or None if the node does not know or does not report it.
@@ -115,7 +120,8 @@ class ClusterNode:
     @property
     def is_being_removed(self) -> bool:
         """True if an autoscaler, a termination handler or an operator has taken the node out of service."""
-        return self.is_scaling_down or (self.is_cordoned and not self.is_cordoned_by_rollout)
+        is_cordoned_by_others = self.is_cordoned and not self.is_cordoned_by_rollout
+        return self.is_scaling_down or self.has_termination_notice or is_cordoned_by_others
 
     def was_created_after(self, time: datetime) -> bool:
         """Return True if the Node registered after `time`."""
@@ -165,6 +171,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         conditions=tuple(name for name in _ABNORMAL_CONDITIONS if conditions.get(name) == "True"),
         is_cordoned_by_rollout=is_cordoned_by_rollout(node),
         is_scaling_down="deletionTimestamp" in metadata or not _SCALE_DOWN_TAINTS.isdisjoint(taints),
+        has_termination_notice=_has_termination_notice(node),
         volumes_in_use=len(status.get("volumesInUse") or ()),
         is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
         handover_reason="" if applied else re.sub(r"[^ -~]", "?", get_annotation(node, _HANDOVER_ANNOTATION)[:200]),
@@ -176,7 +183,7 @@ def is_up_to_date(node: ClusterNode, group: GroupTarget, rollout: Rollout) -> bo
     """Return True if a node of `group` needs nothing more from the rollout."""
     if rollout.reboot_if_needed:
         # The reboot would also apply a pending change, which was not approved.
-        return not (needs_requested_reboot(node, rollout) and has_revision(node, group))
+        return not (needs_requested_reboot(node, rollout) and has_revision(node, group)) or node.needs_addon_update
     return has_configuration(node, group, rollout) and (rollout.keys_only or not node.needs_addon_update)
 
 

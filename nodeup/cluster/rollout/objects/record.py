@@ -158,6 +158,8 @@ class ChangedNode:
     was_cordoned: bool = False
     #: The critical DaemonSets that had a pod on the node.
     daemon_sets: tuple[str, ...] = ()
+    #: True if an earlier attempt has changed the node too.
+    is_retry: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +193,12 @@ class HealthRecord:
     unsoaked_group: str = ""
     #: True if a drain was undone since a node was last updated. That happens only once, so that it cannot loop.
     has_undone_drain: bool = False
+    #: Identifies the cordons that do not announce a removal, because they are old. None until they were listed.
+    lasting_cordons: tuple[str, ...] | None = None
+    #: True if a node was deleted without having started its task, since a node was last updated.
+    has_lost_task: bool = False
+    #: True if an unchanged node was deleted since the latest batch was disrupted.
+    has_lost_capacity: bool = False
     #: Requests to the coordinator: forget the nodes that were deleted in the meantime, and excuse all current problems.
     is_resumed: bool = False
     accepts_problems: bool = False

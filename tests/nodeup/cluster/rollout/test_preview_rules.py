@@ -90,8 +90,6 @@ def classify(change: NodeChange) -> dict[str, str]:
         ({}, kubelet(cpuManagerPolicy="none", topologyManagerPolicy="none", rootDir="/var/lib/kubelet/")),
         ({}, kubelet(allowedUnsafeSysctls=["net.core.somaxconn"], taints=[])),
         (kubelet(kubeReserved={"cpu": "1"}), kubelet(kubeReserved={"cpu": "500m"}, systemReserved={"cpu": "0.5"})),
-        ({}, containerd(version="2.4.0", logLevel="debug", root="/var/lib/containerd", state="/var/run/containerd")),
-        ({}, containerd(version="2.3.1", registryMirrors={"docker.io": ["https://mirror.example.com"]})),
         ({}, kubelet(imageGCHighThresholdPercent=70, shutdownGracePeriodCriticalPods="20s", seccompDefault=False)),
         ({}, kubelet(nodeLabels={"a": "b"}, taints=["gpu:NoSchedule"])),
         (kubelet(taints=["gpu:NoExecute"]), {}),
@@ -100,7 +98,6 @@ def classify(change: NodeChange) -> dict[str, str]:
         (sysctls("net.core.somaxconn=1"), sysctls("net.core.somaxconn = 1", "vm.swappiness=10")),
         (asset("runc.amd64", "1"), asset("runc.amd64", "1", "mirror.example.com")),
         (asset("kubelet", "1"), asset("kubelet", "2", KubernetesVersion="1.34.1")),
-        (asset("containerd-2.3.4.tgz", "1"), asset("containerd-2.3.5.tgz", "2", containerdConfig={"version": "2.3.5"})),
         ({}, containerd(configAdditions={'plugins."io.containerd.cri.v1.images".registry.config_path': "/c"})),
         (audit_policy("/etc/audit.yaml", "old"), audit_policy("/etc/audit.yaml", "new")),
         ({}, config(FileAssets=[{"path": "/var/lib/kube-scheduler/config.yaml", "content": "kind: x"}])),
@@ -113,6 +110,20 @@ def classify(change: NodeChange) -> dict[str, str]:
 )
 def test_change_is_applied_while_pods_keep_running(old: Settings, new: Settings) -> None:
     assert classify(build_change(old, new)) == {}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ({}, containerd(version="2.4.0", logLevel="debug", root="/var/lib/containerd", state="/var/run/containerd")),
+        ({}, containerd(version="2.3.1", registryMirrors={"docker.io": ["https://mirror.example.com"]})),
+        (asset("containerd-2.3.4.tgz", "1"), asset("containerd-2.3.5.tgz", "2", containerdConfig={"version": "2.3.5"})),
+    ],
+)
+def test_containerd_is_upgraded_in_place_but_keeps_its_apparmor_profile(old: Settings, new: Settings) -> None:
+    found = classify(build_change(old, new))
+    assert list(found) == ["note"]
+    assert "AppArmor" in found["note"]
 
 
 @pytest.mark.parametrize(

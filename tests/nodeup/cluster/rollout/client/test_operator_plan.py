@@ -199,6 +199,20 @@ def test_workers_that_kops_holds_back_are_not_called_up_to_date() -> None:
     assert "up to date" not in format_plan(plan, source="")
 
 
+@pytest.mark.parametrize(("karpenter", "fix"), [((), "nodeup rollout"), (("web",), "kubectl delete node")])
+def test_pending_reboot_is_skipped_only_if_it_would_update_an_addon(karpenter: tuple[str, ...], fix: str) -> None:
+    groups = (make_group("web").target,)
+    draft = Rollout(id="1", cluster="demo", started=NOW, groups=groups, reboot=True, reboot_if_needed=True)
+    nodes = [make_node(f"web-{n}", "new", is_reboot_pending=True, needs_addon_update=n == 1) for n in (1, 2)]
+
+    [skipped] = find_skipped_nodes(draft, nodes, {"web"}, karpenter=karpenter)
+
+    assert skipped.nodes == ("web-1",)
+    assert "pending change of an addon" in skipped.reason
+    assert fix in skipped.fix
+    assert [cohort.nodes for cohort in find_cohorts(draft, nodes)] == [(nodes[1],)]
+
+
 def test_left_out_lines_are_bounded() -> None:
     nodes = [make_node(f"gone{number}{'x' * 500}-1") for number in range(100)]
     lines = make_plan([], nodes).rollout.left_out

@@ -388,6 +388,13 @@ def test_group_of_karpenter_is_skipped_without_a_preview(cluster: Cluster) -> No
     assert (code, "Karpenter manages" in output, cluster.nodes.tasks) == (ExitCode.FINDING, True, [])
 
 
+def test_node_of_karpenter_is_rebooted_if_it_needs_that(cluster: Cluster) -> None:
+    edit_section(cluster.store / "instancegroup" / WORKERS, "spec", manager="Karpenter")
+    set_pending_reboots(cluster, "worker-2")
+    code, output, _ = cluster.run("--reboot-if-needed", "--plan")
+    assert (code, f"{WORKERS} (worker-2):" in output) == (ExitCode.OK, True)
+
+
 def test_group_label_is_written_on_approval_and_not_by_a_plan(cluster: Cluster) -> None:
     name = f"{WORKERS}-x7k2"
     edit_section(cluster.store / "cluster-completed.spec", "spec", cloudProvider="gce")
