@@ -169,3 +169,24 @@ class _TargetGroups(Protocol):  # noqa: PYI046 - other folders use it
     def list_replacing_groups(self, cluster: str) -> set[str]:
         """Return the groups whose health decides whether Auto Scaling terminates an instance of a cluster."""
         ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _LaunchTemplate:
+    """The version of a launch template that an autoscaling group uses."""
+
+    name: str
+    user_data: bytes
+    image: str
+
+
+class _LaunchTemplates(Protocol):  # noqa: PYI046 - other modules use it
+    """The calls with which a workstation checks what an autoscaling group launches."""
+
+    def fetch(self, group: str) -> _LaunchTemplate:
+        """Return the template version that an autoscaling group uses. Raise NotFoundError if there is none."""
+        ...
+
+    def fetch_image_architecture(self, image: str) -> str | None:
+        """Return "amd64" or "arm64", or None if the image cannot be launched."""
+        ...

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from agents.clouds.protocol import AutoScaling, Ec2, Metadata, Volumes, _TargetGroups
+from agents.clouds.protocol import AutoScaling, Ec2, Metadata, Volumes, _LaunchTemplates, _TargetGroups
 from agents.errors import SpecError
 from agents.host.protocol import Host
 from agents.secret import Secret
@@ -149,6 +149,12 @@ def _create_target_groups_client(region: str, environment: Mapping[str, str]) ->
     from agents.clouds._aws_target_groups import AwsTargetGroups
 
     return AwsTargetGroups(region, environment)
+
+
+def _create_launch_templates(region: str, environment: Mapping[str, str]) -> _LaunchTemplates:
+    from agents.clouds._aws_launch_templates import AwsLaunchTemplates
+
+    return AwsLaunchTemplates(region, environment)
 
 
 def _create_aws_metadata(environment: Mapping[str, str]) -> Metadata:

@@ -35,6 +35,7 @@ from agents.values.durations import parse_human_duration
 from agents.values.names import format_names
 from nodeup.cluster.removal.identity import require_named_cluster
 from nodeup.cluster.rollout.client._balancers import add_balancers
+from nodeup.cluster.rollout.client._fresh_machines import inspect_launches
 from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
 from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
 from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
@@ -188,6 +189,7 @@ def _make_proposal(
         survey = _confirm_unsealed_groups(arguments, draft, survey)
         specs = {name: group.spec for name, group in survey.groups.items()}
         survey = replace(survey, warnings=(*survey.warnings, *describe_stale_parts(specs, agents)))
+    survey = replace(survey, launches=inspect_launches(api, draft, survey.groups, survey.selected, environment))
     # Treat SIGTERM and a closed terminal like Ctrl-C, so that the previews are withdrawn.
     with interrupt_on_termination():
         plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)

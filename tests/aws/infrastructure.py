@@ -124,8 +124,10 @@ class Infrastructure:
             self._ec2.modify_launch_template(LaunchTemplateName=group, DefaultVersion=str(version["VersionNumber"]))
             return
         self._ec2.create_launch_template(LaunchTemplateName=group, LaunchTemplateData=data)
+        # Source: kops pkg/model/names.go.
+        name = f"{group}.{CLUSTER}" if is_worker else f"{group}.masters.{CLUSTER}"
         self._region.client("autoscaling").create_auto_scaling_group(
-            AutoScalingGroupName=group, LaunchTemplate={"LaunchTemplateName": group, "Version": "$Latest"}, MinSize=1,
+            AutoScalingGroupName=name, LaunchTemplate={"LaunchTemplateName": group, "Version": "$Latest"}, MinSize=1,
             MaxSize=1, VPCZoneIdentifier=self._subnet, TargetGroupARNs=[] if is_worker else [self._api_targets],
         )  # fmt: skip
 

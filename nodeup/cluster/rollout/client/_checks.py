@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from agents.values.names import format_names
 from agents.values.versions import Version
+from nodeup.cluster.grouping import group_by
 from nodeup.cluster.rollout.client._versions import GATED_AGENTS_VERSION, list_ignored_settings
 from nodeup.cluster.rollout.client.plan_model import RolloutPlan
 from nodeup.cluster.rollout.objects.record import IGNORED_SETTING, NodeMetadata
@@ -213,6 +214,31 @@ def _check_new_machines(plan: RolloutPlan) -> Finding:
     )
 
 
+def _check_fresh_machines(plan: RolloutPlan) -> Finding:
+    problems = _describe_fresh_findings(plan, are_definite=True)
+    return Finding(
+        items=[line for cause, fix in problems for line in (cause, f"  fix: {fix}")],
+        heading="New machines would not start as specified. The running nodes can still be updated:",
+        left_out=[f"new machines of {cause}; fix: {fix}" for cause, fix in problems],
+    )
+
+
+def _check_unverified_machines(plan: RolloutPlan) -> Finding:
+    return Finding(
+        items=[cause for cause, _ in _describe_fresh_findings(plan, are_definite=False)],
+        heading="These needs of new machines could not be checked:",
+    )
+
+
+def _describe_fresh_findings(plan: RolloutPlan, *, are_definite: bool) -> list[tuple[str, str]]:
+    """Return each cause once, after the names of its groups, together with its fix."""
+    findings = (item for item in plan.fresh_machines if bool(item.fix) == are_definite)
+    return [
+        (f"{format_names([item.group for item in same])}: {cause}", fix)
+        for (cause, fix), same in group_by(findings, lambda item: (item.cause, item.fix)).items()
+    ]
+
+
 def _check_forbidden_drains(plan: RolloutPlan) -> Finding:
     names = [group.target.name for group in plan.groups if group.is_drain_forbidden and not group.replace_reasons]
     return Finding(
@@ -302,6 +328,7 @@ _CHECKS = (
     _check_edited_specs,
     _check_held_back_groups,
     _check_new_machines,
+    _check_fresh_machines,
     _check_downgrade_rehearsal,
     _check_downgrade,
     _check_etcd_downgrade,
@@ -311,5 +338,6 @@ _CHECKS = (
     _check_tight_budgets,
     _check_balancers,
     _check_tokens,
+    _check_unverified_machines,
     _check_warnings,
 )

@@ -18,6 +18,7 @@ from agents.values.names import format_names
 from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan_model import CohortPreview
 from nodeup.cluster.rollout.client.selection import Cohort
+from nodeup.cluster.rollout.objects._fresh_machine import FreshCheck
 from nodeup.cluster.rollout.objects.delivery import deliver_task, read_result, read_task_id, withdraw_task
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
@@ -40,6 +41,7 @@ def collect_previews(  # noqa: PLR0913
     *,
     timeout: timedelta,
     checked_keysets: tuple[str, ...] = (),
+    fresh_checks: Mapping[str, FreshCheck] | None = None,
 ) -> tuple[CohortPreview, ...]:
     """Return one preview for each cohort. The nodes work in parallel, and each has `timeout` to respond.
 
@@ -58,7 +60,13 @@ def collect_previews(  # noqa: PLR0913
             for index, cohort in askable.items()
             if attempt < len(cohort.nodes) and (index not in previews or previews[index].preview is None)
         }
-        tasks = {index: _build_task(draft, groups[node.group], node, checked_keysets) for index, node in asked.items()}
+        tasks = {
+            index: replace(
+                _build_task(draft, groups[node.group], node, checked_keysets),
+                fresh_check=(fresh_checks or {}).get(node.group),
+            )
+            for index, node in asked.items()
+        }
         with ExitStack() as cleanup:
             for index, node in asked.items():
                 cleanup.callback(_withdraw_preview, api, node, tasks[index])

@@ -38,6 +38,7 @@ from nodeup.cluster.rollout.client.plan_model import CohortPreview, GroupPlan, R
 from nodeup.cluster.rollout.client.selection import NOT_READY_FIX, SkippedNodes
 from nodeup.cluster.rollout.coordinator.admission import MAX_ACTIVE_NODES, count_budget
 from nodeup.cluster.rollout.coordinator.progress import order_groups
+from nodeup.cluster.rollout.objects._fresh_machine import FreshFinding
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.spec.boot import Role
@@ -57,6 +58,7 @@ def build_plan(  # noqa: PLR0913
     marks: Mapping[str, NodeMarks] | None = None,
     edited: tuple[str, ...] = (),
     pods: Iterable[Document] = (),
+    fresh_machines: tuple[FreshFinding, ...] = (),
 ) -> RolloutPlan:
     """Return the plan for `draft`, which has all selected groups and the machine settings of the previous rollout.
 
@@ -103,6 +105,7 @@ def build_plan(  # noqa: PLR0913
             *(find_token_violations(nodes, pods, draft.started) if invalidates_tokens else ()),
         ),
         invalidates_tokens=invalidates_tokens,
+        fresh_machines=fresh_machines,
         edited_specs=() if draft.reboot_if_needed else edited,
         etcd_versions={name: str(version) for group, _ in cohorts for name, version in group.etcd_versions.items()},
         old_coordinators=tuple(

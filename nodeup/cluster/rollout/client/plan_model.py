@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from nodeup.cluster.rollout.client._budgets import BudgetProblem
 from nodeup.cluster.rollout.client._machines import MachineDifference
 from nodeup.cluster.rollout.client.selection import SkippedNodes
+from nodeup.cluster.rollout.objects._fresh_machine import FreshFinding
 from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
 from nodeup.cluster.rollout.objects.task import DataFindings, Preview
 from nodeup.cluster.rollout.unsafe import UNSAFE_PREFIX
@@ -101,6 +102,8 @@ class RolloutPlan:
     warnings: tuple[str, ...] = ()
     #: The version that the state store has for each etcd cluster.
     etcd_versions: Mapping[str, str] = field(default_factory=dict)
+    #: What new machines would lack, and what could not be checked. Neither prevents the rollout.
+    fresh_machines: tuple[FreshFinding, ...] = ()
     allows_downgrade: bool = False
     #: The outcome of rehearsing a downgrade. `findings` is None if that was not tried.
     findings: DataFindings | None = None

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from agents.clock import Clock
 from agents.kube.api import Document, KubeApi
 from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.cluster.rollout.client._documents import read_object
+from nodeup.cluster.rollout.client._fresh_machines import Launch, build_fresh_checks, combine_findings
 from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
 from nodeup.cluster.rollout.client._leftovers import find_ignored_settings, find_leftovers
 from nodeup.cluster.rollout.client._membership import find_missing_groups, write_group_labels
@@ -54,6 +55,8 @@ class Survey:
     edited_specs: tuple[str, ...]
     #: See `RolloutPlan.warnings`.
     warnings: tuple[str, ...] = ()
+    #: The groups for which the plan checks the needs of new machines.
+    launches: Mapping[str, Launch] = field(default_factory=dict)
 
 
 def survey_cluster(
@@ -93,9 +96,10 @@ def make_plan(
     candidates = [node for node in survey.selected if draft.reboot_if_needed or node.group not in karpenter]
     cohorts = find_cohorts(draft, candidates, failed=failed)
     marked = {node.name for node in survey.selected if node.needs_addon_update and draft.updates_addons}
+    checks = build_fresh_checks(survey.launches, survey.groups, timeout)
     previews = [
         _add_addons(api, preview, marked)
-        for preview in collect_previews(api, clock, draft, survey.groups, cohorts, timeout=timeout)
+        for preview in collect_previews(api, clock, draft, survey.groups, cohorts, timeout=timeout, fresh_checks=checks)
     ]
     skipped = find_skipped_nodes(draft, survey.selected, {node.group for node in survey.selected}, karpenter=karpenter)
     marks = {item["metadata"]["name"]: parse_node_marks(item) for item in api.iter_objects("/api/v1/nodes")}
@@ -107,7 +111,15 @@ def make_plan(
         skipped += tuple(find_ignored_settings(previous, survey.selected))
     pods = api.iter_objects("/api/v1/pods")
     plan = build_plan(
-        draft, survey.groups, survey.nodes, previews, skipped, marks=marks, edited=survey.edited_specs, pods=pods
+        draft,
+        survey.groups,
+        survey.nodes,
+        previews,
+        skipped,
+        marks=marks,
+        edited=survey.edited_specs,
+        pods=pods,
+        fresh_machines=combine_findings(survey.launches, previews, _list_outdated_groups(survey)),
     )
     return _check_pods(api, replace(plan, warnings=survey.warnings), survey, marks)
 
@@ -129,6 +141,13 @@ def label_nodes(api: KubeApi, survey: Survey, rollout: Rollout) -> None:
     """Give the nodes of an approved rollout the group label, if they lack it."""
     included = {group.name for group in rollout.groups}
     write_group_labels(api, [node for node in survey.unlabeled if node.group in included])
+
+
+def _list_outdated_groups(survey: Survey) -> set[str]:
+    revisions = {name: group.target.revision for name, group in survey.groups.items()}
+    return {
+        node.group for node in survey.selected if node.applied and node.applied.revision != revisions.get(node.group)
+    }
 
 
 def _find_edited_groups(

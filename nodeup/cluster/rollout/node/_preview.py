@@ -16,6 +16,7 @@ from nodeup.bootstrap.messages import NodeConfig
 from nodeup.bootstrap.state import BOOTSTRAP_DIRECTORY
 from nodeup.cluster.rollout.keys.fingerprints import parse_keysets
 from nodeup.cluster.rollout.node._etcd_gate import read_etcd_sizes, read_etcd_version
+from nodeup.cluster.rollout.node._fresh_machine import check_fresh_machine
 from nodeup.cluster.rollout.node._key_check import check_running_keys
 from nodeup.cluster.rollout.node._preview_downloads import download_assets, download_images
 from nodeup.cluster.rollout.node._preview_rules import (
@@ -98,6 +99,10 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
     if (omitted := len(resources) - _MAX_RESOURCES) > 0:
         resources[_MAX_RESOURCES:] = [f"{omitted} more"]
     checked = {name: keyset for name, keyset in parse_keysets(config).items() if name in task.checked_keysets}
+    fresh = None
+    if task.fresh_check is not None:
+        uses_network = options.root is None or options.with_assets
+        fresh = check_fresh_machine(session, change.candidate, task.fresh_check) if uses_network else ()
     return Preview(
         settings=compare_settings(current, session.spec, architecture=session.facts.architecture),
         resources=tuple(resources),
@@ -119,6 +124,7 @@ def preview_task(options: SessionOptions, task: Task, config: NodeConfig, *, dow
         key_problems=check_running_keys(session.host, current, checked) if checked else None,
         ignored_settings=tuple(_VALUE.sub("(hidden)", text) for text in ignored[:MAX_SETTINGS]),
         warnings=tuple(_VALUE.sub("(hidden)", text) for text in warnings[:MAX_SETTINGS]),
+        fresh_machine=fresh,
     )
 
 

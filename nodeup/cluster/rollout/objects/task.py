@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
 
+from nodeup.cluster.rollout.objects._fresh_machine import FreshCheck, FreshFinding
+
 #: A node that stays unhealthy for this long after a change rolls itself back.
 DEFAULT_HEALTH_TIMEOUT = timedelta(minutes=5)
 
@@ -54,6 +56,8 @@ class Task:
     checked_keysets: tuple[str, ...] = ()
     #: See `Downgrade.accepted_losses`. None if the task is not part of a downgrade or of its plan.
     accepted_losses: tuple[str, ...] | None = None
+    #: None unless a preview must also check what a new machine of the group needs.
+    fresh_check: FreshCheck | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +100,8 @@ class Preview:
     ignored_settings: tuple[str, ...] | None = None
     #: The node's other warnings about the configuration, including the settings that it already ignores.
     warnings: tuple[str, ...] = ()
+    #: The result of `Task.fresh_check`. None if the node made no such check.
+    fresh_machine: tuple[FreshFinding, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
