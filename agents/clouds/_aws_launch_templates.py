@@ -8,12 +8,13 @@ from __future__ import annotations
 import base64
 import os
 from collections.abc import Mapping
+from typing import Any
 
 from agents.clouds.aws import ENDPOINT_VARIABLE, is_ec2_instance
 from agents.clouds.aws_api import AwsApi
 from agents.clouds.aws_config import load_aws_config
 from agents.clouds.aws_identity import InstanceRole, select_identity
-from agents.clouds.protocol import CloudApiError, _LaunchTemplate
+from agents.clouds.protocol import _LAUNCH_TEMPLATE_MISSING, CloudApiError, _LaunchTemplate
 from agents.errors import AccessError, NotFoundError
 
 _MISSING_IMAGE_CODES = frozenset({"InvalidAMIID.NotFound", "InvalidAMIID.Unavailable"})
@@ -39,18 +40,25 @@ class AwsLaunchTemplates:
         mixed = found[0].get("MixedInstancesPolicy", {}).get("LaunchTemplate", {})
         if not (used := mixed.get("LaunchTemplateSpecification") or found[0].get("LaunchTemplate")):
             raise NotFoundError(f"autoscaling group {group} has no launch template")
-        key = "LaunchTemplateId" if used.get("LaunchTemplateId") else "LaunchTemplateName"
-        versions = self._ec2.call(
-            "describe_launch_template_versions", Versions=[used.get("Version") or "$Default"], **{key: used[key]}
-        )["LaunchTemplateVersions"]
-        if not versions:
-            raise NotFoundError(f"the launch template version of autoscaling group {group} does not exist")
+        if not (versions := self._list_versions(used)):
+            message = f"the launch template version of autoscaling group {group} does not exist"
+            raise NotFoundError(message, code=_LAUNCH_TEMPLATE_MISSING)
         data = versions[0]["LaunchTemplateData"]
         return _LaunchTemplate(
             name=f"version {versions[0]['VersionNumber']} of launch template {versions[0]['LaunchTemplateName']}",
             user_data=base64.b64decode(data.get("UserData", "")),
             image=data.get("ImageId", ""),
         )
+
+    def _list_versions(self, used: Mapping[str, str]) -> list[dict[str, Any]]:
+        key = "LaunchTemplateId" if used.get("LaunchTemplateId") else "LaunchTemplateName"
+        parameters = {"Versions": [used.get("Version") or "$Default"], key: used[key]}
+        try:
+            return list(self._ec2.call("describe_launch_template_versions", **parameters)["LaunchTemplateVersions"])
+        except CloudApiError as error:
+            if error.answer.startswith("InvalidLaunchTemplate") and "NotFound" in error.answer:
+                return []
+            raise
 
     def fetch_image_architecture(self, image: str) -> str | None:
         """Return "amd64" or "arm64", or None if the image cannot be launched. A lookup by ID finds deprecated ones."""

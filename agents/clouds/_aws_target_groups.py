@@ -35,7 +35,7 @@ class AwsTargetGroups:
             _TargetHealth(
                 instance=item["Target"]["Id"],
                 port=item["Target"]["Port"],
-                state=item["TargetHealth"]["State"],
+                state=item["TargetHealth"]["State"].removesuffix(".draining"),
                 health_check_port=item.get("HealthCheckPort", ""),
             )
             for item in response.get("TargetHealthDescriptions", ())

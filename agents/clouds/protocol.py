@@ -14,6 +14,9 @@ from typing import Protocol, runtime_checkable
 from agents.clouds.volume import CloudVolume, VolumeListing, VolumeQuery
 from agents.errors import TransientError
 
+#: The code of the error for an autoscaling group that refers to a deleted launch template or version.
+_LAUNCH_TEMPLATE_MISSING = "launch-template-missing"
+
 
 class CloudApiError(TransientError):
     """A cloud API returned an error that may be temporary, such as throttling, a state conflict or a server error.

@@ -7,13 +7,14 @@ only wait for a fixed time. The plan says which requests may be dropped.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from agents.clouds.select import _create_target_groups_client
 from agents.errors import AgentError
-from agents.kube.api import KubeApi
+from agents.kube.api import Document, KubeApi
 from agents.values.names import format_names
 from nodeup.cluster.rollout.client._membership import find_aws_region
 from nodeup.cluster.rollout.client.groups import StoredGroup
@@ -29,10 +30,22 @@ _DELAY = timedelta(minutes=1)
 _NLB_DELAY = timedelta(minutes=3)
 #: The host name of a Network Load Balancer. A Classic one has the region before "elb".
 _NLB_HOST = re.compile(r"\.elb\.[a-z0-9-]+\.amazonaws\.com")
+#: The annotations of the cloud controller and of the AWS Load Balancer Controller.
+_CROSSES_ZONES = re.compile(r"cross-zone-load-balancing-enabled=true|load_balancing\.cross_zone\.enabled=true")
+_API = "the API's load balancer"
 _PERMISSIONS = (
     "elasticloadbalancing:DescribeTargetGroups, DescribeTargetHealth, DeregisterTargets and RegisterTargets, and "
     "autoscaling:DescribeAutoScalingGroups"
 )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Frontend:
+    """The load balancer of a Service or an Ingress."""
+
+    name: str
+    has_target_groups: bool
+    crosses_zones: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +58,8 @@ class Exposure:
     #: The balancers that a Node's label does not affect, because no controller manages them.
     fixed_groups: tuple[str, ...]
     fixed_others: tuple[str, ...]
+    #: The balancers that may keep traffic within a zone, if one of the group's nodes is alone in its zone.
+    isolating: tuple[str, ...]
 
 
 def add_balancers(
@@ -61,8 +76,10 @@ def add_balancers(
     cluster = stored[groups[0].target.name].cluster_spec
     if cluster.text("cloudProvider") in {"", "metal"}:
         return plan
-    hosts = _list_service_hosts(api) if any(group.target.role is Role.NODE for group in groups) else []
-    exposures = {group.target.name: find_exposure(stored[group.target.name], hosts, nodes) for group in groups}
+    is_aws = cluster.text("cloudProvider") == "aws"
+    has_workers = any(group.target.role is Role.NODE for group in groups)
+    frontends = _list_frontends(api, is_aws=is_aws) if has_workers else []
+    exposures = {group.target.name: find_exposure(stored[group.target.name], frontends, nodes) for group in groups}
     plan = apply_exposures(plan, exposures, cluster, nodes)
     arns = {arn for item in exposures.values() for arn in item.fixed_groups if arn.startswith("arn:")}
     if not (arns and plan.rollout.balancer_region):
@@ -70,28 +87,35 @@ def add_balancers(
     return replace(plan, dropped_requests=(*plan.dropped_requests, *_check_target_groups(plan, arns, environment)))
 
 
-def find_exposure(group: StoredGroup, service_hosts: Sequence[str], nodes: Sequence[ClusterNode]) -> Exposure:
-    """Return a group's balancers. `service_hosts` has the host name, or "", of each Service's load balancer."""
+def find_exposure(group: StoredGroup, frontends: Sequence[Frontend], nodes: Sequence[ClusterNode]) -> Exposure:
+    """Return the balancers of an instance group."""
     cluster = group.cluster_spec
-    is_aws = cluster.text("cloudProvider") == "aws"
     external = group.spec.sections("externalLoadBalancers")
     groups = [arn for item in external if (arn := item.text("targetGroupArn"))]
     others = [name for item in external if (name := item.text("loadBalancerName"))]
-    if group.target.role is Role.NODE:
-        has_controller = bool(cluster.section("awsLoadBalancerController").boolean("enabled"))
-        is_nlb = [bool(_NLB_HOST.search(host)) for host in service_hosts]
-    else:
-        has_controller = False
-        is_nlb = []
-        # A single API server has no peer to take its requests.
-        if cluster.section("api").has("loadBalancer") and sum(node.has_api_server for node in nodes) > 1:
-            is_classic = cluster.section("api").section("loadBalancer").text("class") == "Classic"
-            (groups if is_aws and not is_classic else others).append("the API's load balancer")
+    isolating = list(groups)
+    is_worker = group.target.role is Role.NODE
+    frontends = frontends if is_worker else ()
+    isolating += (item.name for item in frontends if item.has_target_groups and not item.crosses_zones)
+    # A single API server has no peer to take its requests.
+    if not is_worker and cluster.section("api").has("loadBalancer") and sum(node.has_api_server for node in nodes) > 1:
+        balancer = cluster.section("api").section("loadBalancer")
+        if cluster.text("cloudProvider") != "aws" or balancer.text("class") == "Classic":
+            others.append(_API)
+        else:
+            groups.append(_API)
+            # Without DNS, kops always lets this balancer cross zones.
+            has_dns = cluster.section("topology").section("dns").text("type") != "None"
+            isolating += [_API] if has_dns and not balancer.boolean("crossZoneLoadBalancing") else []
+    has_controller = is_worker and bool(cluster.section("awsLoadBalancerController").boolean("enabled"))
+    peers = Counter(node.zone for node in nodes if node.has_api_server != is_worker)
+    is_alone = any(peers[node.zone] == 1 for node in nodes if node.group == group.target.name)
     return Exposure(
-        has_target_groups=bool(groups) or has_controller or any(is_nlb),
-        has_others=bool(others) or not all(is_nlb),
+        has_target_groups=bool(groups) or has_controller or any(item.has_target_groups for item in frontends),
+        has_others=bool(others) or not all(item.has_target_groups for item in frontends),
         fixed_groups=tuple(groups),
         fixed_others=tuple(others),
+        isolating=tuple(isolating) if is_alone and len(peers) > 1 else (),
     )
 
 
@@ -119,10 +143,10 @@ def apply_exposures(
         lines.append(f"{format_names(groups)}: {obstacle}")
     if others := sorted({name for item in exposures.values() for name in item.fixed_others}):
         lines.append(f"{format_names(others)}: a rollout can deregister nodes only from target groups on AWS")
-    if not obstacle and _has_isolated_zones(cluster, exposures):
+    if isolating := sorted({name for item in exposures.values() for name in item.isolating}):
         lines.append(
-            "the API's load balancer: a zone whose only API server is out refuses the clients that have cached its "
-            "address; set api.loadBalancer.crossZoneLoadBalancing"
+            f"{format_names(isolating)}: a zone has only one node, so without cross-zone load balancing, clients that "
+            "have cached that zone's address fail while the node is out"
         )
     return replace(plan, rollout=rollout, dropped_requests=tuple(lines))
 
@@ -131,10 +155,28 @@ def _is_disrupted(group: GroupPlan) -> bool:
     return any(item.drain_reasons or (item.preview and interrupts_api(item.preview)) for item in group.cohorts)
 
 
-def _list_service_hosts(api: KubeApi) -> list[str]:
-    services = (item for item in api.iter_objects("/api/v1/services") if item["spec"].get("type") == "LoadBalancer")
-    statuses = ((item.get("status") or {}).get("loadBalancer") or {} for item in services)
-    return [entry.get("hostname", "") for status in statuses for entry in status.get("ingress") or ()]
+def _list_frontends(api: KubeApi, *, is_aws: bool) -> list[Frontend]:
+    frontends = {
+        host: Frontend(
+            name=f"Service {item['metadata']['namespace']}/{item['metadata']['name']}",
+            has_target_groups=bool(_NLB_HOST.search(host)),
+            crosses_zones=any(
+                map(_CROSSES_ZONES.search, map("=".join, item["metadata"].get("annotations", {}).items()))
+            ),
+        )
+        for item in api.iter_objects("/api/v1/services")
+        for host in _list_hosts(item)
+    }
+    # An Ingress shows either the address of its controller's Service, or an Application Load Balancer of its own.
+    ingresses = api.iter_objects("/apis/networking.k8s.io/v1/ingresses") if is_aws else ()
+    for host in (host for item in ingresses for host in _list_hosts(item) if ".elb.amazonaws.com" in host):
+        frontends.setdefault(host, Frontend(name=host, has_target_groups=True, crosses_zones=True))
+    return list(frontends.values())
+
+
+def _list_hosts(item: Document) -> list[str]:
+    entries = ((item.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
+    return [entry.get("hostname") or entry.get("ip", "") for entry in entries]
 
 
 def _find_obstacle(plan: RolloutPlan, cluster: Section, nodes: Sequence[ClusterNode]) -> str:
@@ -146,18 +188,10 @@ def _find_obstacle(plan: RolloutPlan, cluster: Section, nodes: Sequence[ClusterN
         return "the control plane's agents are too old to deregister nodes; upgrade them first with --agents URL"
     # With this setting, kops gives the permissions to the cloud controller's own role (pkg/model/iam/iam_builder.go).
     policy = cluster.section("additionalPolicies").text("master")
-    is_granted = re.search(r"elasticloadbalancing:(\*|Deregister)", policy)
+    is_granted = all(re.search(rf"elasticloadbalancing:(\*|{verb})", policy) for verb in ("Deregister", "Register"))
     if cluster.section("iam").boolean("useServiceAccountExternalPermissions") and not is_granted:
         return f"the control plane's role may not deregister nodes; allow {_PERMISSIONS} in additionalPolicies.master"
     return ""
-
-
-def _has_isolated_zones(cluster: Section, exposures: Mapping[str, Exposure]) -> bool:
-    """Return True if each zone of the API's balancer uses only its own targets. Without DNS, kops turns that off."""
-    is_affected = any(not name.startswith("arn:") for item in exposures.values() for name in item.fixed_groups)
-    has_dns = cluster.section("topology").section("dns").text("type") != "None"
-    is_crossing = cluster.section("api").section("loadBalancer").boolean("crossZoneLoadBalancing")
-    return is_affected and has_dns and not is_crossing
 
 
 def _check_target_groups(plan: RolloutPlan, arns: set[str], environment: Mapping[str, str]) -> Iterator[str]:

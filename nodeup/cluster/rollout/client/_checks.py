@@ -292,7 +292,7 @@ def _check_tight_budgets(plan: RolloutPlan) -> Finding:
 def _check_balancers(plan: RolloutPlan) -> Finding:
     return Finding(
         items=plan.dropped_requests,
-        heading="These load balancers will drop requests until their health checks notice that a node is down:",
+        heading="These load balancers may drop requests while a node is out:",
     )
 
 

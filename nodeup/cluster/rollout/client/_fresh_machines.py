@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cache
 
-from agents.clouds.protocol import _LaunchTemplates
+from agents.clouds.protocol import _LAUNCH_TEMPLATE_MISSING, _LaunchTemplates
 from agents.clouds.select import _create_launch_templates
 from agents.errors import AgentError, NotFoundError, SpecError
 from agents.kube.api import KubeApi
@@ -60,7 +60,8 @@ def inspect_launches(
             else:
                 launches[name] = failure or _inspect_cloud(connect, draft.cluster, group, architectures)
         except AgentError as error:
-            launches[name] = Launch(findings=(FreshFinding(cause=f"user data: {error}"),))
+            fix = _TEMPLATE_FIX if error.code == _LAUNCH_TEMPLATE_MISSING else ""
+            launches[name] = Launch(findings=(FreshFinding(cause=f"user data: {error}", fix=fix),))
             if not isinstance(error, NotFoundError) and not is_managed_by_karpenter(group):
                 failure = launches[name]
     return launches

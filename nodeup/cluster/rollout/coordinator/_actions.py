@@ -93,8 +93,10 @@ def _list_drain_actions(rollout: Rollout, active: ActiveNode, node: ClusterNode)
 
 def _select_metadata(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> NodeMetadata:
     """Return the group's labels and taints for a node that has committed the configuration which they come from."""
-    node, group = nodes.find(active.name, active.uid), nodes.groups[active.group].target
-    return group.node_metadata if node is not None and has_configuration(node, group, rollout) else NodeMetadata()
+    node, group = nodes.find(active.name, active.uid), nodes.groups.get(active.group)
+    if node is None or group is None or not has_configuration(node, group.target, rollout):
+        return NodeMetadata()
+    return group.target.node_metadata
 
 
 def _build_task(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> Task:

@@ -16,7 +16,7 @@ from nodeup.cluster.rollout.coordinator._record_edits import (
     set_message,
     shorten,
 )
-from nodeup.cluster.rollout.coordinator._return import decide_return
+from nodeup.cluster.rollout.coordinator._return import return_node
 from nodeup.cluster.rollout.coordinator._soak import (
     describe_wait,
 )
@@ -42,7 +42,7 @@ def advance_node(
     """Return the record after one decision about an active node."""
     if active.step is NodeStep.FINISHING:
         if seen.is_released:
-            return _return_node(rollout, active, cluster.nodes.find(active.name, active.uid), seen)
+            return return_node(rollout, active, cluster.nodes.find(active.name, active.uid), seen)
         return set_message(rollout, active, seen.error)
     if (node := cluster.nodes.find(active.name, active.uid)) is None:
         return enter_step(rollout, active, NodeStep.FINISHING, now)
@@ -53,18 +53,6 @@ def advance_node(
         active = replace(active, cordoned=True)
         rollout = replace_node(rollout, active)
     return _record_outcome(rollout, active, cluster, seen, now)
-
-
-def _return_node(rollout: Rollout, active: ActiveNode, node: ClusterNode | None, seen: StepObservation) -> Rollout:
-    """Remove a released node from the record once it serves traffic, or once that has failed."""
-    outcome = decide_return(rollout, active, node, seen)
-    if isinstance(outcome, Wait):
-        return set_message(rollout, active, outcome.message)
-    if outcome is not None:
-        # An earlier failure would hide this one, and a resumed rollout does not visit the node again.
-        rollout = replace(rollout, left_out=shorten((*rollout.left_out, outcome.message, *outcome.details)))
-        rollout = record_failure(replace(rollout, passed_canaries=()), active.name, active.step, outcome)
-    return replace(rollout, active=tuple(item for item in rollout.active if item.uid != active.uid))
 
 
 def _record_outcome(

@@ -103,7 +103,10 @@ class Balancers:
             try:
                 self._get_client(target).deregister(target.group, target.instance, target.port)
             except AccessError as error:
-                _ignore_denial(error)
+                # The plan has announced a denial by a policy, but not invalid credentials.
+                if "AccessDenied" not in str(error):
+                    raise
+                log.warning("%s", error)
                 queue.denied[target] = self._clock.monotonic()
             self._health.pop(target.group, None)
             return False
@@ -116,11 +119,8 @@ class Balancers:
         def is_back(target: _BalancerTarget) -> bool:
             self._health.pop(target.group, None)
             if needs_registration(target, self._read_health(target)):
-                try:
-                    self._get_client(target).register(target.group, target.instance, target.port)
-                except AccessError as error:
-                    # A controller has taken this target out, and puts it back now that the label is gone.
-                    _ignore_denial(error)
+                # If this is denied, the target's controller may still register it before the timeout.
+                self._get_client(target).register(target.group, target.instance, target.port)
                 self._health.pop(target.group, None)
             return True
 
@@ -174,10 +174,3 @@ class Balancers:
 def get_region(target: _BalancerTarget) -> str:
     """Return the region in the ARN of a target's group."""
     return target.group.split(":")[3]
-
-
-def _ignore_denial(error: AccessError) -> None:
-    """Raise the error again unless a policy has denied the request, which the plan has announced."""
-    if "AccessDenied" not in str(error):
-        raise error
-    log.warning("%s", error)

@@ -27,6 +27,7 @@ from nodeup.cluster.rollout.coordinator._removals import (
     list_leaving,
     note_removals,
 )
+from nodeup.cluster.rollout.coordinator._return import retry_returns
 from nodeup.cluster.rollout.coordinator._soak import (
     GateObservation,
     decide_closed_gate,
@@ -102,6 +103,12 @@ def _wait_at_gate(rollout: Rollout, cluster: Cluster, problems: Sequence[Problem
 
 def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
     """Soak, start the next batch or finish. The gate is open, and no node is active."""
+    if (retried := retry_returns(rollout, cluster.nodes, now)).active:
+        return retried
+    return _soak_or_start(rollout, cluster, gate, now)
+
+
+def _soak_or_start(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
     health, troubled = rollout.health, list_troubled_nodes(cluster)
     admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     # A canary that is being removed proves nothing, so its group gets another one.

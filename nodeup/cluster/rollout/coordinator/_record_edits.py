@@ -17,6 +17,11 @@ _MAX_LINES = 100
 def start_node(rollout: Rollout, node: ClusterNode, step: NodeStep, now: datetime) -> Rollout:
     """Add a node to the active ones."""
     active = ActiveNode(name=node.name, uid=node.uid, group=node.group, step=step, since=now)
+    earlier = next((item for item in rollout.unreturned if item.uid == node.uid), None)
+    if earlier is not None and step is NodeStep.PREPARING:
+        # The node must return to the targets that it had before its first attempt.
+        active = replace(active, targets=earlier.targets)
+        rollout = replace(rollout, unreturned=tuple(item for item in rollout.unreturned if item is not earlier))
     return enter_step(replace(rollout, active=(*rollout.active, active)), active, step, now)
 
 

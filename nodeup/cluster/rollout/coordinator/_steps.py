@@ -253,7 +253,7 @@ def has_balancers(rollout: Rollout, active: ActiveNode) -> bool:
 
 def get_balancer_delay(rollout: Rollout, active: ActiveNode) -> timedelta:
     """Return the `balancer_delay` of a node's group."""
-    return next(group.balancer_delay for group in rollout.groups if group.name == active.group)
+    return next((group.balancer_delay for group in rollout.groups if group.name == active.group), timedelta())
 
 
 def _decide_drain(rollout: Rollout, node: ClusterNode, seen: StepObservation, now: datetime) -> StepOutcome:

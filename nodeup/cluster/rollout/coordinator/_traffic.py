@@ -61,11 +61,12 @@ def decide_departure(target: _BalancerTarget, targets: Sequence[_TargetHealth]) 
     state = _get_state(target, targets)
     if not target.healthy_before:
         return Departure.DONE  # It gets no traffic, so the deregistration delay would be wasted.
-    if state == "draining":
-        return Departure.WAIT
-    if not _is_registered(state) or target.stays_registered:
-        return Departure.DONE
     others = {other.state for other in targets if other.instance != target.instance}
+    if state == "draining":
+        # A controller has deregistered it. If it was the last healthy one, only the eviction brings its pod elsewhere.
+        return Departure.WAIT if "healthy" in others else Departure.DONE
+    if state == "unused" or target.stays_registered:
+        return Departure.DONE
     if state != "healthy" or "healthy" in others:
         return Departure.DEREGISTER
     # Without its last healthy target, the group would send all requests to the unhealthy ones.

@@ -31,7 +31,7 @@ def resume(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001
 
 def force_resume(rollout: Rollout, now: datetime) -> Rollout:
     """Resume, and make the health gate excuse the problems that the cluster has now."""
-    resumed = resume(rollout, now)
+    resumed = replace(resume(rollout, now), unreturned=())
     if rollout.failure and rollout.failure.message.startswith(_BALANCER_FAILURE):
         resumed = replace(resumed, balancer_region="")
     return replace(
@@ -44,6 +44,8 @@ def succeed(previous: Rollout, rollout: Rollout) -> Rollout:
 
     Otherwise, the damage would count as an older problem, and a fix that does not work would pass its canary.
     """
+    if previous.phase is RolloutPhase.STOPPED:
+        rollout = replace(rollout, unreturned=previous.unreturned)
     if previous.phase is RolloutPhase.COMPLETE or not previous.health.changed:
         return rollout
     health = replace(previous.health, measured=rollout.started, unsoaked_node="", unsoaked_group="", is_resumed=True)

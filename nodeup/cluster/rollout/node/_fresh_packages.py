@@ -97,6 +97,8 @@ def find_missing_debs(run: Run, names: Sequence[str], directory: Path) -> list[s
     # apt exits with 0 if it cannot connect to a source.
     if missing and (not update.ok or "Failed to fetch" in update.stderr):
         raise AgentError(f"cannot look up {', '.join(missing)}, because apt-get update failed: {update.stderr}")
+    if not missing and not install.ok:
+        raise AgentError(f"apt cannot install {', '.join(names)} together: {install.output_tail}")
     return missing
 
 

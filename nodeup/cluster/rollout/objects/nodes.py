@@ -91,6 +91,7 @@ class ClusterNode:
     handover_reason: str = ""
     #: The last part of the providerID, which on AWS is the instance ID. It is "" if the node may have forged it.
     instance_id: str = ""
+    zone: str = ""
 
     @property
     def has_api_server(self) -> bool:
@@ -176,6 +177,7 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
         is_reboot_pending={"True": True, "False": False}.get(conditions.get(REBOOT_CONDITION, "")),
         handover_reason="" if applied else re.sub(r"[^ -~]", "?", get_annotation(node, _HANDOVER_ANNOTATION)[:200]),
         instance_id=((node.get("spec") or {}).get("providerID") or "").rpartition("/")[2] if labels else "",
+        zone=labels.get("topology.kubernetes.io/zone", ""),
     )
 
 

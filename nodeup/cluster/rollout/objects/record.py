@@ -275,6 +275,8 @@ class Rollout:
 
     phase: RolloutPhase = RolloutPhase.RUNNING
     active: tuple[ActiveNode, ...] = ()
+    #: The nodes that left their load balancers and have not served traffic since. No other node starts before they do.
+    unreturned: tuple[ActiveNode, ...] = ()
     #: The number of tasks that the rollout has created. Their IDs are derived from it.
     task_count: int = 0
     #: The groups in which this rollout has updated and soaked a node, so that they may continue in batches.

@@ -108,6 +108,10 @@ def test_launch_template_version_and_image_of_the_autoscaling_group_are_checked(
     ec2.deregister_image(ImageId=image)
     assert [(image in item.cause, bool(item.fix)) for item in inspect()] == [(True, True)]
 
+    ec2.delete_launch_template(LaunchTemplateName="nodes")
+    (deleted,) = inspect()
+    assert (deleted.cause.endswith("does not exist"), "kops update" in deleted.fix) == (True, True)
+
 
 @pytest.mark.extended
 def test_denied_request_is_inconclusive() -> None:

@@ -31,6 +31,7 @@ OWN_ROLES = {"iam": {"useServiceAccountExternalPermissions": True}}
 EXTERNAL = {"externalLoadBalancers": [{"targetGroupArn": format_arn("web")}]}
 NLB = "a1b2-0123456789abcdef.elb.eu-west-1.amazonaws.com"
 CLASSIC = "a1b2-123456789.eu-west-1.elb.amazonaws.com"
+ALB = "k8s-default-web-0123456789-123456789.eu-west-1.elb.amazonaws.com"
 APPLIED = AppliedConfiguration(
     cluster="c", instance_group="cp", revision="r", config_hash="h", agents_version="0.6.0", drains_balancers=True
 )
@@ -40,9 +41,11 @@ class Services:
     def __init__(self, hosts) -> None:
         self._hosts = hosts
 
-    def iter_objects(self, _path: str):
+    def iter_objects(self, path: str):
         for host in self._hosts:
-            yield {"spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [{"hostname": host}]}}}
+            if (host == ALB) == path.endswith("ingresses"):
+                metadata = {"namespace": "default", "name": "web"}
+                yield {"metadata": metadata, "status": {"loadBalancer": {"ingress": [{"hostname": host}]}}}
 
 
 @pytest.fixture
@@ -52,7 +55,9 @@ def elb(monkeypatch) -> FakeTargetGroups:
     return groups
 
 
-def plan(name: str, cluster=None, spec=None, *, hosts=(), servers=3, applied=APPLIED, drains=True, **fields):
+def plan(
+    name: str, cluster=None, spec=None, *, hosts=(), zones="aabb", servers=3, applied=APPLIED, drains=True, **fields
+):
     """Plan a drain of the group "cp" or "web"."""
     rollout = build_rollout({name: "1"}, cluster="demo.example.com", **fields)
     (target,) = rollout.groups
@@ -69,8 +74,10 @@ def plan(name: str, cluster=None, spec=None, *, hosts=(), servers=3, applied=APP
         cluster_spec=Section("spec", AWS | (cluster or {})),
     )
     nodes = [
-        ClusterNode(name=str(n), uid="", group="cp", is_control_plane=True, applied=applied) for n in range(servers)
+        ClusterNode(name=str(n), uid="", group="cp", is_control_plane=True, applied=applied, zone=str(n))
+        for n in range(servers)
     ]
+    nodes += (ClusterNode(name=zone, uid="", group="web", zone=zone) for zone in zones)
     draft = RolloutPlan(rollout=rollout, groups=(group,), skipped=(), violations=(), held_back=())
     return _balancers.add_balancers(Services(hosts), draft, {name: stored}, nodes, {})
 
@@ -82,7 +89,7 @@ def plan(name: str, cluster=None, spec=None, *, hosts=(), servers=3, applied=APP
         ({"name": "cp", "servers": 1}, "", 0, ""),
         ({"name": "cp", "drains": False}, "", 0, ""),
         ({"name": "cp", "cluster": {"api": {"dns": {}}}}, "", 0, ""),
-        ({"name": "cp", "cluster": {"topology": {}}}, "eu-west-1", 0, "crossZoneLoadBalancing"),
+        ({"name": "cp", "cluster": {"topology": {}}}, "eu-west-1", 0, "cross-zone"),
         ({"name": "cp", "cluster": {"api": {"loadBalancer": {"class": "Classic"}}}}, "", 1, "only from target groups"),
         ({"name": "cp", "cluster": {"cloudProvider": "gce"}}, "", 1, "only from target groups"),
         ({"name": "cp", "cluster": OWN_ROLES}, "", 1, "additionalPolicies.master"),
@@ -96,6 +103,8 @@ def plan(name: str, cluster=None, spec=None, *, hosts=(), servers=3, applied=APP
         ({"name": "cp", "agents": AgentsRelease(urls={}, digests={})}, "", 1, "a rollout of their own"),
         ({"name": "web"}, "", 0, ""),
         ({"name": "web", "hosts": [NLB]}, "eu-west-1", 0, ""),
+        ({"name": "web", "hosts": [NLB], "zones": "aab"}, "eu-west-1", 0, "Service default/web: a zone has only one"),
+        ({"name": "web", "hosts": [ALB], "zones": "aab"}, "eu-west-1", 0, ""),
         ({"name": "web", "hosts": [NLB, CLASSIC]}, "eu-west-1", 1, ""),
         ({"name": "web", "hosts": [NLB], "cluster": OWN_ROLES}, "", 3, ""),
         ({"name": "web", "hosts": [""], "cluster": {"cloudProvider": ""}}, "", 0, ""),
@@ -114,7 +123,7 @@ def test_record_and_warning_depend_on_the_balancers(arguments, region: str, minu
 def test_plan_names_the_target_group_that_the_role_may_not_change(elb: FakeTargetGroups) -> None:
     elb.untagged.add(format_arn("web"))
     text = format_plan(plan("web", spec=EXTERNAL), source="s3://state")
-    assert f"will drop requests until their health checks notice that a node is down:\n  {format_arn('web')}" in text
+    assert f"may drop requests while a node is out:\n  {format_arn('web')}" in text
     assert "KubernetesCluster=demo.example.com" in text
 
     elb.replacing.add(format_arn("web"))

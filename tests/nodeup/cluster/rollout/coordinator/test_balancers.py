@@ -9,10 +9,10 @@ from datetime import timedelta
 import pytest
 
 from agents.clouds.protocol import _TargetHealth
-from agents.errors import TransientError
+from agents.errors import AccessError, TransientError
 from agents.kube.node_annotations import TaskPhase
 from nodeup.cluster.rollout.coordinator import _balancers, transitions
-from nodeup.cluster.rollout.coordinator._traffic import is_serving
+from nodeup.cluster.rollout.coordinator._traffic import Departure, decide_departure, is_serving
 from nodeup.cluster.rollout.coordinator.cleanup import force_abort
 from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase, _BalancerTarget
 from nodeup.cluster.rollout.objects.task import Preview, TaskKind
@@ -133,7 +133,34 @@ def test_ready_node_that_fails_the_health_check_stops_the_rollout(monkeypatch) -
     rollout = cluster.play()
 
     assert rollout.failure.message == "node web-0 does not serve traffic after 10m: it is not healthy in web"
+    cluster.change(transitions.resume)
+    assert cluster.play().failure == rollout.failure
     assert cluster.agents.list_started(TaskKind.APPLY) == ["web-0"]
+
+    cluster.elb.passes_check = lambda _name: True
+    cluster.change(transitions.resume)
+    assert cluster.play().phase is RolloutPhase.COMPLETE
+
+
+def test_retry_of_a_failed_node_must_bring_back_its_earlier_health(monkeypatch) -> None:
+    cluster = BalancedCluster(monkeypatch)
+    cluster.elb.passes_check = lambda name: name not in cluster.agents.list_started(TaskKind.APPLY)
+    cluster.agents.failures["web-0", TaskKind.APPLY] = TaskPhase.FAILED
+    cluster.play()
+    cluster.clock.advance(timedelta(hours=1))
+    cluster.agents.failures.clear()
+
+    cluster.change(transitions.resume)
+
+    assert "web-0 does not serve traffic" in cluster.play().failure.message
+
+
+def test_last_healthy_target_that_a_controller_has_deregistered_is_evicted_at_once() -> None:
+    target = _BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, healthy_before=1)
+    states = {"web-0": "draining", "web-1": "unhealthy"}
+    targets = [_TargetHealth(instance=name, port=30080, state=state) for name, state in states.items()]
+
+    assert decide_departure(target, targets) is Departure.DONE
 
 
 @pytest.mark.parametrize("reason", ["untagged", "replacing"])
@@ -168,16 +195,20 @@ def test_unreachable_api_stops_the_rollout_before_any_drain_until_it_is_forced(m
     assert cluster.play().phase is RolloutPhase.COMPLETE
 
 
-def test_target_that_cannot_be_registered_is_reported_even_after_a_resume(monkeypatch) -> None:
+@pytest.mark.parametrize("error", [TransientError("timed out"), AccessError("failed with AccessDenied")])
+def test_target_that_cannot_be_registered_is_reported_and_retried(monkeypatch, error) -> None:
     cluster = BalancedCluster(monkeypatch)
     cluster.play(is_in(NodeStep.APPLYING))
-    cluster.elb.error = TransientError("cannot call elbv2: timed out")
-    assert cluster.play().phase is RolloutPhase.STOPPED
+    cluster.elb.error = error
+    stopped = cluster.play()
+    assert (stopped.phase, "Id=web-0" in stopped.left_out[0]) == (RolloutPhase.STOPPED, True)
 
     cluster.elb.error = None
     cluster.change(transitions.resume)
 
-    assert "Id=web-0" in cluster.play().left_out[-1]
+    rollout = cluster.play()
+    assert (rollout.phase, rollout.left_out) == (RolloutPhase.COMPLETE, ())
+    assert (cluster.states, cluster.fewest_healthy) == (dict.fromkeys(WEB, "healthy"), 2)
 
 
 def test_balancers_that_cannot_be_observed_get_a_fixed_time(monkeypatch) -> None:
