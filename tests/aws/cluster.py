@@ -37,7 +37,9 @@ _KUBELET_PORT = 10250
 
 
 @contextmanager
-def running_cluster(executable: Path, kops: type[KopsInstallation] | None = KopsInstallation) -> Iterator[Cluster]:
+def running_cluster(
+    executable: Path, kops: type[KopsInstallation] | None = KopsInstallation, *, write_pause: float = 0.5
+) -> Iterator[Cluster]:
     """Create the cluster and keep a client writing to it until the block exits.
 
     If the KOPS environment variable is set, the installation `kops` creates the cluster with the real kops.
@@ -63,7 +65,7 @@ def running_cluster(executable: Path, kops: type[KopsInstallation] | None = Kops
         stack.enter_context(
             run_periodically(CloudController(cluster.api, region.account, bed.network).reconcile, seconds=2)
         )
-        stack.enter_context(run_periodically(cluster.writer.write, seconds=0.5))
+        stack.enter_context(run_periodically(cluster.writer.write, seconds=write_pause))
         yield cluster
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import time
-from contextlib import suppress
 
 from tests.aws.kubernetes_api import ApiError, KubernetesApi
 
@@ -19,12 +18,17 @@ class Writer:
         self._numbers = itertools.count()
         #: The time of each acknowledgement, by ConfigMap name.
         self.acknowledged: dict[str, float] = {}
+        #: The time and error of each request that failed.
+        self.failures: list[tuple[float, str]] = []
         self._discarded: set[str] = set()
 
     def write(self) -> None:
         name = f"write-{next(self._numbers)}"
-        with suppress(ApiError):
+        try:
             self._api.request("POST", _PATH, {"metadata": {"name": name}})
+        except ApiError as error:
+            self.failures.append((time.time(), str(error)))
+        else:
             self.acknowledged[name] = time.time()
 
     def find_lost_writes(self) -> dict[str, float]:
@@ -42,5 +46,9 @@ class Writer:
 
     def longest_gap(self, start: float) -> float:
         """Return the longest time in seconds without an acknowledged write, from `start` until now."""
+        return max(seconds for _, seconds in self.list_gaps(start))
+
+    def list_gaps(self, start: float) -> list[tuple[float, float]]:
+        """Return the start and the duration of each time between two acknowledged writes, from `start` until now."""
         times = [start, *(at for at in list(self.acknowledged.values()) if at >= start), time.time()]
-        return max(after - before for before, after in itertools.pairwise(times))
+        return [(before, after - before) for before, after in itertools.pairwise(times)]

@@ -61,16 +61,20 @@ def get_executable_directory() -> Path:
 
 @pytest.fixture(scope="session")
 def released() -> Path:
-    """Build the released version with its own script, and return the directory of the executable.
+    return build_release(RELEASED)
+
+
+def build_release(commit: str) -> Path:
+    """Build a released version with its own script, and return the directory of the executable.
 
     The test is skipped if the clone does not have the release commit.
     """
-    out = CACHE / "executables" / f"released-{RELEASED[:7]}"
+    out = CACHE / "executables" / f"released-{commit[:7]}"
     if (out / "nodeup.xz").is_file():
         return out
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
-        source = unpack_released(Path(directory) / "source")
+        source = unpack_released(Path(directory) / "source", commit)
         (source / ".venv").symlink_to(ROOT / ".venv")
         # Unset the shared cache, so that this build's Debian packages are deleted with the temporary directory.
         script = [f"{source}/.venv/bin/python", f"{source}/packaging/bundle.py"]
