@@ -16,10 +16,12 @@ from agents.clock import Clock
 from agents.clouds.protocol import CloudApiError, _TargetGroups, _TargetHealth
 from agents.clouds.select import _create_target_groups_client
 from agents.errors import AccessError
+from agents.kube.api import KubeApi
 from agents.waiting import delays_within, retry
 from nodeup.cluster.rollout.coordinator._traffic import (
     Departure,
     decide_departure,
+    find_dependent_groups,
     format_group,
     is_serving,
     needs_registration,
@@ -80,15 +82,19 @@ class Balancers:
         self._health: dict[str, tuple[float, list[_TargetHealth]]] = {}
 
     def find_targets(
-        self, rollout: Rollout, instance: str, instances: Collection[str]
-    ) -> tuple[_BalancerTarget, ...] | None:
-        """Return the targets of one of the cluster's `instances`, or None while they are being listed."""
+        self, rollout: Rollout, instance: str, instances: Collection[str], taken: Collection[_BalancerTarget]
+    ) -> tuple[_BalancerTarget, ...] | str | None:
+        """Return the targets of one of the cluster's `instances`, or the groups that cannot spare it yet.
+
+        Return None while the groups are being listed. `taken` has the targets of the other active nodes.
+        """
         is_stale = self._clock.monotonic() - self._listed_at > _LISTING_SECONDS
         if self._listing is None or (self._listing.done() and is_stale):
             self._listing = self._start_listing(rollout, instances)
         with suppress(TimeoutError):
             listing = self._listing.result(timeout=1)
-            return select_targets(instance, listing.groups, listing.replacing)
+            targets = select_targets(instance, listing.groups, listing.replacing, taken)
+            return find_dependent_groups(targets, listing.groups, taken) or targets
         return None
 
     def deregister(self, queue: TargetQueue) -> str:
@@ -126,9 +132,14 @@ class Balancers:
 
         return queue.advance(is_back)
 
-    def await_traffic(self, queue: TargetQueue) -> str:
+    def await_traffic(self, queue: TargetQueue, has_no_pod: Callable[[int], bool]) -> str:
         """Return the groups that do not use their target yet. A group without targets has been deleted."""
-        return queue.advance(lambda target: not (targets := self._read_health(target)) or is_serving(target, targets))
+
+        def is_used(target: _BalancerTarget) -> bool:
+            targets = self._read_health(target)
+            return not targets or is_serving(target, targets, has_no_pod)
+
+        return queue.advance(is_used)
 
     def _get_client(self, target: _BalancerTarget) -> _TargetGroups:
         return self._connect(get_region(target))
@@ -169,6 +180,17 @@ class Balancers:
     def _list_patiently(self, client: _TargetGroups, arn: str) -> list[_TargetHealth]:
         delays = delays_within(self._clock, _THROTTLING_PATIENCE, BALANCER_INTERVAL)
         return retry(lambda: client.list_targets(arn), on=CloudApiError, delays=delays, sleep=self._clock.sleep)
+
+
+def has_no_local_pod(api: KubeApi, node: str, health_check_port: int) -> bool:
+    """Return True if a port is the health check of a Service that has no pod on a node, whether ready or not."""
+    services = api.iter_objects("/api/v1/services")
+    service = next((item for item in services if item["spec"].get("healthCheckNodePort") == health_check_port), None)
+    if service is None:
+        return False
+    path = f"/apis/discovery.k8s.io/v1/namespaces/{service['metadata']['namespace']}/endpointslices"
+    slices = api.get(path, {"labelSelector": f"kubernetes.io/service-name={service['metadata']['name']}"})["items"]
+    return all(endpoint.get("nodeName") != node for item in slices for endpoint in item.get("endpoints") or ())
 
 
 def get_region(target: _BalancerTarget) -> str:

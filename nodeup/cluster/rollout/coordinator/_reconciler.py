@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from typing import assert_never
 
 from agents.clock import Clock
@@ -27,7 +28,7 @@ from nodeup.cluster.rollout.coordinator._actions import (
     list_actions,
 )
 from nodeup.cluster.rollout.coordinator._addon_update import mark_before_reboot, mark_outdated_nodes, update_addons
-from nodeup.cluster.rollout.coordinator._balancers import BALANCER_INTERVAL, Balancers, TargetQueue
+from nodeup.cluster.rollout.coordinator._balancers import BALANCER_INTERVAL, Balancers, TargetQueue, has_no_local_pod
 from nodeup.cluster.rollout.coordinator._decide import Observations, decide
 from nodeup.cluster.rollout.coordinator._gate_monitor import GateMonitor
 from nodeup.cluster.rollout.coordinator._node_index import NodeIndex
@@ -225,14 +226,22 @@ class Reconciler:
 
     def _find_targets(self, node: ActiveNode, step: _Step) -> timedelta:
         rollout = self.stored.rollout
-        targets: tuple[_BalancerTarget, ...] | None = ()
+        found: tuple[_BalancerTarget, ...] | str | None = ()
         if rollout.balancer_region:
             instances = {item.instance_id for item in self.nodes}
-            targets = self._balancers.find_targets(rollout, self.nodes[node.name].instance_id, instances)
-        if targets is None and step.seen.error:
-            raise AgentError(step.seen.error)  # The error stands until a listing has succeeded.
-        step.seen = replace(step.seen, targets=targets)
-        return _POLL_INTERVAL if targets is None else timedelta()
+            others = (item.targets or self._steps[item.uid].seen.targets or () for item in rollout.active)
+            taken = [target for targets in others for target in targets]
+            found = self._balancers.find_targets(rollout, self.nodes[node.name].instance_id, instances, taken)
+        if found is None:
+            if step.seen.error:
+                raise AgentError(step.seen.error)  # The error stands until a listing has succeeded.
+            return _POLL_INTERVAL
+        if isinstance(found, str):
+            step.seen = replace(step.seen, dependent_groups=found)
+            return BALANCER_INTERVAL
+        step.seen = replace(step.seen, targets=found, dependent_groups="")
+        step.since = self._clock.monotonic()
+        return timedelta()
 
     def _drain(self, action: Drain, step: _Step) -> timedelta | None:
         node, rollout = action.node, self.stored.rollout
@@ -279,7 +288,7 @@ class Reconciler:
                 return _POLL_INTERVAL
             step.seen = replace(step.seen, is_registered=True)
             step.queue = TargetQueue(pending=list(node.targets or ()))
-        awaited = self._balancers.await_traffic(step.queue)
+        awaited = self._balancers.await_traffic(step.queue, partial(has_no_local_pod, self._api, node.name))
         step.seen = replace(step.seen, awaited_groups=awaited)
         return BALANCER_INTERVAL if awaited else None
 

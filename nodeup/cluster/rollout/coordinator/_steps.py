@@ -69,6 +69,8 @@ class StepObservation:
     awaited_addon: str | None = None
     #: The node's targets, once they have been looked up.
     targets: tuple[_BalancerTarget, ...] | None = None
+    #: The target groups that cannot spare the node yet.
+    dependent_groups: str = ""
     #: The target groups that the node is still leaving or joining, or "" if it is done, or None before the first step.
     awaited_groups: str | None = None
     is_registered: bool = False
@@ -241,9 +243,12 @@ def _decide_departure(rollout: Rollout, active: ActiveNode, seen: StepObservatio
     if seen.error and seen.failing_for >= rollout.health_timeout:
         advice = "to go on although requests may be dropped, run: nodeup rollout resume --force"
         return Fail(f"{_BALANCER_FAILURE}: {seen.error}", (advice,))
+    message = f"draining the connections of {seen.awaited_groups}" if seen.awaited_groups else ""
+    if seen.dependent_groups:
+        message = f"waiting for another healthy target in {seen.dependent_groups}"
     if seen.waited >= _DEREGISTRATION_TIMEOUT:
-        return Fail(f"{_BALANCER_FAILURE}: {seen.awaited_groups} did not finish draining")
-    return Wait(seen.error or (f"draining the connections of {seen.awaited_groups}" if seen.awaited_groups else ""))
+        return Fail(f"{_BALANCER_FAILURE}: timed out {message}")
+    return Wait(seen.error or message)
 
 
 def has_balancers(rollout: Rollout, active: ActiveNode) -> bool:

@@ -1,6 +1,6 @@
 """Decide when a node has left its load balancers, and when it serves their traffic again. No I/O.
 
-    Draining:   look up the targets --> record them --> deregister --> wait until drained --> evict the pods
+    Draining:   wait until the groups can spare the node --> record its targets --> deregister --> wait --> evict
     Finishing:  uncordon --> register --> wait until healthy
 
 The targets are recorded before the first one is deregistered, and the node stays in the record until all of them are
@@ -10,15 +10,12 @@ target groups" in the user guide for Network Load Balancers.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import Enum
 
 from agents.clouds.protocol import _TargetHealth
 from nodeup.cluster.rollout.objects.record import _BalancerTarget
 from nodeup.cluster.rollout.objects.task import Preview
-
-#: Kubernetes' default range of node ports.
-_NODE_PORTS = range(30000, 32768)
 
 
 class Departure(Enum):
@@ -38,7 +35,10 @@ def interrupts_api(preview: Preview) -> bool:
 
 
 def select_targets(
-    instance: str, groups: Mapping[str, Sequence[_TargetHealth]], replacing: Collection[str]
+    instance: str,
+    groups: Mapping[str, Sequence[_TargetHealth]],
+    replacing: Collection[str],
+    taken: Collection[_BalancerTarget],
 ) -> tuple[_BalancerTarget, ...]:
     """Return an instance's targets, except in the groups that have no other instance to send its traffic to."""
     return tuple(
@@ -46,20 +46,42 @@ def select_targets(
             group=arn,
             instance=instance,
             port=own.port,
-            healthy_before=0 if own.state == "unhealthy" else max(1, _count_healthy(targets)),
+            was_healthy=own.state != "unhealthy",
+            unhealthy_before=_count(targets, "unhealthy"),
             stays_registered=arn in replacing,
         )
         for arn, targets in sorted(groups.items())
         for own in targets
         if own.instance == instance and own.state in {"initial", "healthy", "unhealthy"}
-        if any(other.instance != instance for other in targets)
+        if any(other.instance != instance for other in targets) or any(other.group == arn for other in taken)
     )
+
+
+def find_dependent_groups(
+    targets: Sequence[_BalancerTarget],
+    groups: Mapping[str, Sequence[_TargetHealth]],
+    taken: Collection[_BalancerTarget],
+) -> str:
+    """Return the names of the groups that cannot spare a node now, but soon will.
+
+    `taken` has the targets that the rollout has already chosen to take out. A group whose other targets are all
+    unhealthy is not listed, because no wait would help.
+    """
+
+    def is_dependent(target: _BalancerTarget) -> bool:
+        others = [other for other in groups[target.group] if other.instance != target.instance]
+        out = {other.instance for other in taken if other.group == target.group}
+        if not target.was_healthy or any(other.state == "healthy" and other.instance not in out for other in others):
+            return False
+        return bool(out) or any(other.state == "initial" for other in others)
+
+    return ", ".join(format_group(target) for target in targets if is_dependent(target))
 
 
 def decide_departure(target: _BalancerTarget, targets: Sequence[_TargetHealth]) -> Departure:
     """Return what to do for a target, given the current targets of its group."""
     state = _get_state(target, targets)
-    if not target.healthy_before:
+    if not target.was_healthy:
         return Departure.DONE  # It gets no traffic, so the deregistration delay would be wasted.
     others = {other.state for other in targets if other.instance != target.instance}
     if state == "draining":
@@ -67,10 +89,8 @@ def decide_departure(target: _BalancerTarget, targets: Sequence[_TargetHealth]) 
         return Departure.WAIT if "healthy" in others else Departure.DONE
     if state == "unused" or target.stays_registered:
         return Departure.DONE
-    if state != "healthy" or "healthy" in others:
-        return Departure.DEREGISTER
     # Without its last healthy target, the group would send all requests to the unhealthy ones.
-    return Departure.WAIT if "initial" in others else Departure.DONE
+    return Departure.DEREGISTER if state != "healthy" or "healthy" in others else Departure.DONE
 
 
 def needs_registration(target: _BalancerTarget, targets: Sequence[_TargetHealth]) -> bool:
@@ -78,20 +98,20 @@ def needs_registration(target: _BalancerTarget, targets: Sequence[_TargetHealth]
     return not _is_registered(_get_state(target, targets))
 
 
-def is_serving(target: _BalancerTarget, targets: Sequence[_TargetHealth]) -> bool:
+def is_serving(target: _BalancerTarget, targets: Sequence[_TargetHealth], has_no_pod: Callable[[int], bool]) -> bool:
     """Return True if a target that has been registered again serves its share of the traffic.
 
-    A drained node stays unhealthy if the health check depends on a pod that now runs on another node.
+    A drained node stays unhealthy if the health check depends on a pod that now runs on another node. `has_no_pod` is
+    True for the health check port of a Service with externalTrafficPolicy: Local that has no pod on the node.
     """
     own = _find(target, targets)
     if own is None or own.state not in {"healthy", "unhealthy"}:
         return False
-    if own.state == "healthy" or not target.healthy_before:
+    if own.state == "healthy" or not target.was_healthy:
         return True
-    # A Service with externalTrafficPolicy: Local has its own node port for health checks. Its pods may share a node.
-    port = int(own.health_check_port) if own.health_check_port.isdecimal() else own.port
-    follows_pods = port != own.port and port in _NODE_PORTS
-    return _count_healthy(targets) >= (1 if follows_pods else target.healthy_before)
+    if own.health_check_port.isdecimal() and has_no_pod(int(own.health_check_port)):
+        return _count(targets, "healthy") > 0
+    return _count(targets, "unhealthy") <= target.unhealthy_before
 
 
 def format_group(target: _BalancerTarget) -> str:
@@ -120,5 +140,5 @@ def _is_registered(state: str) -> bool:
     return state not in {"unused", "draining"}
 
 
-def _count_healthy(targets: Sequence[_TargetHealth]) -> int:
-    return sum(item.state == "healthy" for item in targets)
+def _count(targets: Sequence[_TargetHealth], state: str) -> int:
+    return sum(item.state == state for item in targets)

@@ -95,7 +95,8 @@ def admit_nodes(rollout: Rollout, nodes: NodeIndex, now: datetime, *, troubled: 
         if leaving := [node for node in outdated if node.is_scaling_down]:
             return Admission(message=_format_wait(leaving), stuck_advice="check the finalizers and taints of the Node")
         # A NotReady node goes first, because it is the only one that the cluster can spare.
-        node = min(outdated, key=lambda node: (node.is_ready, node.name not in rollout.health.changed, node.name))
+        changed = rollout.health.changed
+        node = min(outdated, key=lambda n: (n.is_ready, _has_returned(rollout, n), n.name not in changed, n.name))
         message = _check_other_control_planes(rollout, nodes, node)
         return Admission(nodes=() if message else (node,), message=message)
     admission = _admit_groups(rollout, nodes, nodes.groups, troubled, now)
@@ -143,10 +144,15 @@ def _admit_repairs(
             size = min(count_budget(group.target, group.size), _count_batch_limit(rollout, group))
             return Admission(nodes=tuple(nodes[name] for name in broken[:size]))
     candidates = (node for node in list_retries(rollout, nodes) if node.group in groups)
-    if not (retries := sorted(candidates, key=lambda node: node.name not in troubled)):
+    if not (retries := sorted(candidates, key=lambda node: (_has_returned(rollout, node), node.name not in troubled))):
         return None
     names = [node.name for node in retries if node.group == retries[0].group]
     return _fill_slots(rollout, nodes, nodes.groups[retries[0].group], names, now)
+
+
+def _has_returned(rollout: Rollout, node: ClusterNode) -> bool:
+    """Return False for a node that its load balancers may not use, so that the cluster can spare it best."""
+    return all(item.uid != node.uid for item in rollout.unreturned)
 
 
 def _fill_slots(

@@ -6,10 +6,13 @@ A transition returns the rollout unchanged if it is already in the requested sta
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from agents.errors import RefusedError
 from nodeup.cluster.rollout.objects.record import _BALANCER_FAILURE, Rollout, RolloutPhase
+
+#: Long after an abort, an operator may have changed the target groups on purpose.
+_TARGETS_KEPT_FOR = timedelta(days=1)
 
 
 def pause(rollout: Rollout, now: datetime) -> Rollout:  # noqa: ARG001 - all transitions have the same signature
@@ -44,7 +47,7 @@ def succeed(previous: Rollout, rollout: Rollout) -> Rollout:
 
     Otherwise, the damage would count as an older problem, and a fix that does not work would pass its canary.
     """
-    if previous.phase is RolloutPhase.STOPPED:
+    if previous.finished is None or rollout.started - previous.finished < _TARGETS_KEPT_FOR:
         rollout = replace(rollout, unreturned=previous.unreturned)
     if previous.phase is RolloutPhase.COMPLETE or not previous.health.changed:
         return rollout

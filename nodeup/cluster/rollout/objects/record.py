@@ -110,8 +110,9 @@ class _BalancerTarget:
     group: str
     instance: str
     port: int
-    #: The number of healthy targets in the group, or 0 if this one was unhealthy.
-    healthy_before: int
+    was_healthy: bool
+    #: The number of unhealthy targets in the group.
+    unhealthy_before: int = 0
     #: True if Auto Scaling would terminate an instance that leaves the group.
     stays_registered: bool = False
 

@@ -17,6 +17,7 @@ from nodeup.cluster.rollout.coordinator.cleanup import force_abort
 from nodeup.cluster.rollout.objects.record import NodeStep, Rollout, RolloutPhase, _BalancerTarget
 from nodeup.cluster.rollout.objects.task import Preview, TaskKind
 from tests.fakes.memory_kube_api import NODES, PODS
+from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
 from tests.fakes.target_groups import FakeTargetGroups, format_arn
 
@@ -26,8 +27,8 @@ WEB = ["web-0", "web-1", "web-2"]
 class BalancedCluster(Simulation):
     """Every node is a target of the group that is named after its instance group."""
 
-    def __init__(self, monkeypatch, group: str = "web", size: int = 3, **fields) -> None:
-        super().__init__({group: (size, "1")}, **{"balancer_region": "eu-west-1", "reboot": True, **fields})
+    def __init__(self, monkeypatch, group: str = "web", size: int = 3, limit: str = "1", **fields) -> None:
+        super().__init__({group: (size, limit)}, **{"balancer_region": "eu-west-1", "reboot": True, **fields})
         self.group = group
         for name in self.nodes:
             self.api.patch(f"{NODES}/{name}", {"spec": {"providerID": f"aws:///eu-west-1a/{name}"}})
@@ -156,7 +157,7 @@ def test_retry_of_a_failed_node_must_bring_back_its_earlier_health(monkeypatch) 
 
 
 def test_last_healthy_target_that_a_controller_has_deregistered_is_evicted_at_once() -> None:
-    target = _BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, healthy_before=1)
+    target = _BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, was_healthy=True)
     states = {"web-0": "draining", "web-1": "unhealthy"}
     targets = [_TargetHealth(instance=name, port=30080, state=state) for name, state in states.items()]
 
@@ -225,21 +226,58 @@ def test_balancers_that_cannot_be_observed_get_a_fixed_time(monkeypatch) -> None
 
 
 @pytest.mark.parametrize(
-    ("check_port", "states", "expected"),
+    ("has_no_pod", "states", "expected"),
     [
-        ("30080", ["initial", "healthy", "healthy"], False),
-        ("30080", ["unhealthy", "healthy", "unhealthy"], False),
-        ("30080", ["unhealthy", "healthy", "healthy"], True),
-        ("10256", ["unhealthy", "healthy", "unhealthy"], False),
-        ("31999", ["unhealthy", "healthy", "unhealthy"], True),
-        ("31999", ["unhealthy", "unhealthy", "unhealthy"], False),
+        (False, ["initial", "healthy", "healthy"], False),
+        (False, ["unhealthy", "healthy", "unhealthy"], False),
+        (False, ["unhealthy", "healthy", "healthy"], True),
+        (False, ["unhealthy", "healthy", "unhealthy", "healthy"], False),
+        (True, ["unhealthy", "healthy", "unhealthy"], True),
+        (True, ["unhealthy", "unhealthy", "unhealthy"], False),
     ],
 )
-def test_health_may_move_to_another_node_with_the_pods(check_port: str, states: list[str], *, expected: bool) -> None:
-    target = _BalancerTarget(group=format_arn("web"), instance="web-0", port=30080, healthy_before=2)
+def test_health_may_move_to_another_node_with_the_pods(states: list[str], *, has_no_pod: bool, expected: bool) -> None:
+    target = _BalancerTarget(group=format_arn("web"), instance="0", port=30080, was_healthy=True, unhealthy_before=1)
     targets = [
-        _TargetHealth(instance=name, port=30080, state=state, health_check_port=check_port)
-        for name, state in zip(WEB, states, strict=True)
+        _TargetHealth(instance=str(number), port=30080, state=state, health_check_port="31999")
+        for number, state in enumerate(states)
     ]
 
-    assert is_serving(target, targets) == expected
+    assert is_serving(target, targets, lambda port: has_no_pod and port == 31999) == expected
+
+
+def test_batch_never_takes_all_targets_of_a_group(monkeypatch) -> None:
+    cluster = BalancedCluster(monkeypatch, size=4, limit="2")
+    for name in ("web-0", "web-3"):
+        del cluster.elb.groups[format_arn("web")][name]
+
+    assert cluster.play().phase is RolloutPhase.COMPLETE
+    assert cluster.fewest_healthy == 1
+    assert set(cluster.disruptions.values()) == {"unused"}
+
+
+def test_last_healthy_node_is_not_labeled_while_its_peer_is_registering(monkeypatch) -> None:
+    cluster = BalancedCluster(monkeypatch, size=2)
+    cluster.elb.groups[format_arn("web")]["web-1"].registered = cluster.clock.monotonic()
+
+    cluster.play(lambda _: cluster.nodes["web-0"].is_cordoned)
+
+    assert cluster.states["web-1"] == "healthy"
+
+
+@pytest.mark.parametrize("group", ["web", "cp"])
+@pytest.mark.parametrize("is_aborted", [False, True])
+def test_next_rollout_starts_with_the_node_that_does_not_serve(monkeypatch, group: str, *, is_aborted: bool) -> None:
+    cluster = BalancedCluster(monkeypatch, group, size=2)
+    broken = f"{group}-1"
+    cluster.elb.passes_check = lambda name: name != broken or name not in cluster.agents.list_started(TaskKind.APPLY)
+    previous = cluster.play()
+    if is_aborted:
+        cluster.change(transitions.abort)
+        previous = cluster.play()
+    fields = {"id": f"{previous.id}0", "started": cluster.clock.now(), "balancer_region": "eu-west-1", "reboot": True}
+
+    start_rollout(cluster.api, transitions.succeed(previous, build_rollout({group: "1"}, **fields)))
+
+    assert f"{broken} does not serve traffic" in cluster.play().failure.message
+    assert cluster.agents.list_started(TaskKind.APPLY) == [f"{group}-0", broken, broken]
