@@ -117,7 +117,7 @@ def roll_out(site: Site, *options: str) -> None:
     print(f"application: {len(dropped)} of {len(requests)} requests failed", *dropped[:20], sep="\n")
     print(f"API: {cluster.writer.count_since(started)} writes, {len(failed)} failed", *failed[:20], *gaps, sep="\n")
     assert requests
-    assert (dropped, gaps, unhealthy) == ([], [], [])
+    assert (dropped, failed, gaps, unhealthy) == ([], [], [], [])
     assert_nothing_lost_or_denied(cluster)
 
 
