@@ -35,6 +35,12 @@ mkdir -p /sys/hypervisor
 echo ec2e1916-9099-7caf-fd21-012345abcdef > /sys/hypervisor/uuid
 mount -o remount,ro /sys
 """
+#: The network namespace outlives a reboot, and would keep forwarding node ports with kube-proxy's old rules.
+_RESET_PACKET_FILTER = """\
+if [ -x /usr/sbin/iptables ]; then
+  for table in nat filter mangle; do /usr/sbin/iptables -t $table -F && /usr/sbin/iptables -t $table -X; done
+fi
+"""
 #: A container has no udev and a read-only /sys, so a directory with the NVMe attributes is mounted over the loop
 #: device's own. Upstream's etcd-manager finds the disk by the link that udev would create.
 _NVME_DISK = """\
@@ -107,7 +113,7 @@ class Hypervisor:
         scripts = [
             self._disk_script(attachment.volume, number) for number, attachment in enumerate(launched_with, start=1)
         ]
-        self._install_image(machine, _HYPERVISOR + "".join(scripts))
+        self._install_image(machine, _HYPERVISOR + _RESET_PACKET_FILTER + "".join(scripts))
         machine.start()
         for attachment in launched_with:
             attachment.status = "attached"
