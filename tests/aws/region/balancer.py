@@ -111,6 +111,8 @@ class Balancers:
             with suppress(OSError):
                 if (targets := self.targets.list_routable(group)) and self._copy(client, random.choice(targets)):
                     return
+            # Python 3.11 leaks a TLS socket that is reset before its handshake has started, which fails a test.
+            select.select([client], [], [], 1)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
 
     def _copy(self, client: socket.socket, target: Target) -> bool:
