@@ -69,7 +69,7 @@ class GroupReport:
     plan: str
     #: None if the group has no plan to compare.
     differences: Differences | None = None
-    #: How the group gets the agents: "additionalUserData", "fileAssets", "KOPS_BASE_URL" or "manual".
+    #: The installation method: "additionalUserData", "fileAssets", "KOPS_BASE_URL" or "manual".
     install: str = ""
     #: The URL of the release that the group's spec installs, or "".
     release: str = ""

@@ -102,7 +102,7 @@ class RolloutPlan:
     warnings: tuple[str, ...] = ()
     #: The version that the state store has for each etcd cluster.
     etcd_versions: Mapping[str, str] = field(default_factory=dict)
-    #: What new machines would lack, and what could not be checked. Neither prevents the rollout.
+    #: Problems that new machines would have, and checks that could not run. Neither prevents the rollout.
     fresh_machines: tuple[FreshFinding, ...] = ()
     allows_downgrade: bool = False
     #: The outcome of rehearsing a downgrade. `findings` is None if that was not tried.

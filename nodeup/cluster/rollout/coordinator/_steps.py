@@ -61,7 +61,7 @@ class StepObservation:
     is_released: bool = False
     #: The error of the most recent action for this step, or "".
     error: str = ""
-    #: For how long every action has failed.
+    #: The duration of the current series of failed actions.
     failing_for: timedelta = timedelta()
     #: The outdated addon pods when the node finished preparing, or None if kops had not marked the Node.
     outdated_addons: tuple[AddonPod, ...] | None = None

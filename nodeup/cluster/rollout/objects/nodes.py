@@ -87,7 +87,7 @@ class ClusterNode:
     volumes_in_use: int = 0
     #: Whether installed updates wait for a reboot, or None if the node does not know or does not report it.
     is_reboot_pending: bool | None = None
-    #: Why the machine was handed to upstream's nodeup, or "" if it was not.
+    #: The reason for the handover to upstream's nodeup, or "" if there was none.
     handover_reason: str = ""
     #: The last part of the providerID, which on AWS is the instance ID. It is "" if the node may have forged it.
     instance_id: str = ""

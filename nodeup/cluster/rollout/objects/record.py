@@ -85,7 +85,7 @@ class GroupTarget:
     source_revisions: tuple[str, ...] = ()
     #: The CAs that a worker must trust and have its certificates from, by keyset. The revision does not cover them.
     keysets: Mapping[str, KeyUse] = field(default_factory=dict)
-    #: How long the load balancers that the coordinator cannot observe need until they use a node again.
+    #: The time until load balancers that the coordinator cannot observe send traffic to a node again.
     balancer_delay: timedelta = timedelta()
 
 
