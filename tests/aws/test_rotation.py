@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import json
 import re
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -18,12 +17,14 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from nodeup.bootstrap.approved import TRIAL_FILE
+from tests.aws.application import Application
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.region.account import REGION
 from tests.aws.secret_leaks import assert_no_secret_leaks
 from tests.aws.test_rollouts import assert_healthy
+from tests.aws.traffic import WRITE_PAUSE_SECONDS, assert_clients_undisturbed, start_traffic
 from tests.aws.transcripts import check_rotation_transcript
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
@@ -67,8 +68,16 @@ class EncryptedInstallation(KopsInstallation):
 
 @pytest.fixture(scope="module")
 def workstation(executable: Path) -> Iterator[Workstation]:
-    with running_cluster(executable, EncryptedInstallation) as cluster:
+    with running_cluster(executable, EncryptedInstallation, write_pause=WRITE_PAUSE_SECONDS) as cluster:
         yield prepare(cluster)
+
+
+@pytest.fixture
+def application(workstation: Workstation) -> Application:
+    """An application behind its own load balancer, with a running client."""
+    application = Application(workstation.cluster, workstation.kops)
+    start_traffic(workstation.cluster, application)
+    return application
 
 
 def prepare(cluster: Cluster) -> Workstation:
@@ -117,7 +126,7 @@ def cut_power(cluster: Cluster, name: str, *, after: str) -> None:
 
 
 @pytest.mark.transcript
-def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation) -> None:
+def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation, application: Application) -> None:
     cluster, run = workstation.cluster, workstation.run
     rotate = partial(run, "nodeup", "rotate", "all")
     metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}
@@ -126,18 +135,15 @@ def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation) -> Non
     assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
     assert "was started" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
 
-    started = time.time()
-    assert "default/client-" in rotate("start", *APPROVE)
-    assert "does not trust the new CA" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
-    workstation.export_kubeconfig()
-    refusal = rotate("complete", *APPROVE, "--restart-pods", expected=ExitCode.REFUSED)
-    assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
-    workstation.export_kubeconfig()
-    run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
-    rotate("complete", *APPROVE, "--restart-pods")
-    print(
-        f"rotation: {time.time() - started:.0f} s, at most {cluster.writer.longest_gap(started):.1f} s without a write"
-    )
+    with assert_clients_undisturbed(cluster, application):
+        assert "default/client-" in rotate("start", *APPROVE)
+        assert "does not trust the new CA" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
+        workstation.export_kubeconfig()
+        refusal = rotate("complete", *APPROVE, "--restart-pods", expected=ExitCode.REFUSED)
+        assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
+        workstation.export_kubeconfig()
+        run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
+        rotate("complete", *APPROVE, "--restart-pods")
 
     assert (list_boots(cluster), list_keys(workstation) & keys) == (boots, set())
     assert_pods_reach_api(workstation)
