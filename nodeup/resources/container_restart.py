@@ -120,7 +120,7 @@ class ContainerRestarts:
                 old.container,
                 old.pod,
             )
-            _stop_container(host, old, ports.get(old.container, 0))
+            _stop_container(host, context, old, ports.get(old.container, 0))
             if not is_kubelet_queued:
                 _wait_for_restart(host, context, old)
 
@@ -193,19 +193,33 @@ def connect_to_runtime(host: Host) -> ContainerRuntimeClient | None:
     return ContainerRuntimeClient(host.local_path(endpoint.path))
 
 
-def _stop_container(host: Host, old: RunningContainer, api_port: int) -> None:
+def _stop_container(host: Host, context: RunContext, old: RunningContainer, api_port: int) -> None:
+    """Stop and remove a container, and retry while the runtime fails and still lists it.
+
+    The request fails if the container exits by itself at the same time, as a controller does when it loses its Lease.
+    containerd lists such a container as running until it has processed the exit.
+    """
     runtime = connect_to_runtime(host)
     if runtime is None:
         return
-    with runtime:
+
+    def try_to_stop() -> str:
         try:
             if api_port and not is_port_closed(api_port):
                 _stop_api_server(runtime, old, api_port)
             runtime.stop_and_remove_container(old.id, grace=_GRACE)
-        except TransientError:
+        except TransientError as error:
             # kubelet also stops and removes containers, for example after a failed liveness probe.
             if any(candidate.id == old.id for candidate in runtime.list_running_containers()):
-                raise
+                return str(error)
+        return ""
+
+    reason = f"container {old.container} of pod {old.pod} to stop"
+    hint = "journalctl -u containerd"
+    with runtime:
+        problem = context.wait(try_to_stop, reason=reason, hint=hint, limit=_GRACE)
+    if problem:
+        raise TransientError(problem, hint=hint)
 
 
 def _stop_api_server(runtime: ContainerRuntimeClient, old: RunningContainer, port: int) -> None:

@@ -26,6 +26,8 @@ class FakeRuntime:
     pods: dict[str, messages.PodSandbox] = field(default_factory=dict)
     #: The error with which each of the next requests to start a sandbox fails.
     start_errors: list[str] = field(default_factory=list)
+    #: The error with which each of the next requests to stop a container fails.
+    stop_errors: list[str] = field(default_factory=list)
 
     def add_pod(
         self, sandbox: str, *states: messages.ContainerState, source: str = "file", namespace: str = "kube-system"
@@ -53,7 +55,11 @@ class FakeRuntime:
     def list(self, _request: messages.ListContainersRequest, _context: object) -> messages.ListContainersResponse:
         return messages.ListContainersResponse(containers=self.containers.values())
 
-    def stop(self, request: messages.StopContainerRequest, _context: object) -> messages.StopContainerResponse:
+    def stop(
+        self, request: messages.StopContainerRequest, context: grpc.ServicerContext
+    ) -> messages.StopContainerResponse:
+        if self.stop_errors:
+            context.abort(grpc.StatusCode.UNKNOWN, self.stop_errors.pop(0))
         self.told.append(f"stop {request.container_id} within {request.timeout} s")
         old = self.containers[request.container_id]
         old.state = messages.CONTAINER_EXITED

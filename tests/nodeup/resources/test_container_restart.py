@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agents.errors import DeadlineError
+from agents.errors import DeadlineError, TransientError
 from agents.host.rooted import RootedHost
 from nodeup.engine.graph import build_graph
 from nodeup.resources.container_restart import ContainerRestarts, ReadOnceContainer
@@ -123,6 +123,26 @@ def test_restart_timeout_error_suggests_checking_kubelet_journal(host: RootedHos
         STEP.apply(host, run_context(host, clock=clock_with_uptime(timedelta(days=400))), None)
 
     assert "journalctl -u kubelet" in raised.value.hint
+
+
+def test_stop_is_retried_if_the_container_exits_at_the_same_time(host: RootedHost, runtime: FakeRuntime) -> None:
+    write_certificate(host, NOW - timedelta(minutes=1))
+    runtime.add("old", pod=POD, container="kops-controller", began=NOW - timedelta(days=300))
+    # containerd 2.1.9 responded in this way for a controller manager whose API server had just restarted.
+    runtime.stop_errors = ['failed to stop container "old": ttrpc: closed']
+
+    STEP.apply(host, run_context(host, clock=clock_with_uptime(timedelta(days=400))), None)
+
+    assert runtime.told == ["stop old within 30 s", "remove old"]
+
+
+def test_container_that_cannot_be_stopped_fails_the_step(host: RootedHost, runtime: FakeRuntime) -> None:
+    write_certificate(host, NOW - timedelta(minutes=1))
+    runtime.add("old", pod=POD, container="kops-controller", began=NOW - timedelta(days=300))
+    runtime.stop_errors = ["failed to kill container"] * 100
+
+    with pytest.raises(TransientError, match="failed to kill container"):
+        STEP.apply(host, run_context(host, clock=clock_with_uptime(timedelta(days=400))), None)
 
 
 API_SERVER = ReadOnceContainer(pod="kube-apiserver", container="kube-apiserver", files=(CERTIFICATE,))
