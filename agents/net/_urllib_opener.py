@@ -6,24 +6,28 @@ import ssl
 import urllib.request
 from collections.abc import Mapping
 from http.client import HTTPResponse, HTTPSConnection
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from agents.net.proxies import ProxySettings
 from agents.net.tls import create_client_context
 
-if TYPE_CHECKING:
-    from agents.net.http import HttpClient
 
-
-def send_request(
-    client: HttpClient, url: str, method: str, headers: Mapping[str, str], body: bytes | None
+def send_request(  # noqa: PLR0913
+    url: str,
+    method: str,
+    headers: Mapping[str, str],
+    body: bytes | None,
+    *,
+    timeout_seconds: float,
+    tls: ssl.SSLContext | None,
+    environment: Mapping[str, str],
 ) -> HTTPResponse:
     """Send an HTTP request with urllib and return the response. This implements `HttpClient.open`."""
     request = urllib.request.Request(url, data=body, method=method)  # noqa: S310 - callers check the scheme
     for name, value in headers.items():
         (request.add_unredirected_header if name == "Authorization" else request.add_header)(name, value)
-    opener = urllib.request.build_opener(ProxyHandler(client.environment or {}), _HttpsHandler(client.tls))
-    return cast("HTTPResponse", opener.open(request, timeout=client.timeout_seconds))
+    opener = urllib.request.build_opener(ProxyHandler(environment), _HttpsHandler(tls))
+    return cast("HTTPResponse", opener.open(request, timeout=timeout_seconds))
 
 
 class ProxyHandler(urllib.request.ProxyHandler):

@@ -54,7 +54,15 @@ class HttpClient:
         # Import urllib lazily, so that daemons that use only `attach_connection` do not keep it in memory.
         from agents.net._urllib_opener import send_request
 
-        return send_request(self, url, method, headers or {}, body)
+        return send_request(
+            url,
+            method,
+            headers or {},
+            body,
+            timeout_seconds=self.timeout_seconds,
+            tls=self.tls,
+            environment=self.environment or {},
+        )
 
 
 def attach_connection(connected: socket.socket, host: str, port: int) -> HTTPConnection:

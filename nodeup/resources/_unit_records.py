@@ -10,19 +10,16 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, none_on_error
 from agents.host.protocol import Host
 from nodeup.paths import STATE_DIRECTORY
+from nodeup.resources._planned_unit import PlannedUnit
 from nodeup.resources._unit_state import is_busy, is_starting, parse_restart_count
 from nodeup.resources.etcd_volume import find_pending_volume
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.systemctl import STARTED, query_systemctl
-
-if TYPE_CHECKING:
-    from nodeup.resources.unit import Unit
 
 #: Directory with one file per unit, which records the digests of the unit's input files at its last successful start.
 STAMP_DIRECTORY = f"{STATE_DIRECTORY}/units"
@@ -32,7 +29,9 @@ RAN_MARKER_DIRECTORY = "/run/node-agents/ran"
 _KUBELET_KUBECONFIG = "/var/lib/kubelet/kubeconfig"
 
 
-def compute_input_digests(unit: Unit, host: Host, context: RunContext, planned: str | None = None) -> dict[str, str]:
+def compute_input_digests(
+    unit: PlannedUnit, host: Host, context: RunContext, planned: str | None = None
+) -> dict[str, str]:
     """Return the digest of each input file, and of the unit's definition or else of `planned`."""
     path = unit.path(context)
     definition = planned or read_text_or_none(host, path)
@@ -50,7 +49,7 @@ def compute_input_digests(unit: Unit, host: Host, context: RunContext, planned: 
 
 
 def write_input_digests(
-    unit: Unit, digests: Mapping[str, str], shown: Mapping[str, str], host: Host, *, is_queued: bool = False
+    unit: PlannedUnit, digests: Mapping[str, str], shown: Mapping[str, str], host: Host, *, is_queued: bool = False
 ) -> None:
     """Write the unit's stamp file, with the restart count from the properties in `shown`.
 
@@ -63,7 +62,7 @@ def write_input_digests(
     host.write(f"{STAMP_DIRECTORY}/{unit.full_name}.json", stamp.encode(), mode=0o600)
 
 
-def find_restart_reason(unit: Unit, host: Host, context: RunContext, properties: Mapping[str, str]) -> str:
+def find_restart_reason(unit: PlannedUnit, host: Host, context: RunContext, properties: Mapping[str, str]) -> str:
     """Return the reason why the running unit has outdated inputs, or "" if it is up to date.
 
     A unit that its package started, and that has no known inputs, counts as up to date.
@@ -105,7 +104,7 @@ def find_restart_reason(unit: Unit, host: Host, context: RunContext, properties:
     return f"changed since it {kind}: {', '.join(changed)}" if changed else ""
 
 
-def was_start_queued(unit: Unit, host: Host) -> bool:
+def was_start_queued(unit: PlannedUnit, host: Host) -> bool:
     """Return True if nodeup did not see the end of the unit's last start."""
     try:
         return bool(parse_json(host.read(f"{STAMP_DIRECTORY}/{unit.full_name}.json"))["queued"])
@@ -120,26 +119,28 @@ def is_written_before_start(path: str, shown: Mapping[str, str], host: Host, con
     return stat is not None and stat.mtime_ns < (context.now().timestamp() - age) * 1e9
 
 
-def _is_read_by_queued_start(name: str, unit: Unit, shown: Mapping[str, str], host: Host, context: RunContext) -> bool:
+def _is_read_by_queued_start(
+    name: str, unit: PlannedUnit, shown: Mapping[str, str], host: Host, context: RunContext
+) -> bool:
     """Return True if the unit has read, or is going to read, an input that changed after its start was queued."""
     if is_busy(shown) and shown.get("SubState") in {"dead", "failed", "condition", "start-pre"}:
         return True
     return is_written_before_start(unit.path(context) if name == "definition" else name, shown, host, context)
 
 
-def get_ran_marker_path(unit: Unit) -> str:
+def get_ran_marker_path(unit: PlannedUnit) -> str:
     """Return the path of the marker file that shows that a oneshot unit has run since boot."""
     return f"{RAN_MARKER_DIRECTORY}/{unit.full_name}"
 
 
-def is_unrecorded_hook(unit: Unit, host: Host, context: RunContext) -> bool:
+def is_unrecorded_hook(unit: PlannedUnit, host: Host, context: RunContext) -> bool:
     """Return True for a hook that has no stamp file and is not marked as due."""
     if not (unit.is_hook and unit.running and unit.definition) or context.is_pending(unit.rerun_journal_key):
         return False
     return host.stat(f"{STAMP_DIRECTORY}/{unit.full_name}.json") is None
 
 
-def was_started_by_upstream(unit: Unit, host: Host, context: RunContext) -> bool:
+def was_started_by_upstream(unit: PlannedUnit, host: Host, context: RunContext) -> bool:
     """Return True if upstream's nodeup has run since boot with this hook installed, and so has started it."""
     if not is_unrecorded_hook(unit, host, context) or (unit_file := host.stat(unit.path(context))) is None:
         return False
@@ -147,7 +148,7 @@ def was_started_by_upstream(unit: Unit, host: Host, context: RunContext) -> bool
     return any(stat is not None and stat.mtime_ns > booted_ns for stat in (unit_file, host.stat(_KUBELET_KUBECONFIG)))
 
 
-def read_properties(unit: Unit, host: Host, context: RunContext) -> Mapping[str, str] | None:
+def read_properties(unit: PlannedUnit, host: Host, context: RunContext) -> Mapping[str, str] | None:
     """Return the unit's systemd properties, corrected for state that systemd does not keep.
 
     A unit that may exit is reported as a oneshot. It is also reported as started if nodeup recorded a run that

@@ -6,11 +6,11 @@ import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from agents.errors import DeadlineError, TransientError
 from agents.host.protocol import Host
 from nodeup.resources._follow_up import FollowUpError
+from nodeup.resources._planned_unit import PlannedUnit
 from nodeup.resources._unit_jobs import Obstacle, await_systemd, read_job_queue
 from nodeup.resources._unit_records import (
     STAMP_DIRECTORY,
@@ -31,16 +31,13 @@ from nodeup.resources.systemctl import (
     systemctl,
 )
 
-if TYPE_CHECKING:
-    from nodeup.resources.unit import Unit
-
 log = logging.getLogger(__name__)
 
 #: Maximum time between two checks of a start job that nodeup has joined.
 _JOIN_TIMEOUT = timedelta(seconds=2)
 
 
-def queue_start(unit: Unit, host: Host, context: RunContext) -> None:
+def queue_start(unit: PlannedUnit, host: Host, context: RunContext) -> None:
     """Queue a restart of a hook without waiting for its result.
 
     A mount unit gets a short time to complete, because the services that start next may keep their data on it.
@@ -58,7 +55,7 @@ def queue_start(unit: Unit, host: Host, context: RunContext) -> None:
         _await_job(unit, host, context, reason=f"{unit.full_name} to be mounted", limit=ACTIVE_DEADLINE)
 
 
-def stop_unit(unit: Unit, host: Host, context: RunContext) -> None:
+def stop_unit(unit: PlannedUnit, host: Host, context: RunContext) -> None:
     """Stop the unit. A hook gets only a short time, because the kubelet starts after the hooks."""
     if unit.is_hook:
         systemctl(host, "stop", "--no-block", unit.full_name)
@@ -67,7 +64,7 @@ def stop_unit(unit: Unit, host: Host, context: RunContext) -> None:
         systemctl(host, "stop", unit.full_name)
 
 
-def start_unit(unit: Unit, host: Host, context: RunContext) -> None:
+def start_unit(unit: PlannedUnit, host: Host, context: RunContext) -> None:
     """Restart the unit, wait until it is active, record its input digests, and wait until it is ready.
 
     The restart is skipped if protokube has just started the unit. The digests are computed before the start, so an
@@ -89,7 +86,9 @@ def start_unit(unit: Unit, host: Host, context: RunContext) -> None:
     await_start(unit, digests, host, context, limit=START_DEADLINE)
 
 
-def await_start(unit: Unit, digests: Mapping[str, str], host: Host, context: RunContext, *, limit: timedelta) -> None:
+def await_start(
+    unit: PlannedUnit, digests: Mapping[str, str], host: Host, context: RunContext, *, limit: timedelta
+) -> None:
     """Wait until the unit is running or has finished, record its input digests, and wait until it is ready.
 
     A start that has not finished is recorded too, so that the next attempt does not interrupt it with a restart.
@@ -109,7 +108,9 @@ def await_start(unit: Unit, digests: Mapping[str, str], host: Host, context: Run
         raise
 
 
-def _follow_start(unit: Unit, digests: Mapping[str, str], host: Host, context: RunContext, limit: timedelta) -> None:
+def _follow_start(
+    unit: PlannedUnit, digests: Mapping[str, str], host: Host, context: RunContext, limit: timedelta
+) -> None:
     if unit.may_exit:
         host.write(get_ran_marker_path(unit), b"", mode=0o600)
     obstacle = _await_job(unit, host, context, reason=f"{unit.full_name} to start", limit=limit)
@@ -128,7 +129,7 @@ def _follow_start(unit: Unit, digests: Mapping[str, str], host: Host, context: R
     context.end(unit.stability_journal_key)
 
 
-def _await_job(unit: Unit, host: Host, context: RunContext, *, reason: str, limit: timedelta) -> Obstacle | None:
+def _await_job(unit: PlannedUnit, host: Host, context: RunContext, *, reason: str, limit: timedelta) -> Obstacle | None:
     """Wait until systemd is no longer starting or stopping the unit, whatever the result."""
 
     def check() -> Obstacle | None:
@@ -148,12 +149,12 @@ def _await_job(unit: Unit, host: Host, context: RunContext, *, reason: str, limi
     return await_systemd(check, host, context, reason=reason, hint=unit.journal_hint, limit=limit)
 
 
-def _awaits_notification(unit: Unit, shown: Mapping[str, str]) -> bool:
+def _awaits_notification(unit: PlannedUnit, shown: Mapping[str, str]) -> bool:
     """Return True if the main process of one of nodeup's daemons runs, and has not reported that it is ready yet."""
     return not unit.is_hook and is_starting(shown) and (shown.get("Type"), shown.get("SubState")) == ("notify", "start")
 
 
-def _await_ready(unit: Unit, host: Host, context: RunContext) -> None:
+def _await_ready(unit: PlannedUnit, host: Host, context: RunContext) -> None:
     """Wait until the unit's readiness endpoint responds.
 
     Raises:
@@ -207,7 +208,7 @@ def format_log_suffix(lines: tuple[str, ...]) -> str:
     return f"; last log lines: {' | '.join(lines)}" if lines else ""
 
 
-def _await_volume(unit: Unit, host: Host, context: RunContext) -> bool:
+def _await_volume(unit: PlannedUnit, host: Host, context: RunContext) -> bool:
     """Wait while protokube prepares the unit's etcd volume, and return True if the unit can start now.
 
     A late or rejected volume does not fail the run. No other step depends on an etcd-manager unit, so this wait
@@ -238,7 +239,7 @@ def _await_volume(unit: Unit, host: Host, context: RunContext) -> bool:
     return last is None
 
 
-def _was_started_with_current_inputs(unit: Unit, inputs: Iterable[str], host: Host, context: RunContext) -> bool:
+def _was_started_with_current_inputs(unit: PlannedUnit, inputs: Iterable[str], host: Host, context: RunContext) -> bool:
     """Return True if another process first started this template unit instance after its input files were written.
 
     protokube starts an etcd-manager instance as soon as its volume is ready, which is usually before nodeup reaches
@@ -252,7 +253,7 @@ def _was_started_with_current_inputs(unit: Unit, inputs: Iterable[str], host: Ho
     return properties.get("ActiveState") in {"active", "activating"} and is_current
 
 
-def _await_running(unit: Unit, host: Host, context: RunContext) -> Mapping[str, str]:
+def _await_running(unit: PlannedUnit, host: Host, context: RunContext) -> Mapping[str, str]:
     """Wait until the unit is running, and return its systemd properties at that point."""
     shown: Mapping[str, str] = {}
 
@@ -274,7 +275,7 @@ def _await_running(unit: Unit, host: Host, context: RunContext) -> Mapping[str, 
     return shown
 
 
-def _build_start_error(unit: Unit, state: str, host: Host) -> TransientError:
+def _build_start_error(unit: PlannedUnit, state: str, host: Host) -> TransientError:
     log_suffix = format_log_suffix(read_last_log_lines(host, unit.full_name))
     return TransientError(
         f"{unit.full_name} failed to start: its state is {state}, expected active{log_suffix}",

@@ -43,13 +43,6 @@ ORDER = {
 }
 #: The compatibility code is outside the layering.
 _EXEMPT = {"__init__", "compat"}
-#: The methods of these classes are implemented in private modules next to them, which name the class in annotations.
-#: `test_imports.py` rejects such an import at run time.
-_SPLIT_CLASSES = {
-    "agents.net.http.HttpClient": ("_urllib_opener",),
-    "nodeup.resources.unit.Unit": ("_unit_records", "_unit_start"),
-    "etcdmanager.daemon.recording.connection.EtcdConnection": ("_tls_diagnosis", "_tls_files"),
-}
 
 
 @functools.cache
@@ -73,7 +66,7 @@ def _layers(package: str) -> dict[str, dict[str, str]]:
         imports = result.setdefault(layer, {})
         for name, line in list_imports(relative):
             used = name.removeprefix(prefix).partition(".")[0]
-            if name.startswith(prefix) and used != layer and layer not in _SPLIT_CLASSES.get(name, ()):
+            if name.startswith(prefix) and used != layer:
                 imports.setdefault(used, f"{relative}:{line} imports {name}")
     return {layer: imports for layer, imports in result.items() if layer not in _EXEMPT}
 

@@ -19,7 +19,7 @@ from agents.pki.reading import CertificateFacts, read_certificate_facts
 from agents.values.timestamps import format_second
 
 if TYPE_CHECKING:
-    from etcdmanager.daemon.recording.connection import EtcdConnection
+    from etcdmanager.daemon.recording._tls_files import TlsSettings
     from etcdmanager.etcd.client import ClientTls
 
 _TIMEOUT_SECONDS = 2
@@ -33,12 +33,12 @@ _RENEWAL_HINT = "renew the certificate, or correct this machine's clock"
 _Finding = tuple[str, str]
 
 
-def diagnose_connection(connection: EtcdConnection, endpoint: str, tls: ClientTls | None) -> AccessError | None:
+def diagnose_connection(settings: TlsSettings, endpoint: str, tls: ClientTls | None) -> AccessError | None:
     """Return an error that names the cause, or None if etcd is unreachable or TLS is not the cause. This blocks."""
     if endpoint.startswith("unix"):
         return None
     try:
-        finding = _check_plain_endpoint(endpoint) if tls is None else _check_tls_endpoint(connection, endpoint, tls)
+        finding = _check_plain_endpoint(endpoint) if tls is None else _check_tls_endpoint(settings, endpoint, tls)
     except (OSError, UnicodeError, VerificationError):
         return None
     if finding is None:
@@ -56,23 +56,23 @@ def _check_plain_endpoint(endpoint: str) -> _Finding | None:
     return "the server expects TLS", f"use https://{urlsplit(endpoint).netloc}, with --cacert, --cert and --key"
 
 
-def _check_tls_endpoint(connection: EtcdConnection, endpoint: str, tls: ClientTls) -> _Finding | None:
+def _check_tls_endpoint(settings: TlsSettings, endpoint: str, tls: ClientTls) -> _Finding | None:
     try:
         with _shake_hands(endpoint, create_client_context(tls.ca_pem or None), tls) as stream:
             # In TLS 1.3, the server rejects a client certificate only after the handshake.
             stream.recv(1)
     except ssl.SSLCertVerificationError as error:
-        return _explain_server_certificate(connection, endpoint, tls, error)
+        return _explain_server_certificate(settings, endpoint, tls, error)
     except (ssl.SSLError, ConnectionResetError) as error:
         if isinstance(error, ssl.SSLError) and _is_alert(error):
-            return _explain_alert(connection, tls, error)
+            return _explain_alert(settings, tls, error)
         if _responds_without_tls(endpoint):
             return "the server does not use TLS", f"use http://{urlsplit(endpoint).netloc}"
     return None
 
 
 def _explain_server_certificate(
-    connection: EtcdConnection, endpoint: str, tls: ClientTls, error: ssl.SSLCertVerificationError
+    settings: TlsSettings, endpoint: str, tls: ClientTls, error: ssl.SSLCertVerificationError
 ) -> _Finding:
     with _shake_hands(endpoint, create_unverified_context(), tls) as stream:
         server = read_certificate_facts(ssl.DER_cert_to_PEM_cert(stream.getpeercert(True) or b"").encode())[0]
@@ -82,7 +82,7 @@ def _explain_server_certificate(
             f"the server's certificate is not valid for {wanted}, only for: {', '.join(server.names) or 'no name'}",
             "use one of these names in --endpoints, or pass it with --tls-server-name",
         )
-    authorities = connection.ca_file or "the system's CAs"
+    authorities = settings.ca_file or "the system's CAs"
     if error.verify_code in _VALIDITY_ERRORS:
         if problem := _describe_invalid_period(server):
             return f"the server's certificate {problem}", _RENEWAL_HINT
@@ -96,17 +96,17 @@ def _explain_server_certificate(
     )
 
 
-def _explain_alert(connection: EtcdConnection, tls: ClientTls, error: ssl.SSLError) -> _Finding:
+def _explain_alert(settings: TlsSettings, tls: ClientTls, error: ssl.SSLError) -> _Finding:
     if "PROTOCOL_VERSION" in error.reason:
         return "the server accepts no common TLS version", "check etcd's --tls-min-version and --tls-max-version"
     if not tls.certificate_pem:
         return "the server requires a client certificate", "pass --cert and --key"
     client = read_certificate_facts(tls.certificate_pem)[0]
     if problem := _describe_invalid_period(client):
-        return f"the client certificate {connection.certificate_file} {problem}", _RENEWAL_HINT
+        return f"the client certificate {settings.certificate_file} {problem}", _RENEWAL_HINT
     return (
         (
-            f"the server rejected the client certificate {connection.certificate_file}, issued by {client.issuer} "
+            f"the server rejected the client certificate {settings.certificate_file}, issued by {client.issuer} "
             f"({error.reason})"
         ),
         "use a certificate for client authentication from the CA in etcd's --trusted-ca-file",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import ssl
+from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING
 
 from agents.errors import AccessError
 from agents.host.os_errors import translate_os_errors
@@ -15,20 +15,27 @@ from agents.net.tls import create_client_context, create_unverified_context, loa
 from agents.secret import Secret
 from etcdmanager.etcd.client import ClientTls
 
-if TYPE_CHECKING:
-    from etcdmanager.daemon.recording.connection import EtcdConnection
-
 _PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----.*?-----END \1-----", re.DOTALL)
 
 
-def load_client_tls(connection: EtcdConnection, endpoint: str) -> ClientTls:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsSettings:
+    """The TLS settings of a connection. An empty field is not set."""
+
+    ca_file: str
+    certificate_file: str
+    key_file: str
+    server_name: str
+
+
+def load_client_tls(settings: TlsSettings, endpoint: str) -> ClientTls:
     """Return the current content of a connection's files.
 
     Raises:
         AgentError: If a file is unreadable or invalid, or if the key does not belong to the certificate.
     """
     authorities = b""
-    if ca_file := connection.ca_file:
+    if ca_file := settings.ca_file:
         authorities = _read_pem(ca_file, "CA certificate", b"CERTIFICATE")
         try:
             create_client_context(authorities)
@@ -36,16 +43,16 @@ def load_client_tls(connection: EtcdConnection, endpoint: str) -> ClientTls:
             raise _make_error(f"etcd's CA certificate {ca_file} is corrupt") from error
     elif isinstance(bundle := find_system_ca_bundle(), str):
         authorities = _read_pem(bundle, "CA certificate", b"CERTIFICATE")
-    certificate, key = _load_keypair(connection) if connection.certificate_file else (b"", Secret(b""))
+    certificate, key = _load_keypair(settings) if settings.certificate_file else (b"", Secret(b""))
     # Like etcd's own client, expect the name of a Unix socket in the certificate.
     socket_name = PurePosixPath(endpoint).name.partition(":")[0] if endpoint.startswith("unixs:") else None
     return ClientTls(
-        ca_pem=authorities, certificate_pem=certificate, key=key, server_name=connection.server_name or socket_name
+        ca_pem=authorities, certificate_pem=certificate, key=key, server_name=settings.server_name or socket_name
     )
 
 
-def _load_keypair(connection: EtcdConnection) -> tuple[bytes, Secret]:
-    certificate_file, key_file = connection.certificate_file, connection.key_file
+def _load_keypair(settings: TlsSettings) -> tuple[bytes, Secret]:
+    certificate_file, key_file = settings.certificate_file, settings.key_file
     certificate = _read_pem(certificate_file, "client certificate", b"CERTIFICATE")
     key = Secret(_read_pem(key_file, "client key", b"PRIVATE KEY"))
     if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", key.reveal()):

@@ -36,12 +36,19 @@ class EtcdConnection:
             AgentError: If a file is unreadable or invalid. That can be temporary, while a certificate is being renewed.
         """
         from etcdmanager.daemon.recording._tls_diagnosis import diagnose_connection
-        from etcdmanager.daemon.recording._tls_files import load_client_tls
+        from etcdmanager.daemon.recording._tls_files import TlsSettings, load_client_tls
         from etcdmanager.etcd.client import EtcdClient, EtcdLogin
 
-        tls = load_client_tls(self, endpoint) if uses_tls(endpoint) else None
+        settings = TlsSettings(
+            ca_file=self.ca_file,
+            certificate_file=self.certificate_file,
+            key_file=self.key_file,
+            server_name=self.server_name,
+        )
+        tls = load_client_tls(settings, endpoint) if uses_tls(endpoint) else None
         login = None if self.secret is None else EtcdLogin(user=self.user, secret=self.secret)
-        return EtcdClient([endpoint], tls=tls, login=login, diagnose=partial(diagnose_connection, self, endpoint, tls))
+        diagnose = partial(diagnose_connection, settings, endpoint, tls)
+        return EtcdClient([endpoint], tls=tls, login=login, diagnose=diagnose)
 
 
 def uses_tls(endpoint: str) -> bool:
