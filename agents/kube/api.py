@@ -156,6 +156,7 @@ class KubeApi:
 
         The types are ADDED, MODIFIED, DELETED and BOOKMARK. Without `resource_version`, the watch starts with an ADDED
         event for each existing object. The watch occupies this client's connection, so use a clone for other requests.
+        `agents.kube._watch` continues a watch after its end.
 
         Raises:
             WatchExpiredError: If `resource_version` is too old.
@@ -284,6 +285,8 @@ class KubeApi:
         if response.status == 429:
             delay = parse_requested_delay(response.getheader("Retry-After"), datetime.now(UTC))
             return ThrottledError(message, retry_after=timedelta(seconds=1) if delay is None else delay)
+        if response.status == 410 and call.startswith("WATCH"):
+            return WatchExpiredError(message)
         return _make_http_error(response.status, message)
 
     def _make_connection_error(self, call: str, error: Exception) -> AgentError:

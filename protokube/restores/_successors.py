@@ -12,6 +12,7 @@ from datetime import timedelta
 
 from agents.clock import Clock
 from agents.host.protocol import Host
+from agents.kube._watch import Watch
 from agents.kube.api import Document, KubeApi
 from protokube.addons.node_labels import label_node
 from protokube.renewal.controller import KUBECONFIG
@@ -34,41 +35,45 @@ _SAVE_INTERVAL = timedelta(seconds=5)
 class SuccessorWatcher(ReconnectingWatcher):
     """The watch that maintains this machine's `NodeInventory`."""
 
+    _path = NODES_PATH
+
     def __init__(self, host: Host, clock: Clock) -> None:
         super().__init__(host, clock, kubeconfig=KUBECONFIG, subject=NODES_PATH)
         self._file = StateFile(host, "nodes.json", kind="NodeInventory", shape=NodeInventory)
         self._saved = self._inventory = self._file.load()
         self._next_save = 0.0
 
-    def _receive_events(self, api: KubeApi, timeout: timedelta, on_change: Callable[[], object]) -> None:
+    def _receive_events(self, api: KubeApi, watch: Watch, on_change: Callable[[], object]) -> None:
         del on_change
         try:
-            if not self._resource_version:
-                self._list_nodes(api)
-            for kind, document in api.watch(NODES_PATH, timeout=timeout, resource_version=self._resource_version):
+            if not watch.version:
+                watch.start_after_list(self._list_nodes(api))
+            for kind, document in watch.iter_events(api):
                 metadata = document["metadata"]
                 if kind == "DELETED":
                     self._inventory = self._inventory.without_node(metadata["name"])
                 elif kind != "BOOKMARK":
                     self._observe(api, metadata["name"], _parse_node(document))
-                self._resource_version = metadata["resourceVersion"]
-                self._inventory = replace(self._inventory, revision=int(self._resource_version))
+                self._inventory = replace(self._inventory, revision=int(metadata["resourceVersion"]))
                 if self._clock.monotonic() >= self._next_save:
                     self._save()
         finally:
             self._save()
 
-    def _list_nodes(self, api: KubeApi) -> None:
+    def _list_nodes(self, api: KubeApi) -> str:
+        """Bring the inventory up to date with a list, and return the list's resource version."""
         nodes = {}
         for page in api.iter_pages(NODES_PATH, page_size=_PAGE_SIZE):
             nodes.update({item["metadata"]["name"]: _parse_node(item) for item in page["items"]})
-        version, predecessors = page["metadata"]["resourceVersion"], list_predecessors(api)
+        version: str = page["metadata"]["resourceVersion"]
+        predecessors = list_predecessors(api)
         uids = {node.registration.uid for node in nodes.values()}
         self._inventory = self._inventory.with_listing(uids, int(version), self._clock.now())
         for name, node in nodes.items():
             self._observe(api, name, replace(node, predecessors=predecessors.get(node.registration.uid, ())))
-        self._resource_version, self.error = version, ""
+        self.error = ""
         self._save()
+        return version
 
     def _observe(self, api: KubeApi, name: str, node: KnownNode) -> None:
         known, wanted = self._inventory.nodes.get(name), self._inventory.inherit(name, node, self._clock.now())

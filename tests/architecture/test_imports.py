@@ -267,15 +267,35 @@ def test_packages_share_code_only_through_the_agents_package() -> None:
     )
 
 
-def test_modules_have_no_import_cycle_even_inside_functions() -> None:
-    modules = {path: path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in _sources()}
-    graph: dict[str, set[str]] = {module: set() for module in modules.values()}
-    for item in _all_imports():
-        graph[modules[item.path]].add(item.module if item.module in graph else item.module.rpartition(".")[0])
+def _find_import_cycle(sources: dict[str, str]) -> list[str]:
+    """Return modules that import each other, if there are any. `sources` maps each module to its text."""
+    graph: dict[str, set[str]] = {module: set() for module in sources}
+    for module, text in sources.items():
+        for node in walk_statements(ast.parse(text)):
+            for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
+                name = f"{node.module}.{alias.name}" if isinstance(node, ast.ImportFrom) else alias.name
+                graph[module].add(name if name in sources else name.rpartition(".")[0])
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:
-        pytest.fail(" is imported by ".join(error.args[1]))
+        return error.args[1]
+    return []
+
+
+@pytest.mark.parametrize("text", ["import p.a", "def f():\n from p import a", "if TYPE_CHECKING:\n from p.a import A"])
+def test_cycle_is_found_even_inside_a_function_or_an_import_for_type_checking(text: str) -> None:
+    assert set(_find_import_cycle({"p.a": "from p.b import B", "p.b": text})) == {"p.a", "p.b"}
+
+
+def test_modules_have_no_import_cycle() -> None:
+    modules = {path: path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in _sources()}
+    cycle = _find_import_cycle({module: (ROOT / path).read_text() for path, module in modules.items()})
+    assert not cycle, " is imported by ".join(cycle)
+
+
+def test_only_one_loop_watches_kubernetes() -> None:
+    callers = [source for source, _ in _parse_sources_with(r"\.watch\(")]
+    assert callers == ["agents/kube/_watch.py"], "use agents.kube._watch.Watch, which resumes and retries"
 
 
 def test_declared_dependencies_are_exactly_the_imported_libraries() -> None:
@@ -287,7 +307,7 @@ def test_declared_dependencies_are_exactly_the_imported_libraries() -> None:
     assert imported == {modules.get(name, name) for name in declared}
 
 
-def test_source_does_not_import_tests_source_does_not_import_tests_or_tooling() -> None:
+def test_source_does_not_import_tests_or_tooling() -> None:
     violations = [
         item for item in _all_imports() if item.module.split(".")[0] in {"tests", "examples", "benchmarks", "packaging"}
     ]

@@ -8,8 +8,6 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from agents.errors import SpecError
 from agents.kube.node_annotations import TASK_JOURNAL_FILE, TaskPhase, TaskStatus
@@ -19,7 +17,6 @@ from protokube.rollout.output import format_rollout_lines
 from protokube.rollout.units import COORDINATOR_UNIT, TASK_UNIT, build_start_command
 from protokube.spec import HealthSettings, ProtokubeConfig, parse_config
 from protokube.watch.node import LocalNode
-from protokube.watch.reconnect import choose_reconnect_delay
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
 from tests.protokube.node_machine import NodeMachine
@@ -116,13 +113,6 @@ def test_units_have_the_environment_kill_mode_and_oom_score_of_nodeups_unit() ->
     expected = re.findall(r"^(?:EnvironmentFile|KillMode|OOMScoreAdjust)=.*", unit, re.MULTILINE)
     properties = [word for word in build_start_command(TASK_UNIT, "nodeup") if word.startswith("--property=")]
     assert sorted(properties) == sorted(f"--property={setting}" for setting in expected)
-
-
-@given(outage=st.integers(0, 10**6), jitter=st.floats(0, 1, exclude_max=True))
-def test_reconnect_is_quick_after_a_restart_and_spread_out_after_an_outage(outage: int, jitter: float) -> None:
-    assert choose_reconnect_delay(outage * SECOND, jitter) <= (2 if outage <= 30 else 30) * SECOND
-    assert choose_reconnect_delay(outage * SECOND, jitter, retry_after=3 * SECOND) >= 3 * SECOND
-    assert choose_reconnect_delay((450 + outage) * SECOND, jitter) == 30 * SECOND * jitter
 
 
 def parse_with_drop_ins(*texts: str) -> ProtokubeConfig:

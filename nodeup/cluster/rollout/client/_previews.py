@@ -8,9 +8,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, TransientError
+from agents.kube._watch import Watch
 from agents.kube.api import Document, KubeApi
 from agents.kube.node_annotations import TaskPhase, TaskStatus, parse_task_status
 from agents.values.durations import format_age
@@ -133,18 +135,18 @@ def _wait_for_status(api: KubeApi, clock: Clock, task: Task, deadline: float) ->
 
     The Node is read once even if the deadline has already passed, because it worked while others were awaited.
     """
-    while True:
-        remaining = timedelta(seconds=deadline - clock.monotonic())
-        try:
-            with closing(api.watch("/api/v1/nodes", timeout=remaining, fields=f"metadata.name={task.node}")) as events:
-                for kind, node in events:
-                    if kind != "BOOKMARK" and (status := _find_final_status(task, node, deleted=kind == "DELETED")):
-                        return status
-        except TransientError as error:
-            log.debug("the watch of node %s failed: %s", task.node, error)
-            clock.sleep(_RETRY_DELAY)
-        if clock.monotonic() >= deadline:
-            return None
+    fields = f"metadata.name={task.node}"
+    watch = Watch("/api/v1/nodes", clock, fields=fields, retry_interval=_RETRY_DELAY, deadline=deadline)
+
+    def receive_status() -> TaskStatus | None:
+        with closing(watch.iter_events(api)) as events:
+            for kind, node in events:
+                if kind != "BOOKMARK" and (status := _find_final_status(task, node, deleted=kind == "DELETED")):
+                    return status
+        return None
+
+    log_error = partial(log.debug, "the watch of node %s failed: %s", task.node)
+    return watch.run(receive_status, on_error=log_error, retry_on=(TransientError,))
 
 
 def _find_final_status(task: Task, node: Document, *, deleted: bool) -> TaskStatus | None:

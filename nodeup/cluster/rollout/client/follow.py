@@ -7,9 +7,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
+from typing import cast
 
 from agents.clock import Clock
-from agents.errors import AccessError, NotFoundError, TransientError, none_on_error
+from agents.errors import AccessError, AgentError, NotFoundError, TransientError, none_on_error
+from agents.kube._watch import Watch, WatchClosedError
 from agents.kube.api import Document, KubeApi, WatchExpiredError
 from agents.kube.node_annotations import ROLLOUT_NAMESPACE, ROLLOUT_SECRET
 from agents.values.names import format_names
@@ -39,6 +41,9 @@ _DENIAL_TIMEOUT = timedelta(seconds=30)
 #: A shorter outage is an ordinary restart of an API server, and is not reported.
 _QUIET_OUTAGE = timedelta(seconds=5)
 _RETRY_DELAY = timedelta(seconds=1)
+_RETRIED_ERRORS = (TransientError, AccessError)
+
+_Result = tuple[Rollout, tuple[GroupProgress, ...]]
 
 
 def has_coordinator(api: KubeApi, clock: Clock, rollout: Rollout) -> bool:
@@ -54,11 +59,22 @@ class Follower:
     `connect` is called again if the API server rejects the credentials, which may have expired.
     """
 
+    _api: KubeApi
+
     def __init__(
         self, connect: Callable[[], KubeApi], clock: Clock, stored: StoredRollout, report: Callable[[str], None]
     ) -> None:
         self._connect, self._clock, self._report = connect, clock, report
-        self._rollout, self._version = stored.rollout, stored.version
+        self._rollout = stored.rollout
+        # The watch resumes after an outage, so that the steps of that time are reported too.
+        self._watch = Watch(
+            SECRETS_PATH,
+            clock,
+            fields=f"metadata.name={ROLLOUT_SECRET}",
+            version=stored.version,
+            resume_after=_RETRIED_ERRORS,
+            retry_interval=_RETRY_DELAY,
+        )
         #: The UIDs of the nodes that are not updated yet, or None if they must be listed.
         self._pending: set[str] | None = None
         self._lease_version, self._lease_changed = "", clock.monotonic()
@@ -75,26 +91,32 @@ class Follower:
         """
         for line in describe_changes(None, self._rollout):
             self._report(line)
-        api = self._connect()
-        while True:
-            try:
-                with api:
-                    if not self._rollout.needs_coordinator:
-                        nodes = note_outdated_addons(api, list_nodes(api))
-                        return _note_late_marks(self._rollout, nodes), summarize_groups(self._rollout, nodes)
-                    self._check_coordinator(api)
-                    self._watch_record(api)
-            except WatchExpiredError:
-                self._version, self._pending = "", None
-            except TransientError as error:
-                self._wait_after(error, _OUTAGE_TIMEOUT)
-            except AccessError as error:
-                self._wait_after(error, _DENIAL_TIMEOUT)
-                api = self._connect()
+        self._api = self._connect()
+        result = self._watch.run(self._follow, on_error=self._handle_error, retry_on=_RETRIED_ERRORS)
+        # Only a watch with a deadline ends without a result.
+        return cast("_Result", result)
+
+    def _follow(self) -> _Result | None:
+        """Return the result if the rollout has ended. Otherwise report the changes during one watch."""
+        with self._api as api:
+            if not self._rollout.needs_coordinator:
+                nodes = note_outdated_addons(api, list_nodes(api))
+                return _note_late_marks(self._rollout, nodes), summarize_groups(self._rollout, nodes)
+            self._check_coordinator(api)
+            self._watch_record(api)
+        return None
+
+    def _handle_error(self, error: AgentError) -> None:
+        if isinstance(error, WatchExpiredError):
+            self._pending = None
+        elif isinstance(error, AccessError):
+            self._report_failure(error, _DENIAL_TIMEOUT)
+            self._api = self._connect()
+        elif not isinstance(error, WatchClosedError):
+            self._report_failure(error, _OUTAGE_TIMEOUT)
 
     def _watch_record(self, api: KubeApi) -> None:
-        fields = f"metadata.name={ROLLOUT_SECRET}"
-        events = api.watch(SECRETS_PATH, timeout=_WATCH_TIMEOUT, fields=fields, resource_version=self._version)
+        events = self._watch.iter_events(api, timeout=_WATCH_TIMEOUT)
         with closing(events), api.clone() as requests:
             for kind, secret in events:
                 if kind != "BOOKMARK":
@@ -105,7 +127,6 @@ class Follower:
                             hint="see nodeup rollout status",
                         )
                     self._report_record(requests, rollout)
-                self._version = secret["metadata"]["resourceVersion"]
                 if not self._rollout.needs_coordinator:
                     return
 
@@ -146,7 +167,8 @@ class Follower:
         elif now - self._lease_changed >= _COORDINATOR_TIMEOUT.total_seconds():
             self._warn_once(NO_COORDINATOR)
 
-    def _wait_after(self, error: TransientError | AccessError, timeout: timedelta) -> None:
+    def _report_failure(self, error: AgentError, timeout: timedelta) -> None:
+        """Report an outage, and raise `error` if such failures have lasted for `timeout`."""
         now = self._clock.monotonic()
         elapsed = timedelta(seconds=now - self._failing_since.setdefault(timeout, now))
         if elapsed >= timeout:
@@ -157,7 +179,6 @@ class Follower:
         log.debug("cannot watch the rollout: %s", error)
         if elapsed >= _QUIET_OUTAGE:
             self._warn_once("cannot reach the API server; retrying")
-        self._clock.sleep(_RETRY_DELAY)
 
     def _warn_once(self, message: str) -> None:
         if message not in self._warnings:

@@ -9,7 +9,9 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Generic, Self, TypeVar
 
+from agents.clock import SystemClock
 from agents.errors import AgentError
+from agents.kube._watch import Watch, WatchClosedError
 from agents.kube.api import Document, KubeApi
 
 log = logging.getLogger(__name__)
@@ -18,8 +20,6 @@ log = logging.getLogger(__name__)
 WATCH_TIMEOUT = timedelta(minutes=5)
 #: A restarting API server refuses connections, so frequent retries cost it nothing.
 RETRY_INTERVAL = timedelta(milliseconds=500)
-#: The longest delay between lists while the API server accepts lists but fails watches.
-_MAX_RELIST_INTERVAL = timedelta(seconds=30)
 
 _T = TypeVar("_T")
 
@@ -52,7 +52,14 @@ class WatchCache(ABC, Generic[_T]):
         self._summaries: dict[str, _T] = {}
         self._changed: set[str] = set()
         self._is_current = False
-        self._relist_interval = RETRY_INTERVAL
+        # A server closes the watch of a client that falls behind in a burst of changes. A list would add to the load.
+        self._watch = Watch(
+            self._path,
+            SystemClock(),
+            resume_after=(WatchClosedError,),
+            retry_interval=RETRY_INTERVAL,
+            stopping=self._closed,
+        )
         #: The resource version of the most recent list, or "" before the first one.
         self.listed_version = ""
 
@@ -100,35 +107,32 @@ class WatchCache(ABC, Generic[_T]):
 
     def _run(self) -> None:
         with self._api:
-            while not self._closed.is_set():
-                try:
-                    self._list_and_watch()
-                except AgentError as error:
-                    delay = RETRY_INTERVAL
-                    if self._is_current:
-                        log.info("lost the watch of %s: %s", self._path, error)
-                        delay = self._relist_interval
-                        self._relist_interval = min(2 * delay, _MAX_RELIST_INTERVAL)
-                    self._is_current = False
-                    self._closed.wait(delay.total_seconds())
+            self._watch.run(self._receive_events, on_error=self._handle_error)
 
-    def _list_and_watch(self) -> None:
+    def _receive_events(self) -> None:
+        if not self._watch.version:
+            self._replace_all()
+        for kind, document in self._watch.iter_events(self._watch_api, timeout=WATCH_TIMEOUT):
+            if kind == "DELETED":
+                self._note_deletion(document)
+                self._store(get_key(document), None)
+            elif kind != "BOOKMARK":
+                self._store(get_key(document), self._summarize_event(kind, document))
+
+    def _replace_all(self) -> None:
         summaries, version = self._list()
+        self._watch.start_after_list(version)
         with self._lock:
             self._changed |= self._summaries.keys() | summaries.keys()
-            self._summaries, self.listed_version, self._is_current = summaries, version, True
+            self._summaries = summaries
+            self.listed_version = version
+            self._is_current = True
         self._on_change()
-        while not self._closed.is_set():
-            for kind, document in self._watch_api.watch(self._path, timeout=WATCH_TIMEOUT, resource_version=version):
-                if self._closed.is_set():
-                    return
-                version, self._relist_interval = document["metadata"]["resourceVersion"], RETRY_INTERVAL
-                if kind == "DELETED":
-                    self._note_deletion(document)
-                if kind != "BOOKMARK":
-                    self._store(get_key(document), None if kind == "DELETED" else self._summarize_event(kind, document))
-            # An API server that is shutting down ends every watch at once.
-            self._closed.wait(RETRY_INTERVAL.total_seconds())
+
+    def _handle_error(self, error: AgentError) -> None:
+        if self._is_current and not self._watch.version:
+            log.info("lost the watch of %s: %s", self._path, error)
+            self._is_current = False
 
     def _store(self, key: str, summary: _T | None) -> None:
         if self._summaries.get(key) == summary:

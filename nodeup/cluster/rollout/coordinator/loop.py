@@ -11,9 +11,11 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 
-from agents.clock import Clock
+from agents.clock import Clock, SystemClock
 from agents.errors import AgentError, ConflictError, none_on_error
+from agents.kube._watch import Watch
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
 from agents.kube.node_annotations import ROLLOUT_SECRET
@@ -105,7 +107,13 @@ class _RecordWatch:
     """Reports changes of the record. The events are only a signal, because they may be older than the last write."""
 
     def __init__(self, api: KubeApi, wake: threading.Event) -> None:
-        self._api, self._wake, self._closed = api, wake, threading.Event()
+        self._api = api
+        self._wake = wake
+        self._closed = threading.Event()
+        fields = f"metadata.name={ROLLOUT_SECRET}"
+        self._watch = Watch(
+            SECRETS_PATH, SystemClock(), fields=fields, retry_interval=RETRY_INTERVAL, stopping=self._closed
+        )
         #: The resource version in the most recent event, or "" if the record was deleted.
         self.version = ""
 
@@ -116,19 +124,16 @@ class _RecordWatch:
         self._closed.set()
 
     def _run(self) -> None:
-        fields = f"metadata.name={ROLLOUT_SECRET}"
-        while not self._closed.is_set():
-            try:
-                self.version = ""
-                for kind, secret in self._api.watch(SECRETS_PATH, timeout=WATCH_TIMEOUT, fields=fields):
-                    if self._closed.is_set():
-                        return
-                    if kind != "BOOKMARK":
-                        self.version = "" if kind == "DELETED" else secret["metadata"]["resourceVersion"]
-                        self._wake.set()
-            except AgentError as error:
-                log.debug("lost the watch of the rollout: %s", error)
-            self._closed.wait(RETRY_INTERVAL.total_seconds())
+        self._watch.run(self._receive_events, on_error=partial(log.debug, "lost the watch of the rollout: %s"))
+
+    def _receive_events(self) -> None:
+        if not self._watch.version:
+            # A watch that starts over does not report that the record was deleted in the meantime.
+            self.version = ""
+        for kind, secret in self._watch.iter_events(self._api, timeout=WATCH_TIMEOUT):
+            if kind != "BOOKMARK":
+                self.version = "" if kind == "DELETED" else secret["metadata"]["resourceVersion"]
+                self._wake.set()
 
 
 @dataclass(frozen=True, slots=True)
