@@ -1,6 +1,7 @@
 """Load the names of earlier releases from `data/aliases.json`, for `agents.compat.importer` to apply.
 
-Add an entry whenever a public module, class, function, method or constant is renamed or moved. Never remove an entry.
+Public code does not move, so a new entry points to an adapter. An entry exists only for a name that was released as
+public, and is never removed. Its target may be private, and must follow if that code is renamed.
 `packaging/check_aliases.py` checks the file against the source, and `tests/compat` against the released commits.
 """
 

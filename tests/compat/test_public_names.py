@@ -1,78 +1,70 @@
-"""Check that no name becomes public by accident, because a release turns every public name into a permanent promise.
+"""New code is private unless the Python API page lists it, and public code does not move.
 
-To list a new name, run this file with GOLDEN=write and review the diff of `public_names.txt`.
+A release turns every public name into a permanent promise. A name is private if it, its class, its module or one of
+its packages starts with an underscore.
 """
 
 import ast
-import os
-import subprocess
-from pathlib import Path
+import re
 
 import pytest
 
-from agents.compat.aliases import find_replacements
-from tests.architecture.test_imports import PACKAGES, ROOT
-from tests.architecture.test_layers import list_imports
-from tests.compat.test_released_names import RELEASES, iter_definitions
+from agents.compat.aliases import MODULES, NAMES
+from tests.compat.definitions import (
+    ROOT,
+    RPC_DECORATORS,
+    find_decorator,
+    list_current_definitions,
+    list_released_definitions,
+)
+from tests.support.released import RELEASES
 
-LISTED = Path(__file__).with_name("public_names.txt")
-SOURCES = sorted(path.relative_to(ROOT) for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
-
-
-def get_module_name(path):
-    return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
-
-
-def is_public(path):
-    """The adapters are reached only through the released names that they implement."""
-    module = get_module_name(path)
-    return "._" not in module and "_pb2" not in module and not module.startswith("agents.compat.")
+API_PAGE = (ROOT / "docs/reference/python-api.md").read_text()
+ADAPTERS = "agents.compat.adapters."
 
 
-def list_public_names():
-    """Return one line for each public module and class, with the names that it defines."""
-    lines = []
-    for path in filter(is_public, SOURCES):
-        module = get_module_name(path)
-        members = {module: set()}
-        for name, _ in iter_definitions(ast.parse((ROOT / path).read_bytes()).body, f"{module}."):
-            owner, _, member = name.rpartition(".")
-            members.setdefault(owner, set()).add(member)
-        lines += [" ".join((f"{owner}:", *sorted(names - {"__init__", "log"}))) for owner, names in members.items()]
-    return sorted(lines)
+@pytest.fixture(scope="module")
+def released():
+    return {(module, name) for module, name, _ in list_released_definitions(RELEASES[-1])}
 
 
-def expand(lines):
-    return {f"{line.split()[0]}{name}" for line in lines for name in ("", *line.split()[1:])}
+@pytest.fixture(scope="module")
+def current():
+    return {(module, name): node for module, name, node in list_current_definitions()}
 
 
-def test_every_public_name_is_listed():
-    lines = list_public_names()
-    if os.environ.get("GOLDEN") == "write":
-        LISTED.write_text("\n".join([*lines, ""]))
-    found, listed = expand(lines), expand(LISTED.read_text().splitlines())
-    assert sorted(found - listed) == [], "give these names a leading underscore, or list them with GOLDEN=write"
-    assert sorted(listed - found) == [], "these names no longer exist; update the list with GOLDEN=write"
+def is_on_api_page(module, name):
+    return f"{module} import" in API_PAGE and all(re.search(rf"\b{part}\b", API_PAGE) for part in name.split("."))
 
 
-def test_new_module_is_private_unless_another_folder_imports_it():
-    released = set()
-    for release in RELEASES:
-        command = ["git", "ls-tree", "-r", "--name-only", release, "--", *PACKAGES]
-        listing = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-        if listing.returncode:
-            pytest.skip(f"this clone has no history back to {release}: run git fetch --unshallow")
-        released |= {get_module_name(Path(line)) for line in listing.stdout.splitlines()}
-    released |= {new for old in released for new in find_replacements(old) or ()}
-    shared = {
-        module
-        for path in SOURCES
-        if path.parts[:2] != ("agents", "compat")
-        for name, _ in list_imports(path)
-        for module in (name, name.rpartition(".")[0])
-        if module.rpartition(".")[0] != ".".join(path.parent.parts)
-    }
-    new = [path for path in SOURCES if is_public(path) and path.name != "__init__.py"]
-    # The command line imports a subcommand's module by its name.
-    new = [path for path in new if b"\ndef configure(" not in (ROOT / path).read_bytes()]
-    assert [str(path) for path in new if get_module_name(path) not in shared | released] == []
+def has_prescribed_name(module, name, node):
+    """Return True if a format or a convention dictates the name, so that it cannot have an underscore."""
+    if name == "log" or name.endswith(".__init__"):
+        return True
+    if isinstance(node, ast.Assign | ast.AnnAssign):
+        return "." in name  # A field's name is a key in JSON documents.
+    is_subcommand = ".commands." in module and name in {"configure", "run"}
+    return is_subcommand or find_decorator(node, RPC_DECORATORS) is not None
+
+
+def has_adapter(module, name):
+    holders = (NAMES.get(module, {}).get(name, ""), *MODULES.get(module, ()))
+    return any(holder.startswith(ADAPTERS) for holder in holders)
+
+
+def test_new_name_is_private_unless_the_api_page_lists_it(released, current):
+    exposed = [
+        f"{module}.{name}"
+        for module, name in current.keys() - released
+        if not is_on_api_page(module, name) and not has_prescribed_name(module, name, current[module, name])
+    ]
+    assert sorted(exposed) == [], "give these names or their modules a leading underscore"
+
+
+def test_public_name_stays_in_its_module_unless_it_becomes_an_adapter(released, current):
+    moved = [
+        f"{module}.{name}"
+        for module, name in released - current.keys()
+        if "." not in name and not has_adapter(module, name)
+    ]
+    assert sorted(moved) == [], "keep these names where they were released, if only as wrappers of the new code"

@@ -1,26 +1,22 @@
 """Check that programs written against a released commit can still import and call every public name.
 
-The released source is read from git. In a shallow clone, these tests are skipped with a message.
+Private modules and names were never promised. The released source is read from git.
+In a shallow clone, these tests are skipped with a message.
 """
 
 import ast
 import dataclasses
 import importlib
 import inspect
-import io
 import subprocess
 import sys
-import tarfile
-from pathlib import Path
 
 import pytest
 
 from agents.compat.aliases import NAMES
-from tests.architecture.test_imports import PACKAGES, ROOT
+from tests.compat.definitions import ROOT, RPC_DECORATORS, find_decorator, list_released_definitions
+from tests.support.released import RELEASES
 
-RELEASES = ("2dd289a", "9dabec5", "ec4153a", "f76f04b", "2ead217")
-#: These decorators give a method the signature of a gRPC handler, so its source does not show how it is called.
-RPC_DECORATORS = frozenset({"answers", "tells", "streaming_rpc", "unary_rpc"})
 MISSING = object()
 
 
@@ -32,39 +28,9 @@ class ReleasedSignature:
     positional_only: int = 0
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=RELEASES, ids=lambda commit: commit[:7])
 def definitions(request):
-    """Return (module, qualified name, syntax node) for every public definition of a release."""
-    archive = subprocess.run(
-        ["git", "archive", request.param, "--", *PACKAGES], cwd=ROOT, capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"this clone has no history back to {request.param}: run git fetch --unshallow")
-    result = []
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        for member in files:
-            path = Path(member.name)
-            module = ".".join(path.with_suffix("").parts).removesuffix(".__init__")
-            # Private modules were never promised.
-            if path.suffix == ".py" and "_pb2" not in path.name and "._" not in module:
-                tree = ast.parse(files.extractfile(member).read())
-                result += [(module, name, node) for name, node in iter_definitions(tree.body)]
-    return result
-
-
-def iter_definitions(body, prefix=""):
-    for node in body:
-        if isinstance(node, ast.Assign | ast.AnnAssign):
-            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-            names = [name for target in targets for name in ast.walk(target) if isinstance(name, ast.Name)]
-            names = [name.id for name in names if isinstance(name.ctx, ast.Store)]
-        else:
-            names = [node.name] if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) else []
-        for name in names:
-            if not name.startswith("_") or name == "__init__":
-                yield prefix + name, node
-                if isinstance(node, ast.ClassDef):
-                    yield from iter_definitions(node.body, f"{prefix}{name}.")
+    return list_released_definitions(request.param)
 
 
 def resolve(module, qualified_name):
@@ -78,10 +44,6 @@ def resolve(module, qualified_name):
         else:
             value = inspect.getattr_static(value, name, MISSING)
     return value.__func__ if isinstance(value, staticmethod | classmethod) else value
-
-
-def find_decorator(node, names):
-    return next((text for text in map(ast.unparse, node.decorator_list) if text.partition("(")[0] in names), None)
 
 
 def read_function_signature(node):
