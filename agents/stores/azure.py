@@ -86,21 +86,6 @@ class _AzureSettings:
     az_directory: str
 
 
-def open_azure(
-    account: str,
-    container: str,
-    environment: Mapping[str, str],
-    *,
-    prefix: str = "",
-    patience: timedelta = REQUEST_TIMEOUT,
-) -> ObjectStore:
-    """Open the store at a key prefix in an account's container. `patience` is the request timeout."""
-    place = AzureLocation(
-        account=account, container=container, prefix=prefix, root=f"azureblob://{account}/{container}"
-    )
-    return open_azure_location(place, environment, patience=patience)
-
-
 def open_azure_location(
     place: AzureLocation, environment: Mapping[str, str], *, patience: timedelta = REQUEST_TIMEOUT
 ) -> ObjectStore:

@@ -19,8 +19,6 @@ from agents.stores.s3_settings import S3Settings
 from agents.stores.s3_signature import S3Keys, build_signed_headers
 
 if TYPE_CHECKING:
-    from botocore.credentials import Credentials
-
     from agents.net.exchange import WholeResponse
 
 
@@ -98,14 +96,6 @@ def parse_listing_xml(listing: bytes) -> list[tuple[str, dict[str, str]]]:
 def _get_local_tag(element: ET.Element) -> str:
     """Return an element's name without its namespace."""
     return element.tag.rpartition("}")[2]
-
-
-def resolve_s3_credentials(settings: S3Settings) -> Credentials:
-    """Return the result of `resolve_s3_keys` as botocore credentials."""
-    from botocore.credentials import Credentials
-
-    keys = resolve_s3_keys(settings)
-    return Credentials(keys.access_key, keys.secret_key, keys.token)
 
 
 def resolve_s3_keys(settings: S3Settings) -> S3Keys:

@@ -14,13 +14,11 @@ from agents.errors import AgentError, NotFoundError, RefusedError, TransientErro
 from agents.host.protocol import CommandResult, Host
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.render.containerd_config import CERTS_DIRECTORY
-from nodeup.resources._long_command import STALL_TIMEOUT, run_while_progressing
+from nodeup.resources._long_command import run_while_progressing
 from nodeup.resources.ctr import build_ctr_command, transfer_image
 from nodeup.resources.protocol import RunContext
 
 QUERY_DEADLINE = timedelta(seconds=20)
-#: The longest time for which a pull or an import can be stalled before it is killed.
-IMPORT_DEADLINE = 2 * STALL_TIMEOUT
 #: Directory with one record file for each imported image archive. The file is named after the archive's hash and lists
 #: the names that its images have in containerd.
 IMPORTS = f"{STATE_DIRECTORY}/images"

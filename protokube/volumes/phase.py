@@ -74,9 +74,6 @@ from protokube.volumes.view import (
 #: Time allowed for the device node to appear after the attach. udev takes milliseconds, and a busy hypervisor a few
 #: seconds.
 DEVICE_DEADLINE = timedelta(minutes=2)
-#: Deprecated and unused, like `steps.AskStore`.
-STORE_DEADLINE = timedelta(minutes=5)
-STORE_ANSWER_LIFETIME = timedelta(seconds=30)
 #: Prefix of disk names on Xen. EC2's API uses these names for all instance types.
 _XEN_DEVICE_PREFIX = "/dev/xvd"
 #: The supported file systems. Others are refused, because etcd needs ext4 or XFS and protokube cannot check or grow

@@ -36,7 +36,7 @@ ORDER = {
     "etcdmanager/object_history": "objects timeline apiserver undelete",
     "nodeup/cluster": "grouping etcd_manager_cli kops_base_url _spec_part rollout removal rotation preflight",
     "protokube": """
-        spec certificates instance_lock background component peers permit
+        spec certificates instance_lock background component peers
         addons balancer hosts marker renewal fast_recovery watch restores rollout health volumes components
         peer_controller status loop output doctor manual cli
         """,

@@ -1,6 +1,6 @@
 """Tests for protokube's small modules.
 
-They cover the volume marker, publication, format permit, hosts block, mount table, serial numbers, lock and status.
+They cover the volume marker, publication, hosts block, mount table, serial numbers, lock and status.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from protokube.hosts import sync_hosts_file
 from protokube.instance_lock import InstanceLock
 from protokube.marker import InvalidVolumeMarker, VolumeMarker, describe_marker_mismatch, dump_marker, parse_marker
 from protokube.output import is_status_stale
-from protokube.permit import consume_permit, is_permitted, write_permit
 from protokube.spec import HostRecord
 from protokube.status import build_daemon_status
 from protokube.volumes.controller import VolumeStatus
@@ -82,16 +81,6 @@ def test_volume_location_file_with_unknown_api_version_is_rejected() -> None:
     )
     with pytest.raises(SpecError):
         read_volume_location_file(host, "main")
-
-
-def test_permission_to_format_applies_to_one_volume_and_is_single_use() -> None:
-    host = FakeHost()
-    write_permit(host, cluster_name="c", etcd_cluster="main", reason="INC-1", now=NOW)
-    assert is_permitted(host, cluster_name="c", etcd_cluster="main")
-    assert not is_permitted(host, cluster_name="d", etcd_cluster="main")
-    assert not is_permitted(host, cluster_name="c", etcd_cluster="events")
-    consume_permit(host, "main")
-    assert not is_permitted(host, cluster_name="c", etcd_cluster="main")
 
 
 def test_etc_hosts_is_updated_in_place_and_other_lines_are_kept() -> None:
