@@ -26,7 +26,7 @@ from nodeup.paths import NODEUP_EXECUTABLE
 from nodeup.resources.protocol import RunContext
 from nodeup.resources.systemctl import query_systemctl
 from nodeup.run._pending import choose_retry_delay
-from nodeup.run.attempt import create_recorder, run_attempt
+from nodeup.run.attempt import _apply_once, _AttemptRequest, _raise_if_stopped, create_recorder
 from nodeup.run.hold import HOLD_FILE
 from nodeup.session.model import NodeSession
 from nodeup.session.options import SessionOptions
@@ -68,7 +68,7 @@ def schedule_retry(host: Host, clock: Clock, options: SessionOptions) -> None:
     ]
     try:
         query_systemctl(host, "stop", f"{_UNIT_PREFIX}*.timer")
-        host.run([_make_path_absolute(word, "") for word in argv], timeout=_TIMEOUT).require_success()
+        host.run([_make_path_absolute(argument, "") for argument in argv], timeout=_TIMEOUT).require_success()
     except AgentError as error:
         log.warning("cannot schedule a retry of the pending steps, so run `nodeup apply` later: %s", error)
 
@@ -89,13 +89,20 @@ def retry_pending_steps(host: Host, clock: Clock, options: SessionOptions, stopp
 def _apply_pending_steps(host: Host, clock: Clock, options: SessionOptions, stopping: threading.Event) -> None:
     pending = read_pending_steps(host)
 
-    def choose(session: NodeSession) -> StepGraph:
+    def select_pending(session: NodeSession) -> StepGraph:
         planned = {step.id for step in session.graph.steps}
         return select_steps(session.graph, [step.id for step in pending if step.id in planned]).graph
 
     recorded = {step.id for step in pending if step.is_recorded}
     recorder = _RetryRecorder(host, create_recorder(host, clock, "apply"), recorded)
-    run_attempt(options, ProgressReporter(host, clock, is_kept=False), stopping, recorder, choose=choose)
+    attempt = _AttemptRequest(
+        options=options,
+        progress=ProgressReporter(host, clock, is_kept=False),
+        stopping=stopping,
+        recorder=recorder,
+        select_steps=select_pending,
+    )
+    _raise_if_stopped(_apply_once(attempt), stopping)
 
 
 class _RetryRecorder(ChangeRecorder):

@@ -79,7 +79,7 @@ LANE_LIMITS = {
 SWITCH_INTERVAL_SECONDS = 0.0005
 #: The longest wait for optional steps. Hooks wait for them because a hook may use a tool or need apt's lock, and
 #: restarts of the network wait because they would break a download.
-_PATIENCE = timedelta(minutes=2)
+_OPTIONAL_STEP_TIMEOUT = timedelta(minutes=2)
 
 
 class StepStatus(Enum):
@@ -164,7 +164,7 @@ def converge(  # noqa: PLR0913 - the keyword arguments are optional
     is_stopping: Callable[[], bool] | None = None,
     before_change: Callable[[Step, ResourceDiff, RunContext], None] | None = None,
     overwrites: Sequence[Overwrite] | None = None,
-    patience: timedelta = _PATIENCE,
+    optional_timeout: timedelta = _OPTIONAL_STEP_TIMEOUT,
     postpones: bool = False,
 ) -> ConvergeResult:
     """Bring every step to its desired state and return the outcome of each.
@@ -178,8 +178,8 @@ def converge(  # noqa: PLR0913 - the keyword arguments are optional
     `overwrites` lists the files that differ from the plan, with the hooks that must then run again. If it is None, they
     are found from the graph alone.
 
-    Optional steps hold up other steps for at most `patience`. If `postpones` is True, those that have not started by
-    then are skipped once all other steps are done.
+    Optional steps hold up other steps for at most `optional_timeout`. If `postpones` is True, those that have not
+    started by then are skipped once all other steps are done.
     """
     overwrites = _find_overwrites(graph, host, context) if overwrites is None else overwrites
     record_boot_progress(graph.steps, host, context)
@@ -187,7 +187,7 @@ def converge(  # noqa: PLR0913 - the keyword arguments are optional
     request_hook_runs(overwrites, context)
     graph = write_files_before_hooks(keep_files(graph, list_kept_paths(overwrites), context), context)
     run = _GraphExecution(graph, host, context, on_event, is_stopping, before_change)
-    outcomes = run.execute(overwrites, patience, postpones=postpones)
+    outcomes = run.execute(overwrites, optional_timeout, postpones=postpones)
     return ConvergeResult(
         outcomes=_add_overwrites((outcomes[step.id] for step in graph.steps), overwrites, context),
         duration=run.elapsed(),
@@ -231,7 +231,7 @@ class _GraphExecution:
         by_urgency = sorted(_order_by_urgency(graph), key=lambda step: step.id in self._optional)
         self._waiting = {step.id: step for step in by_urgency}
         self._lanes = {step.id: select_lane(step) for step in graph.steps}
-        self._needed = {step.id: self._list_awaited(step, is_patient=True) for step in graph.steps}
+        self._needed = {step.id: self._list_awaited(step, includes_optional=True) for step in graph.steps}
         #: These steps wait until nothing else can run. Replacing a package's timer takes a daemon-reload, which would
         #: block the start of the services.
         self._timers = {step.id for step in graph.steps if _is_own_timer(step)}
@@ -243,7 +243,7 @@ class _GraphExecution:
         return timedelta(seconds=time.monotonic() - self._started_at)
 
     def execute(
-        self, overwrites: Sequence[Overwrite], patience: timedelta, *, postpones: bool
+        self, overwrites: Sequence[Overwrite], optional_timeout: timedelta, *, postpones: bool
     ) -> dict[str, StepOutcome]:
         # The time for which only optional steps have been running.
         held_up = timedelta()
@@ -258,21 +258,22 @@ class _GraphExecution:
                 if not self._running:
                     continue
                 is_held_up = all(step.id in self._optional for step in self._running.values())
-                timeout = (patience - held_up).total_seconds() if is_held_up and held_up < patience else None
+                remaining = (optional_timeout - held_up).total_seconds()
+                timeout = remaining if is_held_up and remaining > 0 else None
                 since = self.elapsed()
                 done, _ = wait(self._running, timeout=timeout, return_when=FIRST_COMPLETED)
                 if is_held_up:
                     held_up += self.elapsed() - since
                 for future in done:
                     self._record_outcome(_collect_outcome(future, self._running.pop(future)))
-                if held_up >= patience:
+                if held_up >= optional_timeout:
                     self._stop_waiting(postpones=postpones)
         return self._outcomes
 
-    def _list_awaited(self, step: Step, *, is_patient: bool) -> set[str]:
+    def _list_awaited(self, step: Step, *, includes_optional: bool) -> set[str]:
         """Return the steps that must end before this one starts."""
         is_service = isinstance(step, Unit) and not step.is_hook
-        awaits_optional = step.id in self._optional or (is_patient and not is_service)
+        awaits_optional = step.id in self._optional or (includes_optional and not is_service)
         return {
             dependency.on
             for dependency in self._graph.dependencies[step.id]
@@ -280,7 +281,9 @@ class _GraphExecution:
         }
 
     def _stop_waiting(self, *, postpones: bool) -> None:
-        self._needed |= {name: self._list_awaited(step, is_patient=False) for name, step in self._waiting.items()}
+        self._needed |= {
+            name: self._list_awaited(step, includes_optional=False) for name, step in self._waiting.items()
+        }
         self._timers.clear()
         if postpones and self._optional.issuperset(self._waiting):
             for name in list(self._waiting):
@@ -347,8 +350,8 @@ class _GraphExecution:
                 step = await_hooks(step, earlier, overwrites, self._host, self._context)
             elif isinstance(step, ImageArchive | PulledImage):
                 # Upstream waits for these images too. Any other pull can stay pending.
-                is_patient = isinstance(step, ImageArchive) or "unit:nodeup-warm-pool.service" in self._needs
-                await_queued_runtime(self._host, self._context, is_patient=is_patient)
+                must_wait = isinstance(step, ImageArchive) or "unit:nodeup-warm-pool.service" in self._needs
+                await_queued_runtime(self._host, self._context, is_patient=must_wait)
         except AgentError as error:
             return StepOutcome(id=step.id, status=StepStatus.FAILED, error=error, started=self.elapsed())
         return _converge_step(step, self._host, self._context, self._started_at, self._before_change)

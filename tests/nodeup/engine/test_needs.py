@@ -135,8 +135,8 @@ def test_needed_step_fails_the_run_if_its_content_comes_from_a_failed_optional_s
     assert not is_settled(converge(StepGraph(steps=(ROTATION, SETTINGS), dependencies=edges), host, run_context(host)))
 
 
-@pytest.mark.parametrize(("later", "patience"), [(KUBELET, timedelta(hours=1)), (SETTINGS, timedelta(seconds=0.01))])
-def test_step_runs_while_an_optional_step_hangs(host: FakeHost, later: Unit | File, patience: timedelta) -> None:
+@pytest.mark.parametrize(("later", "timeout"), [(KUBELET, timedelta(hours=1)), (SETTINGS, timedelta(seconds=0.01))])
+def test_step_runs_while_an_optional_step_hangs(host: FakeHost, later: Unit | File, timeout: timedelta) -> None:
     has_run = threading.Event()
 
     def hang(step: Step, *_: object) -> None:
@@ -147,7 +147,7 @@ def test_step_runs_while_an_optional_step_hangs(host: FakeHost, later: Unit | Fi
             has_run.set()
 
     graph = build_graph([ROTATION, later])
-    result = converge(graph, host, run_context(host), before_change=hang, on_event=on_event, patience=patience)
+    result = converge(graph, host, run_context(host), before_change=hang, on_event=on_event, optional_timeout=timeout)
 
     assert result.is_complete
 
@@ -162,7 +162,7 @@ def test_boot_postpones_the_optional_steps_behind_one_that_hangs(host: FakeHost)
         run_context(host),
         before_change=lambda *_: has_ended.wait(60),
         on_event=lambda _name, outcome: outcome and has_ended.set(),
-        patience=timedelta(seconds=0.01),
+        optional_timeout=timedelta(seconds=0.01),
         postpones=True,
     )
 

@@ -10,7 +10,8 @@ import pytest
 from agents.clock import SystemClock
 from agents.host.rooted import RootedHost
 from nodeup.cli import _build_parser
-from nodeup.commands.apply import _apply_with_retries
+from nodeup.commands._apply_attempts import AttemptLoop
+from nodeup.commands.apply import _parse_request
 from nodeup.engine.undo_records import RecordedRun, generate_run_id, read_last_run_id, write_run
 from nodeup.run.attempt import create_recorder, renew_recorder_if_superseded
 from nodeup.run.loop import StopRequested
@@ -39,16 +40,10 @@ def test_renewal_lock_is_available_while_apply_waits_to_retry(tmp_path: Path) ->
         ["apply", "--conf", str(tmp_path / "away"), "--root", str(tmp_path), "--retries", "-1"]
     )
     stopping = _RenewDuringWait(host)
+    recorder = create_recorder(host, clock, "apply")
 
     with hold_apply_lock(host, clock) as lock, pytest.raises(StopRequested):
-        _apply_with_retries(
-            arguments,
-            ProgressReporter(host, clock),
-            stopping,
-            create_recorder(host, clock, "apply"),
-            lock,
-            lambda: False,
-        )
+        AttemptLoop(_parse_request(arguments), ProgressReporter(host, clock), stopping, recorder, lock).run()
 
     assert stopping.renewed
 
