@@ -1,44 +1,54 @@
-"""Run `nodeup rollout` on behalf of `nodeup rotate`."""
+"""Start and follow the rollouts of `nodeup rotate`."""
 
 from __future__ import annotations
 
-import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 
-from agents.cli.options import add_common_options
+from agents.cli.options import CommonOptions
 from agents.clock import SystemClock
 from agents.errors import AgentError, BusyError
+from agents.exit_codes import ExitCode
 from agents.kube.api import KubeApi
+from nodeup.cluster.rollout.client._request import RolloutRequest
 from nodeup.cluster.rollout.client.record import can_be_replaced
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.store import read_rollout
 from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.retry import retry_transient
-from nodeup.commands import rollout
+from nodeup.cluster.rotation.scope import restrict_to_keys
+from nodeup.commands._cluster_options import ClusterSelection, Confirmation, get_default_output
+from nodeup.commands._rotate_request import RotateRequest
+from nodeup.commands.rollout import _show_or_control
+from nodeup.commands.rollout_control import _ControlRequest
+from nodeup.commands.rollout_start import _roll_out, _StartRequest
 
 #: One heartbeat of a kubelet. A wrong key fails at once, and the rotation checks every node again afterwards.
 _DEFAULT_SOAK = "10s"
 
 
 @dataclass(frozen=True, slots=True)
-class RolloutCommand:
+class RotationRollouts:
     """Implements `nodeup.cluster.rotation.execute.Rollouts`."""
 
-    arguments: argparse.Namespace
+    request: RotateRequest
     api: KubeApi
     cluster: ClusterLocation
 
     def run(self, groups: Sequence[str], *, is_urgent: bool) -> None:
         """Approve a rollout that changes only keys, and follow it to its end."""
-        words = ["--yes", f"--cluster={self.cluster.name}", f"--instance-group={','.join(groups)}"]
-        words += [f"--soak={self.arguments.soak or _DEFAULT_SOAK}"]
-        words += ["--skip-rehearsal"] if self.arguments.skip_rehearsal or is_urgent else []
+        rollout = RolloutRequest(
+            instance_groups=tuple(groups),
+            soak=self.request.soak or _DEFAULT_SOAK,
+            skip_rehearsal=self.request.skip_rehearsal or is_urgent,
+            restrict_to_keys=partial(restrict_to_keys, selector=self.request.keys),
+        )
         before = self._read()
         try:
-            self._run_command(*words)
+            _run_on_stderr(partial(self._start, rollout))
         except AgentError as error:
             if error.code == "rollout-stopped":
                 error.hint = "fix the cause and run this command again, or undo the rotation with the action abort"
@@ -49,7 +59,7 @@ class RolloutCommand:
     def wait(self, *, abort: bool = False) -> None:
         """Follow or abort the rollout that an interrupted command left in progress."""
         if (last := self._read()) and not can_be_replaced(last):
-            self._run_command(*(["abort"] if abort else ["status", "--watch"]))
+            _run_on_stderr(self._abort if abort else self._watch)
             if not abort and (last := self._read()):
                 _require_not_interrupted(last)
 
@@ -66,18 +76,29 @@ class RolloutCommand:
         stored = retry_transient(SystemClock(), lambda: read_rollout(self.api))
         return stored.rollout if stored else None
 
-    def _run_command(self, *words: str) -> None:
-        parser = argparse.ArgumentParser()
-        add_common_options(parser)
-        rollout.configure(parser)
-        parser.set_defaults(rotated_keys=self.arguments.keys)
-        parsed = parser.parse_args([f"--name={self.cluster.name}", f"--state={self.cluster.state_store}", *words])
-        # The same connection, even if the operator has switched kubectl's context in the meantime.
-        for name in ("kubeconfig", "context", "cluster_api", "cluster_login"):
-            setattr(parsed, name, getattr(self.arguments, name))
-        # Standard output has only the rotation's own result. The caller checks the nodes, whatever the exit code is.
-        with redirect_stdout(sys.stderr):
-            retry_transient(SystemClock(), lambda: rollout.run(parsed))
+    def _start(self, rollout: RolloutRequest, output: CommonOptions) -> ExitCode:
+        approval = Confirmation(yes=True, cluster=self.cluster.name, output=output)
+        return _roll_out(_StartRequest(cluster=self._select_cluster(), rollout=rollout, confirmation=approval))
+
+    def _watch(self, output: CommonOptions) -> ExitCode:
+        request = _ControlRequest(action="status", cluster=self._select_cluster(), output=output, watch=True)
+        return _show_or_control(request)
+
+    def _abort(self, output: CommonOptions) -> ExitCode:
+        return _show_or_control(_ControlRequest(action="abort", cluster=self._select_cluster(), output=output))
+
+    def _select_cluster(self) -> ClusterSelection:
+        """Return the rotation's own connection, with the name and the state store that the rotation has found."""
+        return replace(self.request.cluster, name=self.cluster.name, confirmed_name="", state=self.cluster.state_store)
+
+
+def _run_on_stderr(command: Callable[[CommonOptions], ExitCode]) -> None:
+    """Run a rollout command, and retry it after a transient error.
+
+    Standard output has only the rotation's own result. The caller checks the nodes, whatever the exit code is.
+    """
+    with redirect_stdout(sys.stderr):
+        retry_transient(SystemClock(), lambda: command(get_default_output()))
 
 
 def _require_not_interrupted(last: Rollout) -> None:

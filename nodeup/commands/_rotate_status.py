@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
-from agents.cli.options import get_common_options
+from agents.cli.options import CommonOptions
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
-from agents.kube.options import open_cluster_api
 from agents.pki.keyset import Keyset
 from agents.values.durations import format_age
 from agents.values.names import format_names
@@ -32,28 +30,28 @@ from nodeup.cluster.rotation.keysets import ALL, find_next_step
 from nodeup.cluster.rotation.observe import ClusterLocation, observe_distribution
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.steps import Step, StoredConfig
+from nodeup.commands._cluster_options import ClusterSelection
 from nodeup.commands.machine_conf import read_unit_environment
-from nodeup.commands.rollout_control import get_named_cluster
 from nodeup.commands.rollout_start import locate_cluster
 
 #: Leaves time to plan the rotation of a CA, which affects every client of the cluster.
 _EXPIRY_WARNING = timedelta(days=180)
 
 
-def find_cluster(arguments: argparse.Namespace) -> ClusterLocation:
+def find_cluster(selection: ClusterSelection) -> ClusterLocation:
     """Return the selected cluster. The API server is needed only if the operator has not named the cluster."""
-    if name := get_named_cluster(arguments):
+    if name := selection.get_named_cluster():
         name = resolve_cluster_name(name, ())
     else:
-        with open_cluster_api(arguments) as api:
+        with selection.open_api() as api:
             name = resolve_cluster_name("", list_nodes(api))
     environment = read_unit_environment(LocalHost(), os.environ)
-    return ClusterLocation(name=name, url=locate_cluster(arguments.state, name, environment), environment=environment)
+    return ClusterLocation(name=name, url=locate_cluster(selection.state, name, environment), environment=environment)
 
 
-def show_keys(arguments: argparse.Namespace) -> ExitCode:
+def show_keys(selection: ClusterSelection, output: CommonOptions) -> ExitCode:
     """Print the keys. The exit code is 2 if a rotation is unfinished or a CA expires soon."""
-    cluster, now = find_cluster(arguments), datetime.now(UTC)
+    cluster, now = find_cluster(selection), datetime.now(UTC)
     keysets, stored = read_all_keysets(cluster), None
     keys = list_keyset_keys(keysets)
     findings = [*_describe_expiry(keys, now), *_describe_rotations(keysets)]
@@ -66,7 +64,7 @@ def show_keys(arguments: argparse.Namespace) -> ExitCode:
         findings += () if is_part_of_all and stored.remaining_steps else _describe_encryption(stored)
     rotated = {name: keyset for name, keyset in keysets.items() if len(keyset.items) > 1}
     if rotated or stored:
-        findings += _describe_cluster(arguments, cluster, StoredKeys(keysets=rotated, encryption=stored))
+        findings += _describe_cluster(selection, cluster, StoredKeys(keysets=rotated, encryption=stored))
     rows = [
         (
             key.purpose,
@@ -80,7 +78,7 @@ def show_keys(arguments: argparse.Namespace) -> ExitCode:
     lines = (f"Cluster {cluster.name}", format_table(("KEY", "ID", "STATE", "AGE", "EXPIRES"), rows, right={"AGE"}))
     document = {"cluster": cluster.name, "items": [encode(key) for key in keys], "findings": findings}
     text = "\n".join((*lines, *(f"! {finding}" for finding in findings)))
-    print_result(get_common_options(arguments), "KeyList", document, text)
+    print_result(output, "KeyList", document, text)
     return ExitCode.FINDING if findings else ExitCode.OK
 
 
@@ -110,9 +108,9 @@ def _describe_encryption(stored: StoredConfig) -> Iterator[str]:
         yield f"{', '.join(spare)} can still decrypt; to retire all old keys, run nodeup rotate {ENCRYPTION_KEY}"
 
 
-def _describe_cluster(arguments: argparse.Namespace, cluster: ClusterLocation, keys: StoredKeys) -> Iterator[str]:
+def _describe_cluster(selection: ClusterSelection, cluster: ClusterLocation, keys: StoredKeys) -> Iterator[str]:
     try:
-        with open_cluster_api(arguments) as api:
+        with selection.open_api() as api:
             distribution = observe_distribution(api, cluster, keys)
             if not distribution.is_applied:
                 yield f"the stored keys have not reached {format_names(distribution.lagging) or 'new machines'}"

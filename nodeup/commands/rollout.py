@@ -1,27 +1,44 @@
 """The `nodeup rollout` command line, which upgrades and reconfigures a running cluster in place.
 
-This module defines the options and runs the two internal subcommands. `rollout_start` plans and starts a rollout, and
-`rollout_control` shows and controls one.
+Start reading at `_roll_out` in `rollout_start`, which plans and starts a rollout. `rollout_control` shows and controls
+one. This module defines the options and runs the two internal subcommands.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import re
-import shlex
+from typing import TYPE_CHECKING
 
 from agents.cli.confirm import add_confirmation_options
 from agents.cli.options import add_common_options, require_nonempty
-from agents.cli.suggested_commands import completing_commands
-from agents.errors import AccessError, AgentError, SpecError
+from agents.errors import AccessError, SpecError
 from agents.exit_codes import ExitCode
-from agents.kube.options import add_kubeconfig_option, open_cluster_api
+from agents.kube.options import add_kubeconfig_option
+
+if TYPE_CHECKING:
+    from nodeup.commands._cluster_options import ClusterSelection
+    from nodeup.commands.rollout_control import _ControlRequest
 
 _DETACH_HELP = "return at once instead of following the rollout"
-_SUGGESTED_COMMAND = re.compile(
-    r"(?m)nodeup rollout( (status|pause|resume|abort)( --force| --watch)?| --allow-downgrade|$)"
-)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    """Run the selected rollout subcommand. Only the code that it needs is imported."""
+    _reject_conflicting_options(arguments)
+    match arguments.what:
+        case None:
+            from nodeup.commands.rollout_start import plan_and_start
+
+            return plan_and_start(arguments)
+        case "coordinate":
+            return _coordinate(arguments.node_name)
+        case "execute":
+            return _execute()
+        case _:
+            from nodeup.commands.rollout_control import _parse_control_request
+
+            return _show_or_control(_parse_control_request(arguments))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -56,62 +73,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     coordinate.set_defaults(endless=True)
     _add_subcommand(subparsers, "execute", "perform this node's task of a rollout; started by protokube")
-
-
-def run(arguments: argparse.Namespace) -> ExitCode:
-    """Run the selected rollout subcommand."""
-    if arguments.what is not None and arguments.plan:
-        raise SpecError(f"--plan cannot be used with {arguments.what}", code="usage")
-    if arguments.what is not None and (arguments.agents or arguments.public_key is not None):
-        raise SpecError(
-            f"--agents and --public-key cannot be used with {arguments.what}",
-            code="usage",
-            hint="a rollout keeps the release that it started with; to install another one, start a new rollout",
-        )
-    if arguments.what is not None and (arguments.window or arguments.reboot_if_needed):
-        raise SpecError("--window and --reboot-if-needed apply only to a new rollout", code="usage")
-    if arguments.reboot_if_needed and (arguments.reboot or arguments.agents):
-        raise SpecError("--reboot-if-needed cannot be used with --reboot or --agents", code="usage")
-    match arguments.what:
-        case "coordinate":
-            return _coordinate(arguments)
-        case "execute":
-            return _execute()
-        case _:
-            return _run_for_operator(arguments)
-
-
-def _run_for_operator(arguments: argparse.Namespace) -> ExitCode:
-    """Run a subcommand so that the commands that it suggests select the same cluster, not kubectl's current one."""
-    from nodeup.commands.rollout_control import control_rollout
-
-    given = {name: getattr(arguments, name) for name in ("kubeconfig", "context", "state", "name")}
-    options = "".join(f" --{name} {shlex.quote(value)}" for name, value in given.items() if value)
-
-    def complete(text: str) -> str:
-        return _SUGGESTED_COMMAND.sub(lambda command: command[0] + options, text)
-
-    try:
-        with completing_commands(complete):
-            if arguments.what == "status":
-                _warn_about_agents(arguments)
-            if arguments.what is not None:
-                return control_rollout(arguments)
-            from nodeup.commands.rollout_start import plan_and_start
-
-            return plan_and_start(arguments)
-    except AgentError as error:
-        error.hint = complete(error.hint)
-        raise
-
-
-def _warn_about_agents(arguments: argparse.Namespace) -> None:
-    from agents.clock import SystemClock
-    from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-    from nodeup.commands._agent_warnings import warn_about_agents
-
-    with open_cluster_api(arguments) as api:
-        warn_about_agents(list_nodes(api), SystemClock().now(), state=arguments.state)
 
 
 def _add_plan_options(parser: argparse.ArgumentParser) -> None:
@@ -203,7 +164,40 @@ def _add_subcommand(
     return parser
 
 
-def _coordinate(arguments: argparse.Namespace) -> ExitCode:
+def _reject_conflicting_options(arguments: argparse.Namespace) -> None:
+    if arguments.what is not None and arguments.plan:
+        raise SpecError(f"--plan cannot be used with {arguments.what}", code="usage")
+    if arguments.what is not None and (arguments.agents or arguments.public_key is not None):
+        raise SpecError(
+            f"--agents and --public-key cannot be used with {arguments.what}",
+            code="usage",
+            hint="a rollout keeps the release that it started with; to install another one, start a new rollout",
+        )
+    if arguments.what is not None and (arguments.window or arguments.reboot_if_needed):
+        raise SpecError("--window and --reboot-if-needed apply only to a new rollout", code="usage")
+    if arguments.reboot_if_needed and (arguments.reboot or arguments.agents):
+        raise SpecError("--reboot-if-needed cannot be used with --reboot or --agents", code="usage")
+
+
+def _show_or_control(request: _ControlRequest) -> ExitCode:
+    from nodeup.commands.rollout_control import _control
+
+    with request.cluster.pin_suggested_commands():
+        if request.action == "status":
+            _warn_about_agents(request.cluster)
+        return _control(request)
+
+
+def _warn_about_agents(cluster: ClusterSelection) -> None:
+    from agents.clock import SystemClock
+    from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
+    from nodeup.commands._agent_warnings import warn_about_agents
+
+    with cluster.open_api() as api:
+        warn_about_agents(list_nodes(api), SystemClock().now(), state=cluster.state)
+
+
+def _coordinate(node_name: str) -> ExitCode:
     import socket
 
     from agents.clock import SystemClock
@@ -217,7 +211,7 @@ def _coordinate(arguments: argparse.Namespace) -> ExitCode:
     run_with_current_credentials(
         lambda: read_kubeconfig_access(LocalHost(), NODE_ADMIN_KUBECONFIG),
         SystemClock(),
-        node_name=arguments.node_name or socket.gethostname(),
+        node_name=node_name or socket.gethostname(),
         stopping=stop_on_signals(),
         key=ensure_sealing_key(LocalHost()),
     )

@@ -1,105 +1,75 @@
-"""The `nodeup rollout` subcommands status, pause, resume and abort, and the output of a rollout that is followed."""
+"""The `nodeup rollout` subcommands status, pause, resume and abort."""
 
 from __future__ import annotations
 
 import argparse
-import logging
-import os
-import sys
-from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal
 
 from agents.cli.kops_defaults import announce_context_cluster
-from agents.cli.options import get_common_options
-from agents.cli.output import ignore_closed_pipe, print_result
-from agents.cli.suggested_commands import complete_commands
+from agents.cli.options import CommonOptions, get_common_options
 from agents.clock import Clock, SystemClock
-from agents.errors import AgentError, RefusedError
+from agents.errors import RefusedError
 from agents.exit_codes import ExitCode
 from agents.kube.api import KubeApi
-from agents.kube.options import open_cluster_api
-from nodeup.cluster.rollout.client.follow import Follower, has_coordinator
 from nodeup.cluster.rollout.client.record import require_rollout, update_rollout
-from nodeup.cluster.rollout.client.status import build_status_document, describe_failure, format_status
-from nodeup.cluster.rollout.client.text import join_lines
 from nodeup.cluster.rollout.coordinator import transitions
 from nodeup.cluster.rollout.coordinator.cleanup import force_abort
-from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-from nodeup.cluster.rollout.coordinator.progress import GroupProgress, summarize_groups
-from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
+from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.store import StoredRollout
+from nodeup.commands._cluster_options import ClusterSelection, parse_cluster_selection
+from nodeup.commands._rollout_monitor import RolloutMonitor, choose_exit_code
 
-log = logging.getLogger(__name__)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _ControlRequest:
+    """An action on the current or most recent rollout."""
+
+    action: Literal["status", "pause", "resume", "abort"]
+    cluster: ClusterSelection
+    output: CommonOptions
+    watch: bool = False
+    force: bool = False
+    detach: bool = False
 
 
-def control_rollout(arguments: argparse.Namespace) -> ExitCode:
+def _control(request: _ControlRequest) -> ExitCode:
     """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
-    clock, expected = SystemClock(), get_named_cluster(arguments)
-    with open_cluster_api(arguments) as api:
+    clock = SystemClock()
+    named = request.cluster.get_named_cluster()
+    with request.cluster.open_api() as api:
         stored = require_rollout(api)
-        verify_cluster_name(expected, stored.rollout)
-        if not expected and not get_common_options(arguments).json:
+        verify_cluster_name(named, stored.rollout)
+        if not named and not request.output.json:
             announce_context_cluster(stored.rollout.cluster)
-        match arguments.what:
+        monitor = RolloutMonitor(request.cluster, request.output, api, clock)
+        match request.action:
             case "status":
-                return _show_status(arguments, api, clock, stored)
+                return _show_status(request, monitor, stored)
             case "pause":
-                print_status(arguments, api, clock, update_rollout(api, clock, transitions.pause).rollout)
+                monitor.print_status(update_rollout(api, clock, transitions.pause).rollout)
             case "resume":
-                resume = transitions.force_resume if getattr(arguments, "force", False) else transitions.resume
-                return follow_to_end(arguments, api, clock, update_rollout(api, clock, resume))
-            case _ if arguments.force:
-                print_status(arguments, api, clock, force_abort(api, clock))
-            case _ if arguments.detach:
-                print_status(arguments, api, clock, update_rollout(api, clock, transitions.abort).rollout)
-            case _:
-                _follow(arguments, clock, update_rollout(api, clock, transitions.abort))
+                resume = transitions.force_resume if request.force else transitions.resume
+                return monitor.await_end(update_rollout(api, clock, resume), detach=request.detach)
+            case "abort":
+                _abort(request, monitor, api, clock)
     return ExitCode.OK
 
 
-def get_named_cluster(arguments: argparse.Namespace) -> str:
-    """Return the cluster that the user named, or "". Raise RefusedError if --name and --cluster differ."""
-    name, confirmed = getattr(arguments, "name", "").strip(), arguments.cluster or ""
-    if name and confirmed and name != confirmed:
-        raise RefusedError(
-            f"--name {name} and --cluster {confirmed} are different clusters; nothing was changed", code="cluster-name"
-        )
-    return name or confirmed or os.environ.get("KOPS_CLUSTER_NAME", "").strip()
+def _show_status(request: _ControlRequest, monitor: RolloutMonitor, stored: StoredRollout) -> ExitCode:
+    if request.watch:
+        return choose_exit_code(monitor.follow(stored))
+    monitor.print_status(stored.rollout)
+    return choose_exit_code(stored.rollout)
 
 
-def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
-    """Follow a rollout that was just started or resumed, unless --detach is given.
-
-    Raises:
-        AgentError: If the rollout stops because of a failure.
-    """
-    if arguments.detach:
-        print_status(arguments, api, clock, stored.rollout)
-        return ExitCode.FINDING if stored.rollout.left_out else ExitCode.OK
-    rollout = _follow(arguments, clock, stored)
-    if rollout.phase is RolloutPhase.STOPPED and rollout.failure is not None:
-        raise AgentError(
-            join_lines([f"rollout {rollout.id} stopped: {describe_failure(rollout.failure)}"]),
-            code="rollout-stopped",
-            hint="fix the spec and run nodeup rollout again, or retry with nodeup rollout resume",
-        )
-    return _choose_exit_code(rollout)
-
-
-def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> None:
-    """Print the status of a rollout."""
-    groups = summarize_groups(rollout, list_nodes(api))
-    _print_status(arguments, clock, rollout, groups, is_coordinated=has_coordinator(api, clock, rollout))
-
-
-def _show_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
-    if arguments.watch:
-        return _choose_exit_code(_follow(arguments, clock, stored))
-    print_status(arguments, api, clock, stored.rollout)
-    return _choose_exit_code(stored.rollout)
-
-
-def _choose_exit_code(rollout: Rollout) -> ExitCode:
-    return ExitCode.OK if rollout.phase is RolloutPhase.COMPLETE and not rollout.left_out else ExitCode.FINDING
+def _abort(request: _ControlRequest, monitor: RolloutMonitor, api: KubeApi, clock: Clock) -> None:
+    if request.force:
+        monitor.print_status(force_abort(api, clock))
+    elif request.detach:
+        monitor.print_status(update_rollout(api, clock, transitions.abort).rollout)
+    else:
+        monitor.follow(update_rollout(api, clock, transitions.abort))
 
 
 def verify_cluster_name(expected: str, rollout: Rollout) -> None:
@@ -112,38 +82,35 @@ def verify_cluster_name(expected: str, rollout: Rollout) -> None:
         )
 
 
-def _follow(arguments: argparse.Namespace, clock: Clock, stored: StoredRollout) -> Rollout:
-    """Print progress lines and then the last status. With --json, the lines go to stderr."""
-    stream = sys.stderr if get_common_options(arguments).json else sys.stdout
-
-    def report(line: str) -> None:
-        with ignore_closed_pipe():
-            stream.write(f"{clock.now().astimezone():%H:%M:%S}  {join_lines([line])}\n")
-            stream.flush()
-
-    try:
-        rollout, groups = Follower(open_cluster_api(arguments).clone, clock, stored, report).run()
-    except KeyboardInterrupt:
-        commands = "To follow it:  nodeup rollout status --watch\nTo pause it:   nodeup rollout pause\n"
-        sys.stderr.write(f"\nThe rollout continues without this command.\n{complete_commands(commands)}")
-        raise
-    with ignore_closed_pipe():
-        stream.write("\n")
-    _print_status(arguments, clock, rollout, groups, is_coordinated=False)
-    return rollout
-
-
-def _print_status(
-    arguments: argparse.Namespace,
-    clock: Clock,
-    rollout: Rollout,
-    groups: Sequence[GroupProgress],
-    *,
-    is_coordinated: bool,
-) -> None:
-    print_result(
-        get_common_options(arguments),
-        "RolloutStatus",
-        build_status_document(rollout, groups, has_coordinator=is_coordinated),
-        format_status(rollout, groups, clock.now(), has_coordinator=is_coordinated),
+def _parse_control_request(arguments: argparse.Namespace) -> _ControlRequest:
+    # Each subcommand has only some of the switches.
+    given = vars(arguments)
+    return _ControlRequest(
+        action=arguments.what,
+        cluster=parse_cluster_selection(arguments),
+        output=get_common_options(arguments),
+        watch=bool(given.get("watch")),
+        force=bool(given.get("force")),
+        detach=bool(given.get("detach")),
     )
+
+
+def control_rollout(arguments: argparse.Namespace) -> ExitCode:
+    """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
+    return _control(_parse_control_request(arguments))
+
+
+def get_named_cluster(arguments: argparse.Namespace) -> str:
+    """Return the cluster that the user named, or "". Raise RefusedError if --name and --cluster differ."""
+    return parse_cluster_selection(arguments).get_named_cluster()
+
+
+def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
+    """Follow a rollout that was just started or resumed, unless --detach is given."""
+    monitor = RolloutMonitor(parse_cluster_selection(arguments), get_common_options(arguments), api, clock)
+    return monitor.await_end(stored, detach=arguments.detach)
+
+
+def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> None:
+    """Print the status of a rollout."""
+    RolloutMonitor(parse_cluster_selection(arguments), get_common_options(arguments), api, clock).print_status(rollout)

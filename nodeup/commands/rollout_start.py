@@ -1,63 +1,46 @@
-"""`nodeup rollout` without a subcommand, which shows the plan of a rollout and starts it after a confirmation."""
+"""`nodeup rollout` without a subcommand, which shows the plan of a rollout and starts it after a confirmation.
+
+Start reading at `_roll_out`. The rules that make the plan are in `nodeup.cluster.rollout.client`.
+"""
 
 from __future__ import annotations
 
 import argparse
-import logging
 import os
-import re
 import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from datetime import timedelta
+from dataclasses import dataclass
 
-from agents.cli.confirm import (
-    CommandPlan,
-    ConfirmationMode,
-    get_confirmation_mode,
-    prompt_for_confirmation,
-    show_plan_or_confirm,
-)
+from agents.cli.confirm import CommandPlan, ConfirmationMode, prompt_for_confirmation
 from agents.cli.kops_defaults import announce_context_cluster, default_state_store
-from agents.cli.options import get_common_options
+from agents.cli.options import CommonOptions
 from agents.cli.output import print_result
 from agents.clock import Clock, SystemClock
 from agents.codec.encode import encode
-from agents.errors import AgentError, BusyError, RefusedError, SpecError, none_on_error
+from agents.errors import AgentError, BusyError, SpecError, none_on_error
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.api import KubeApi
-from agents.kube.options import get_context_cluster, open_cluster_api
 from agents.pki.signatures import PublicKey, read_public_key
-from agents.service.signals import interrupt_on_termination
-from agents.values.durations import parse_human_duration
-from agents.values.names import format_names
 from nodeup.cluster.removal.identity import require_named_cluster
-from nodeup.cluster.rollout.client._balancers import add_balancers
-from nodeup.cluster.rollout.client._fresh_machines import inspect_launches
-from nodeup.cluster.rollout.client._installed_agents import describe_stale_parts
-from nodeup.cluster.rollout.client.agents_release import resolve_agents_release
-from nodeup.cluster.rollout.client.downgrade import add_restore_steps, rehearse_downgrade
-from nodeup.cluster.rollout.client.groups import compute_plan_digest
-from nodeup.cluster.rollout.client.pending_addons import wait_for_addons
-from nodeup.cluster.rollout.client.plan import compute_disruption_digest, find_refusal, format_rollout_id
-from nodeup.cluster.rollout.client.plan_model import RolloutPlan
+from nodeup.cluster.rollout.client._draft import Draft, TargetCluster, draft_rollout
+from nodeup.cluster.rollout.client._proposal import Proposal, propose_rollout, start_proposal
+from nodeup.cluster.rollout.client._request import RolloutRequest
+from nodeup.cluster.rollout.client._unsealed_groups import allow_unsealed, find_unsealed_groups, warn_about_unsealed
+from nodeup.cluster.rollout.client.plan import find_refusal
 from nodeup.cluster.rollout.client.plan_text import format_plan
-from nodeup.cluster.rollout.client.record import can_be_replaced, start_rollout
-from nodeup.cluster.rollout.client.selection import find_cohorts, resolve_cluster_name
-from nodeup.cluster.rollout.client.survey import DEFAULT_PREVIEW_TIMEOUT, Survey, label_nodes, make_plan, survey_cluster
+from nodeup.cluster.rollout.client.record import can_be_replaced
+from nodeup.cluster.rollout.client.selection import resolve_cluster_name
 from nodeup.cluster.rollout.coordinator.node_cache import list_nodes
-from nodeup.cluster.rollout.objects.record import DEFAULT_DRAIN_TIMEOUT, DEFAULT_SOAK_TIME, Rollout
-from nodeup.cluster.rollout.objects.store import read_rollout
-from nodeup.cluster.rollout.objects.task import DEFAULT_HEALTH_TIMEOUT
-from nodeup.cluster.rollout.objects.window import Window, parse_window
-from nodeup.cluster.rotation.scope import restrict_to_keys
+from nodeup.cluster.rollout.objects.record import Rollout
+from nodeup.cluster.rollout.objects.store import StoredRollout, read_rollout
+from nodeup.cluster.rollout.objects.window import parse_window
+from nodeup.commands._cluster_options import ClusterSelection, Confirmation, parse_cluster_selection, parse_confirmation
+from nodeup.commands._rollout_monitor import RolloutMonitor
 from nodeup.commands.machine_conf import read_unit_environment, read_unit_options
-from nodeup.commands.rollout_control import follow_to_end, get_named_cluster, print_status, verify_cluster_name
+from nodeup.commands.rollout_control import verify_cluster_name
 from nodeup.load import load_boot_config
-
-log = logging.getLogger(__name__)
 
 #: The ConfigBase of a machine that `kops toolbox enroll` set up. It is a copy that kops never updates.
 _ENROLLED_CONFIG_BASE = "file:///etc/kubernetes/kops/config"
@@ -79,49 +62,48 @@ _REPEATED_OPTIONS = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Proposal:
-    """A plan together with what it was made from."""
+class _StartRequest:
+    """A rollout to plan, and how to confirm and follow it."""
 
-    plan: RolloutPlan
-    #: The cluster's directory in the state store.
-    source: str
-    survey: Survey
-    digest: str
+    cluster: ClusterSelection
+    rollout: RolloutRequest
+    confirmation: Confirmation
+    #: True to return as soon as the rollout has started.
+    detach: bool = False
+
+    @property
+    def output(self) -> CommonOptions:
+        return self.confirmation.output
 
 
 def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
     """Show the plan or start the rollout. If another rollout is unfinished, show its status instead."""
+    return _roll_out(_parse_request(arguments))
+
+
+def _roll_out(request: _StartRequest) -> ExitCode:
+    """Plan a rollout, start it once it is confirmed, and follow it to its end."""
     clock = SystemClock()
-    key = _read_release_key(arguments.public_key, arguments.agents)
-    window = parse_window(arguments.window, clock.now()) if arguments.window else None
-    with open_cluster_api(arguments) as api:
+    with request.cluster.pin_suggested_commands(), request.cluster.open_api() as api:
         previous = read_rollout(api)
-        if previous is not None and not can_be_replaced(previous.rollout, is_unattended=arguments.reboot_if_needed):
-            verify_cluster_name(get_named_cluster(arguments), previous.rollout)
-            return _show_unfinished(arguments, api, clock, previous.rollout)
-        last = None if previous is None else previous.rollout
-        proposal = _make_proposal(arguments, api, clock, last, key=key, window=window)
-        rollout = proposal.plan.rollout
-        stopped = last if last and not last.phase.is_final else None
-        code = _confirm(arguments, proposal, stopped=stopped)
+        if previous and not can_be_replaced(previous.rollout, is_unattended=request.rollout.reboot_if_needed):
+            return _show_unfinished(request, api, clock, previous.rollout)
+        cluster = _identify_cluster(request, api, previous)
+        draft = draft_rollout(api, clock, cluster, request.rollout)
+        draft = _confirm_unsealed_groups(request, draft)
+        proposal = propose_rollout(api, clock, draft, request.rollout)
+        code = _show_or_confirm_plan(request, proposal)
         if code is None:
-            label_nodes(api, proposal.survey, rollout)
-            started = start_rollout(api, clock, rollout, proposal.survey.groups, replaces=previous)
-            code = follow_to_end(arguments, api, clock, started)
-    # A downgrade can stop after its last node, because objects are unreadable. A retry then finds nothing to update.
-    is_incomplete = rollout.left_out or (stopped and stopped.downgrade and not rollout.groups)
-    return ExitCode.FINDING if code is ExitCode.OK and is_incomplete else code
+            started = start_proposal(api, clock, proposal, replaces=previous)
+            code = RolloutMonitor(request.cluster, request.output, api, clock).await_end(started, detach=request.detach)
+    return ExitCode.FINDING if code is ExitCode.OK and proposal.leaves_work_undone else code
 
 
-def _read_release_key(path: str | None, agents_url: str | None) -> PublicKey | None:
-    if path is not None and not agents_url:
-        raise SpecError("--public-key verifies a release of the agents, so it needs --agents URL", code="usage")
-    return None if path is None else read_public_key(path)
-
-
-def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
-    print_status(arguments, api, clock, rollout)
-    if arguments.yes and not arguments.plan:
+def _show_unfinished(request: _StartRequest, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
+    """Print the status of the rollout that blocks a new one. Raise BusyError if the request was to start one."""
+    verify_cluster_name(request.cluster.get_named_cluster(), rollout)
+    RolloutMonitor(request.cluster, request.output, api, clock).print_status(rollout)
+    if request.confirmation.yes and not request.confirmation.plan:
         raise BusyError(
             f"cannot start a rollout: rollout {rollout.id} is not finished",
             code="rollout-in-progress",
@@ -130,162 +112,72 @@ def _show_unfinished(arguments: argparse.Namespace, api: KubeApi, clock: Clock, 
     return ExitCode.FINDING
 
 
-def _make_proposal(
-    arguments: argparse.Namespace,
-    api: KubeApi,
-    clock: Clock,
-    previous: Rollout | None,
-    *,
-    key: PublicKey | None,
-    window: Window | None,
-) -> _Proposal:
-    named = get_named_cluster(arguments)
+def _identify_cluster(request: _StartRequest, api: KubeApi, previous: StoredRollout | None) -> TargetCluster:
+    """Find the cluster's name and state store, and check that the kubeconfig leads to that cluster."""
+    named = request.cluster.get_named_cluster()
     nodes = list_nodes(api)
-    cluster = resolve_cluster_name(named, nodes)
-    if not named and not get_common_options(arguments).json:
-        announce_context_cluster(cluster)
+    name = resolve_cluster_name(named, nodes)
+    if not named and not request.output.json:
+        announce_context_cluster(name)
     # Reject --yes without --cluster before any node is asked.
-    get_confirmation_mode(arguments, cluster)
+    request.confirmation.require_cluster(name)
     environment = read_unit_environment(LocalHost(), os.environ)
-    source = locate_cluster(arguments.state, cluster, environment)
-    if all(node.applied is None for node in nodes):
-        context, state = get_context_cluster(arguments), source.rpartition("/")[0]
-        require_named_cluster(api, cluster, context_cluster=context, state=state, environment=environment)
-    pending_addons = () if arguments.reboot_if_needed else wait_for_addons(api, clock, source, environment)
-    survey = survey_cluster(
-        api,
-        list_nodes(api),
-        source=source,
-        cluster=cluster,
-        requested=arguments.instance_group,
+    cluster = TargetCluster(
+        name=name,
+        source=locate_cluster(request.cluster.state, name, environment),
         environment=environment,
+        last_rollout=previous.rollout if previous else None,
     )
-    agents = resolve_agents_release(arguments.agents, environment, key=key) if arguments.agents else None
-    digest = compute_plan_digest(survey.groups.values(), agents)
-    if arguments.revision and not arguments.revision.startswith(digest):
-        raise _build_revision_error("the state store, the agents' release or the selected groups", arguments.revision)
-    draft = Rollout(
-        id=format_rollout_id(clock.now(), "plan"),
-        cluster=cluster,
-        started=clock.now(),
-        groups=tuple(group.target for group in survey.groups.values()),
-        agents=agents,
-        reboot=arguments.reboot or arguments.reboot_if_needed,
-        reboot_if_needed=arguments.reboot_if_needed,
-        window=window,
-        health_timeout=_parse_timeout(arguments.health_timeout, "--health-timeout", DEFAULT_HEALTH_TIMEOUT),
-        drain_timeout=_parse_timeout(arguments.drain_timeout, "--drain-timeout", DEFAULT_DRAIN_TIMEOUT),
-        needs_rehearsal=not arguments.skip_rehearsal,
-        machines=() if previous is None else previous.machines,
-        last_upgrade=None if previous is None else previous.last_upgrade,
-        soak_time=parse_human_duration(arguments.soak, where="--soak") if arguments.soak else DEFAULT_SOAK_TIME,
-        ignored_budgets=_parse_budget_names(arguments.ignore_budget),
-        selected_groups=tuple(arguments.instance_group),
-        # Only `nodeup rotate` sets this.
-        keys_only="rotated_keys" in arguments,
-    )
-    timeout = _parse_timeout(arguments.preview_timeout, "--preview-timeout", DEFAULT_PREVIEW_TIMEOUT)
-    if agents is not None:
-        survey = _confirm_unsealed_groups(arguments, draft, survey)
-        specs = {name: group.spec for name, group in survey.groups.items()}
-        survey = replace(survey, warnings=(*survey.warnings, *describe_stale_parts(specs, agents)))
-    survey = replace(survey, launches=inspect_launches(api, draft, survey.groups, survey.selected, environment))
-    # Treat SIGTERM and a closed terminal like Ctrl-C, so that the previews are withdrawn.
-    with interrupt_on_termination():
-        plan = make_plan(api, clock, draft, survey, timeout=timeout, previous=previous)
-        plan = rehearse_downgrade(api, clock, replace(plan, allows_downgrade=arguments.allow_downgrade), survey)
-    plan = add_balancers(api, plan, survey.groups, survey.nodes, environment)
-    repeated = (option for option in repeat_options(arguments, _REPEATED_OPTIONS) if option != "--allow-downgrade")
-    command = " ".join(("nodeup rollout --allow-downgrade", *repeated))
-    plan = add_restore_steps(plan, state=source.rpartition("/")[0], command=command, environment=environment)
-    if draft.keys_only:
-        plan = restrict_to_keys(plan, arguments.rotated_keys)
-    elif pending_addons:
-        line = f"the control plane has not applied addon {format_names(pending_addons)}"
-        log.warning("%s", line)
-        plan = replace(plan, rollout=replace(plan.rollout, left_out=(*plan.rollout.left_out, line)))
-    # Drains also depend on the cluster's pods and addons. The revision from an earlier release lacks this part.
-    digest += compute_disruption_digest(plan)
-    if any(group.may_drain for group in plan.rollout.groups) and not digest.startswith(arguments.revision or ""):
-        raise _build_revision_error(
-            "the drains or dropped fields" if plan.findings else "the drains or reboots", arguments.revision
-        )
-    return _Proposal(plan=plan, source=source, survey=survey, digest=digest)
+    if all(node.applied is None for node in nodes):
+        context = request.cluster.get_context_cluster()
+        require_named_cluster(api, name, context_cluster=context, state=cluster.state_store, environment=environment)
+    return cluster
 
 
-def _build_revision_error(subject: str, revision: str) -> RefusedError:
-    return RefusedError(
-        f"{subject} have changed since the plan with revision {revision}; nothing was changed",
-        code="rollout-revision",
-        hint="run the command without --yes and --revision, and review the new plan",
-    )
-
-
-def _confirm_unsealed_groups(arguments: argparse.Namespace, draft: Rollout, survey: Survey) -> Survey:
+def _confirm_unsealed_groups(request: _StartRequest, draft: Draft) -> Draft:
     """Warn about the groups that old agents need unencrypted, and allow that unless the command only plans."""
-    updated = {node.name for cohort in find_cohorts(draft, survey.selected) for node in cohort.nodes}
-    readers = (node for node in survey.nodes if node.is_control_plane or node.name in updated)
-    old = [node for node in readers if node.applied and not node.sealing_key]
-    names = [name for name in survey.groups if any(node.is_control_plane or node.group == name for node in old)]
-    if not names:
-        return survey
-    if draft.window and any(node.is_control_plane for node in old):
-        raise RefusedError(
-            "cannot start the rollout: the control plane's agents are too old to honor --window",
-            code="rollout-old-agents",
-            hint="first upgrade the control plane's agents with --agents URL and --instance-group, without a window",
-        )
-    warning = (
-        f"the agents on {format_names([node.name for node in old])} report no sealing key, like 0.4.0 and earlier: "
-        f"confirming writes the secrets of {format_names(names)} to etcd unencrypted, and backups keep them; "
-        "add no new secret now, and rotate the current ones after the upgrade"
-    )
-    mode = get_confirmation_mode(arguments, draft.cluster)
+    unsealed = find_unsealed_groups(draft)
+    if unsealed is None:
+        return draft
+    mode = request.confirmation.get_mode(draft.cluster.name)
     if mode is ConfirmationMode.PLAN:
-        return replace(survey, warnings=(*survey.warnings, warning))
-    sys.stderr.write(f"warning: {warning}\n")
+        return warn_about_unsealed(draft, unsealed)
+    sys.stderr.write(f"warning: {unsealed.warning}\n")
     if mode is ConfirmationMode.ASK:
         # The previews already carry the secrets, so the confirmation of the plan would come too late.
-        prompt_for_confirmation(draft.cluster)
-    return replace(
-        survey, groups={name: replace(group, may_be_unsealed=name in names) for name, group in survey.groups.items()}
-    )
+        prompt_for_confirmation(draft.cluster.name)
+    return allow_unsealed(draft, unsealed)
 
 
-def _confirm(arguments: argparse.Namespace, proposal: _Proposal, *, stopped: Rollout | None) -> ExitCode | None:
-    """Show the plan, and return an exit code unless the operator approves it."""
-    plan, refusal = proposal.plan, find_refusal(proposal.plan)
+def _show_or_confirm_plan(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
+    """Show the plan, and return an exit code unless the operator approves it. Raise the error of a refused plan."""
+    plan = _describe_plan(request, proposal)
+    if plan.refused is not None:
+        # The error alone would not show the details that the operator needs.
+        print_result(request.output, plan.kind, plan.document, f"{plan.text}\nNothing has been changed.")
+        sys.stdout.flush()
+        raise plan.refused
+    code = request.confirmation.show_plan_or_confirm(proposal.cluster.name, plan)
+    if code is None and request.confirmation.yes and not request.output.json:
+        sys.stdout.write(f"{plan.text}\n")
+    return code
+
+
+def _describe_plan(request: _StartRequest, proposal: Proposal) -> CommandPlan:
+    plan = proposal.plan
+    refusal = find_refusal(plan)
     is_partial = proposal.survey.selected != proposal.survey.nodes
-    text = format_plan(plan, source=proposal.source, stopped=stopped, is_partial=is_partial)
-    document = {"cluster": plan.rollout.cluster, "revision": proposal.digest, **encode(plan)}
-    command = CommandPlan(
+    cluster = proposal.cluster
+    text = format_plan(plan, source=cluster.source, stopped=cluster.stopped_rollout, is_partial=is_partial)
+    document = {"cluster": cluster.name, "revision": proposal.digest, **encode(plan)}
+    return CommandPlan(
         kind="RolloutPlan",
         document=document | {"refused": None if refusal is None else str(refusal)},
         text=f"{text}\n",
         refused=refusal,
         is_empty=not plan.rollout.groups,
-        confirm_options=("--revision", proposal.digest, *repeat_options(arguments, _REPEATED_OPTIONS)),
+        confirm_options=("--revision", proposal.digest, *request.rollout.repeated_options),
     )
-    if refusal is not None:
-        # The error alone would not show the details that the operator needs.
-        get_confirmation_mode(arguments, plan.rollout.cluster)  # A wrong --cluster is reported first.
-        print_result(
-            get_common_options(arguments), command.kind, command.document, f"{text}\n\nNothing has been changed."
-        )
-        sys.stdout.flush()
-        raise refusal
-    code = show_plan_or_confirm(arguments, plan.rollout.cluster, command)
-    if code is None and arguments.yes and not get_common_options(arguments).json:
-        sys.stdout.write(f"{text}\n\n")
-    return code
-
-
-def repeat_options(arguments: argparse.Namespace, options: Sequence[str]) -> Iterator[str]:
-    """Yield those of the options that were given, as the operator would type them."""
-    for option in options:
-        given = getattr(arguments, option.removeprefix("--").replace("-", "_"))
-        for value in filter(None, dict.fromkeys(given) if isinstance(given, list) else [given]):
-            yield option if value is True else f"{option} {shlex.quote(value)}"
 
 
 def locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) -> str:
@@ -304,15 +196,41 @@ def locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) ->
     )
 
 
-def _parse_timeout(text: str, option: str, default: timedelta) -> timedelta:
-    timeout = parse_human_duration(text, where=option) if text else default
-    if timeout <= timedelta(0):
-        raise SpecError(f"{option} is {text}, expected a positive duration", code="usage")
-    return timeout
+def _parse_request(arguments: argparse.Namespace) -> _StartRequest:
+    rollout = RolloutRequest(
+        instance_groups=tuple(arguments.instance_group),
+        reboot=arguments.reboot,
+        reboot_if_needed=arguments.reboot_if_needed,
+        agents_url=arguments.agents or "",
+        public_key=_read_release_key(arguments.public_key, arguments.agents),
+        window=parse_window(arguments.window, SystemClock().now()) if arguments.window else None,
+        health_timeout=arguments.health_timeout,
+        drain_timeout=arguments.drain_timeout,
+        preview_timeout=arguments.preview_timeout,
+        soak=arguments.soak,
+        ignored_budgets=tuple(arguments.ignore_budget),
+        skip_rehearsal=arguments.skip_rehearsal,
+        allow_downgrade=arguments.allow_downgrade,
+        revision=arguments.revision or "",
+        repeated_options=tuple(repeat_options(arguments, _REPEATED_OPTIONS)),
+    )
+    return _StartRequest(
+        cluster=parse_cluster_selection(arguments),
+        rollout=rollout,
+        confirmation=parse_confirmation(arguments),
+        detach=arguments.detach,
+    )
 
 
-def _parse_budget_names(names: Sequence[str]) -> tuple[str, ...]:
-    for name in names:
-        if not re.fullmatch(r"[^/\s]+/[^/\s]+", name):
-            raise SpecError(f"--ignore-budget is {name!r}, expected NAMESPACE/NAME", code="usage")
-    return tuple(sorted(set(names)))
+def _read_release_key(path: str | None, agents_url: str | None) -> PublicKey | None:
+    if path is not None and not agents_url:
+        raise SpecError("--public-key verifies a release of the agents, so it needs --agents URL", code="usage")
+    return None if path is None else read_public_key(path)
+
+
+def repeat_options(arguments: argparse.Namespace, options: Sequence[str]) -> Iterator[str]:
+    """Yield those of the options that were given, as the operator would type them."""
+    for option in options:
+        given = getattr(arguments, option.removeprefix("--").replace("-", "_"))
+        for value in filter(None, dict.fromkeys(given) if isinstance(given, list) else [given]):
+            yield option if value is True else f"{option} {shlex.quote(value)}"

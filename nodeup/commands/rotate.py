@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
 from agents.cli.confirm import add_confirmation_options
-from agents.cli.options import require_nonempty
+from agents.cli.options import get_common_options, require_nonempty
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
 from agents.values.durations import parse_human_duration
+from nodeup.commands._cluster_options import parse_cluster_selection, parse_confirmation
+
+if TYPE_CHECKING:
+    from nodeup.commands._rotate_request import RotateRequest
 
 _KEYSET_ACTIONS = ("start", "promote", "complete", "abort", "repair")
 _ENCRYPTION_ACTIONS = ("start", "abort", "reinstate")
@@ -21,6 +26,11 @@ _SWITCHES = {
     "--accept-kops-changes": "let kops update cluster also make the other changes it lists",
     "--skip-rehearsal": "pass this option to each rollout",
 }
+#: The options that the command which confirms a plan repeats.
+_REPEATED_OPTIONS = (
+    *("--key", "--soak", "--accept-kops-changes", "--manual-update", "--skip-rehearsal"),
+    *("--restart-pods", "--ignore-pods", "--ignore-tokens"),
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -58,17 +68,41 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the keys, or rotate the selected ones."""
-    _validate(arguments)
+    _reject_invalid_arguments(arguments)
     if arguments.keys is None:
         from nodeup.commands._rotate_status import show_keys
 
-        return show_keys(arguments)
+        return show_keys(parse_cluster_selection(arguments), get_common_options(arguments))
     from nodeup.commands._rotate_keys import rotate_keys
 
-    return rotate_keys(arguments)
+    return rotate_keys(_parse_request(arguments))
 
 
-def _validate(arguments: argparse.Namespace) -> None:
+def _parse_request(arguments: argparse.Namespace) -> RotateRequest:
+    from nodeup.cluster.rotation.clients import ClientOptions
+    from nodeup.commands._rotate_request import RotateRequest
+    from nodeup.commands.rollout_start import repeat_options
+
+    return RotateRequest(
+        cluster=parse_cluster_selection(arguments),
+        confirmation=parse_confirmation(arguments),
+        keys=arguments.keys,
+        action=arguments.action or "",
+        key=arguments.key or "",
+        clients=ClientOptions(
+            restarts_pods=arguments.restart_pods,
+            ignores_pods=arguments.ignore_pods,
+            ignores_tokens=arguments.ignore_tokens,
+        ),
+        manual_update=arguments.manual_update,
+        accept_kops_changes=arguments.accept_kops_changes,
+        skip_rehearsal=arguments.skip_rehearsal,
+        soak=arguments.soak or "",
+        repeated_options=tuple(repeat_options(arguments, _REPEATED_OPTIONS)),
+    )
+
+
+def _reject_invalid_arguments(arguments: argparse.Namespace) -> None:
     keys, action = arguments.keys, arguments.action
     is_encryption = keys == "encryption-key"
     if keys in _KEYSET_ACTIONS or (keys is None and (arguments.yes or arguments.restart_pods)):
