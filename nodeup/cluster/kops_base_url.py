@@ -14,9 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from agents.values.versions import Version
 from nodeup.spec.section import Section
 
-STALE_URL_FIX = (
-    "set KOPS_BASE_URL to a release for your kops, and run kops update cluster --yes (docs/how-to/upgrade-kops.md)"
-)
+STALE_URL_FIX = "set KOPS_BASE_URL to a release for your kops, and run kops update cluster --yes"
 _CONTROLLER_ARCHIVE = re.compile(r"/([^/]+)/images/kops-controller-\w+\.tar\.gz")
 _PRERELEASE = re.compile(r"-(?:alpha|beta|rc)\.\d+")
 _TIMEOUT_SECONDS = 20

@@ -31,7 +31,6 @@ REQUEST_DOLLARS = (1.50, 3.62)
 _DOLLARS_PER_GIB_MONTH = 0.023
 #: Upstream takes a backup every 15 minutes by default.
 _STALE_AFTER = timedelta(days=1)
-_STORES_PAGE = "docs/reference/stores.md"
 _FEATURE_TEXT = {True: "yes", False: "no"}
 
 
@@ -146,7 +145,7 @@ def check_bucket(features: BucketFeatures, stores: Sequence[BackupStore]) -> Ite
             severity=Severity.WARNING if conditional is False else Severity.UNKNOWN,
             check="conditional-writes",
             message=f"{bucket} {cause}; without them, backups and restores need a majority of the managers",
-            fix=f"see {_STORES_PAGE} for the tested services; the managers adapt by themselves",
+            fix="the managers adapt by themselves; to avoid this limit, use a store with conditional writes",
         )
 
 

@@ -24,8 +24,6 @@ TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
 APPLY_FIRST = "apply the spec (`kops update cluster --yes`, or Terraform) and replace the machines before you migrate"
 #: A CA rotation replaces every machine three times, so it must be planned well ahead.
 _CA_WARNING_PERIOD = timedelta(days=90)
-_GUIDE = "docs/getting-started/switch.md"
-_BASE_URL_GUIDE = "docs/reference/base-url.md"
 _NEWER_RELEASE = "use a newer release of these agents"
 #: The lists that kops copies unchanged into the completed spec.
 _COPIED_LISTS = ("fileAssets", "hooks", "packages", "sysctlParameters")
@@ -122,14 +120,14 @@ def check_base_url_effects(cluster: StoredCluster, pinned: frozenset[str]) -> It
             severity=Severity.WARNING,
             check="file-repository",
             message="new machines cannot boot between a change of nodeup in the file repository and the next update",
-            fix=f"migrate from a separate URL, and change the repository last ({_BASE_URL_GUIDE}#a-file-repository)",
+            fix="migrate from a separate URL, then change the repository and run kops update cluster --yes at once",
         )
     if cluster.cloud is CloudProvider.GCE:
         yield Finding(
             severity=Severity.WARNING,
             check="user-data-reruns",
             message="GCE can run user data at every boot, which reinstalls upstream's nodeup on a migrated machine",
-            fix=f"replace the machines instead of migrating them in place ({_BASE_URL_GUIDE}#gce)",
+            fix="replace the machines with kops rolling-update cluster instead of migrating them in place",
         )
 
 
@@ -168,7 +166,7 @@ def _check_kubernetes_version(text: str) -> Iterator[Finding]:
         severity, fix = Severity.UNKNOWN, _NEWER_RELEASE
         message = f"Kubernetes {_format_minor(minor)} is newer than any version that these agents know"
     elif minor not in TESTED_KUBERNETES:
-        severity, fix = Severity.NOTE, f"switch one group of workers first ({_GUIDE})"
+        severity, fix = Severity.NOTE, "switch one group of workers first"
         tested = ", ".join(map(_format_minor, TESTED_KUBERNETES))
         message = f"whole clusters are tested with Kubernetes {tested}, but not with {_format_minor(minor)}"
     else:
@@ -202,7 +200,7 @@ def _check_terraform(specs: Iterable[Section]) -> Iterator[Finding]:
             severity=Severity.WARNING,
             check="terraform",
             message="Terraform manages the cluster, and any run without KOPS_BASE_URL reverts to upstream's agents",
-            fix=f"set KOPS_BASE_URL wherever kops writes the Terraform files ({_BASE_URL_GUIDE}#terraform)",
+            fix="set KOPS_BASE_URL wherever kops update cluster --target=terraform runs",
         )
 
 
@@ -213,11 +211,11 @@ def describe_karpenter(groups: Sequence[str], addon: bytes) -> Finding:
     copies the user data into an EC2NodeClass. Since 1.36, kops writes the EC2NodeClass.
     """
     severity = Severity.WARNING
-    fix = f"before that, limit drift with a NodePool disruption budget ({_GUIDE}#karpenter)"
+    fix = "before that, limit drift with a NodePool disruption budget for the reason Drifted"
     if re.search(rb"^kind: Provisioner\r?$", addon, re.MULTILINE):
         severity = Severity.NOTE
         message = "this Karpenter version uses kops' launch templates, so only its new nodes get these agents"
-        fix = f"replace the running nodes ({_GUIDE}#karpenter)"
+        fix = "replace the running nodes"
     elif re.search(rb"^kind: EC2NodeClass\r?$", addon, re.MULTILINE) or (groups and not addon):
         message = "Karpenter starts to replace all nodes of a group as soon as you apply its edit"
     else:
@@ -243,7 +241,7 @@ def _check_digests(spec: Section, pinned: frozenset[str]) -> Iterator[Finding]:
             severity=Severity.NOTE,
             check="image-digests",
             message="with KOPS_BASE_URL, kops stops pinning images by digest, and the addons' pods restart",
-            fix=f"to keep the digests, use a file repository instead ({_BASE_URL_GUIDE}#a-file-repository)",
+            fix="to keep the digests, use a file repository instead (spec.assets.fileRepository)",
         )
 
 

@@ -28,7 +28,7 @@ from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section
 
 _CONFIGURATION = re.compile(r"([^/]+)/([^/]+)/nodeupconfig\.yaml")
-_PLAN_ON_NODE = "run `nodeup plan --strict` on one of the machines (docs/getting-started/migration.md)"
+_PLAN_ON_NODE = "run `nodeup plan --strict` on one of the machines"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

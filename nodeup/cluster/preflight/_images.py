@@ -57,7 +57,7 @@ _PLANNED = {
     CloudProvider.GCE: {"ubuntu2404", "debian13", "containeros", "flatcar", "rhel10", "rocky9"},
 }
 _MOCKED = frozenset({"rhel8", "rocky8", "alma8"})
-_TRY_ONE = "switch one group of workers first (docs/getting-started/switch.md)"
+_TRY_ONE = "switch one group of workers first"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,8 +119,8 @@ def check_image(image: str, cloud: CloudProvider | None) -> Iterator[Finding]:
                 check="os-unsupported",
                 message=f"nodeup does not support {system.title}",
                 fix=(
-                    "switch to a system in docs/reference/clouds.md, apply that and replace the machines; if the "
-                    "image's name is misleading, name its system with --os"
+                    "switch to a supported system such as Debian 12 or Ubuntu 24.04, apply that and replace the "
+                    "machines; if the image's name is misleading, name its system with --os"
                 ),
             )
         case "planned only":

@@ -110,7 +110,8 @@ def require_known_order(name: str, keyset: Keyset) -> None:
         raise RefusedError(
             f"cannot determine the new key of {name}: an imported certificate is newer than one with a higher ID",
             code=_CODE,
-            hint='give kops the IDs yourself, and see "Rotate CAs and keys" in docs/how-to/rollouts.md',
+            hint="give the IDs to kops promote keypair and kops distrust keypair yourself; after each, run "
+            "kops update cluster --yes and nodeup rollout --reboot",
         )
 
 

@@ -23,7 +23,7 @@ from nodeup.cluster.rotation._distribution import Distribution, compare_keys, ge
 from nodeup.cluster.rotation.keysets import ALL, select_keysets
 from nodeup.cluster.rotation.plan import StoredKeys
 from nodeup.cluster.rotation.retry import PATIENCE
-from nodeup.cluster.rotation.steps import StoredConfig, parse_stored_config
+from nodeup.cluster.rotation.steps import _ENABLE_ENCRYPTION_HINT, StoredConfig, parse_stored_config
 from nodeup.load import read_keysets
 from nodeup.spec.node import build_missing_keyset_error
 
@@ -58,7 +58,7 @@ class ClusterLocation:
             raise NotFoundError(
                 f"cluster {self.name} does not encrypt at rest with kops' secret encryptionconfig",
                 code="nothing-to-rotate",
-                hint="to enable encryption, see docs/how-to/rotation.md",
+                hint=_ENABLE_ENCRYPTION_HINT,
             )
         return parse_stored_config(content)
 
@@ -89,7 +89,8 @@ def read_selected_keys(api: KubeApi, cluster: ClusterLocation, selector: str) ->
         raise RefusedError(
             "cannot rotate keysets on bare metal, because each control-plane machine has its own copy of the keys",
             code="nothing-to-rotate",
-            hint='see "Rotate CAs and keys" in docs/how-to/rollouts.md',
+            hint="run kops create keypair, kops promote keypair and kops distrust keypair, each followed by "
+            "kops update cluster --yes and nodeup rollout --reboot; enroll the control plane again before promoting",
         )
     known = {
         name for node in _list_servers(api, list_nodes(api), cluster.name) for name in get_reported_keys(node).keysets

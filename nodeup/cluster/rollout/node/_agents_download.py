@@ -81,7 +81,8 @@ def check_executable(host: Host, path: str, *, url: str) -> None:
         raise RefusedError(
             f"{url} ({result.stdout.strip()}) has no rollout command, so it could not finish its own rollout",
             code="agents-unusable",
-            hint="install this release on each machine, as docs/getting-started/installing.md describes",
+            hint="on one machine at a time, control plane first, replace nodeup's executable with this release and "
+            "run systemctl restart kops-configuration",
         )
 
 
