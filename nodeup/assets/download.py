@@ -367,11 +367,8 @@ class _DownloadAttempt:
         if self._sha256 is None:
             return
         self.is_resumable = False
-        size = (
-            "is empty"
-            if self.size == 0
-            else f"has {self.size} bytes with {'' if ':' in digest else 'SHA-256 '}{digest}"
-        )
+        algorithm = "" if ":" in digest else "SHA-256 "
+        size = "is empty" if self.size == 0 else f"has {self.size} bytes with {algorithm}{digest}"
         if self.resumed:
             raise TransientError(
                 f"{self.url}: hash mismatch after resuming a partial download; restarting the download"

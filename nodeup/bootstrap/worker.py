@@ -100,7 +100,7 @@ class WorkerBootstrap:
             ConflictError: If this machine's Node is Ready.
         """
         request = BootstrapRequest(include_node_config=True)
-        outcome = self._send_with_retries(request, None, patience=timedelta(), final=tuple(BootstrapFailureReason))
+        outcome = self._send_with_retries(request, None, timeout=timedelta(), final=tuple(BootstrapFailureReason))
         if isinstance(outcome, BootstrapFailure):
             if outcome.reason is BootstrapFailureReason.JOINED:
                 raise ConflictError(
@@ -123,9 +123,7 @@ class WorkerBootstrap:
             return
         try:
             request = self._build_request(wanted, include_config=False)
-            outcome = self._send_with_retries(
-                request, wanted, patience=timedelta(), final=tuple(BootstrapFailureReason)
-            )
+            outcome = self._send_with_retries(request, wanted, timeout=timedelta(), final=tuple(BootstrapFailureReason))
             if isinstance(outcome, BootstrapFailure):
                 log.info("kops-controller did not renew the certificates: %s", outcome.message)
             else:
@@ -149,7 +147,7 @@ class WorkerBootstrap:
             state.delete_keys_and_certificates(self.host, wanted.names)
         state.write_request(self.host, wanted)
         outcome = self._send_with_retries(
-            self._build_request(wanted, include_config=False), wanted, patience=BOOTSTRAP_TIMEOUT, final=()
+            self._build_request(wanted, include_config=False), wanted, timeout=BOOTSTRAP_TIMEOUT, final=()
         )
         if isinstance(outcome, BootstrapFailure):
             self._raise_for_failure(outcome, f"certificates {', '.join(wanted.names)}")
@@ -184,7 +182,7 @@ class WorkerBootstrap:
             outcome = self._send_with_retries(
                 request,
                 wanted,
-                patience=BOOTSTRAP_TIMEOUT if decision.must else timedelta(),
+                timeout=BOOTSTRAP_TIMEOUT if decision.must else timedelta(),
                 final=() if decision.must else tuple(BootstrapFailureReason),
             )
         except AgentError as error:
@@ -275,14 +273,14 @@ class WorkerBootstrap:
         request: BootstrapRequest,
         wanted: RequiredCertificates | None,
         *,
-        patience: timedelta,
+        timeout: timedelta,
         final: tuple[BootstrapFailureReason, ...],
     ) -> BootstrapResponse | BootstrapFailure:
         if self.means is None:
             raise InvariantError("attempted to contact kops-controller from a command that must not use the network")
         endpoint = self._select_endpoint(wanted)
         client = ControllerClient(endpoint, now=self.now) if self.client_of is None else self.client_of(endpoint)
-        return request_with_retries(request, endpoint.servers, client, self.means, patience=patience, final=final)
+        return request_with_retries(request, endpoint.servers, client, self.means, patience=timeout, final=final)
 
     def _select_endpoint(self, wanted: RequiredCertificates | None) -> ControllerEndpoint:
         """Return the kops-controller endpoint: the servers listed in user data, or else kops-controller's DNS name.

@@ -12,6 +12,7 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.errors import AgentError, none_on_error
 from agents.exit_codes import ExitCode
+from agents.values.names import format_names
 from agents.values.sizes import format_size
 from nodeup.commands.options import add_plan_options, build_session_options
 
@@ -192,12 +193,12 @@ def _format_report(
 
 def _format_result_row(result: MirrorCheckResult) -> tuple[str, ...]:
     outcome = "ok" if result.error is None else str(result.error).removeprefix(f"{result.url}: ")
-    ranges = "–" if result.error is not None else "yes" if result.accepts_ranges else "no"
+    ranges = "yes" if result.accepts_ranges else "no"
     return (
         result.url,
         outcome,
         _format_size(result.size_bytes),
-        ranges,
+        ranges if result.error is None else "–",
         f"{result.latency.total_seconds() * 1000:.0f} ms",
     )
 
@@ -214,4 +215,4 @@ def _format_size(size_bytes: int | None) -> str:
 
 def _summarize_names(names: Sequence[str]) -> str:
     """Return the first name and a count of the others, so that a long list fits in a table cell."""
-    return names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1} more" if names else "–"
+    return format_names(names, limit=1) if names else "–"

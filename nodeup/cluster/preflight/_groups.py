@@ -142,9 +142,10 @@ class GroupChecker:
         ]
         warnings += _check_ignored_settings(loaded.spec)
         blockers = list(_check_cluster_name(loaded.spec))
+        outcome = "warnings" if warnings else "ok"
         return _conclude(
             replace(result, report=replace(result.report, differences=differences)),
-            "failed" if blockers else "warnings" if warnings else "ok",
+            "failed" if blockers else outcome,
             (*blockers, *warnings, *_check_keys(loaded), *_check_edits(cluster, group, loaded)),
         )
 

@@ -56,11 +56,12 @@ def list_encryption_keys(cluster: ClusterLocation, stored: StoredConfig) -> list
     """Return the local keys of the encryption configuration, and the retired ones."""
     current = stored.config
     retired = [key for config in read_retired_configs(cluster) for key in config.keys]
+    states = dict.fromkeys(current.keys, "trusted") | dict.fromkeys(current.writers, "primary")
     keys = (
         KeyInfo(
             purpose=ENCRYPTION_KEY,
             id=key.name,
-            state="primary" if key in current.writers else "trusted" if key in current.keys else "retired",
+            state=states.get(key, "retired"),
             created=parse_creation_time(key),
         )
         for key in (*current.keys, *retired)

@@ -55,7 +55,9 @@ def select_keysets(selector: str, known: Collection[str]) -> list[str]:
 def find_next_step(keyset: Keyset) -> Step:
     """Return the step that a keyset is ready for. ADD means that no rotation is in progress."""
     keys = _list_trusted(keyset)
-    return Step.ADD if len(keys) < 2 else Step.RETIRE if keys[-1].id == keyset.primary.id else Step.PROMOTE
+    if len(keys) < 2:
+        return Step.ADD
+    return Step.RETIRE if keys[-1].id == keyset.primary.id else Step.PROMOTE
 
 
 def plan_start(keysets: Mapping[str, Keyset]) -> list[KeysetChange]:

@@ -68,7 +68,9 @@ def _summarize_drain(group: GroupPlan) -> str:
     if any(cohort.preview is None or cohort.is_deferred for cohort in group.cohorts):
         return "unknown"
     drains = {bool(cohort.drain_reasons) for cohort in group.cohorts}
-    return "some" if len(drains) > 1 else "yes" if True in drains else "no"
+    if len(drains) > 1:
+        return "some"
+    return "yes" if True in drains else "no"
 
 
 def _format_changes(groups: Sequence[GroupPlan]) -> Iterator[tuple[str, ...]]:

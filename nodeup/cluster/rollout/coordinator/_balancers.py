@@ -36,7 +36,7 @@ BALANCER_INTERVAL = timedelta(seconds=2)
 _TARGETS_PER_STEP = 8
 #: The nodes of a batch share one listing of the region's target groups.
 _LISTING_SECONDS = 15
-_THROTTLING_PATIENCE = timedelta(seconds=30)
+_THROTTLING_TIMEOUT = timedelta(seconds=30)
 #: A target that the coordinator may not deregister may belong to a controller, which gets this long to see the label.
 _CONTROLLER_SECONDS = 20
 
@@ -178,7 +178,7 @@ class Balancers:
         return _Listing(groups=groups, replacing=client.list_replacing_groups(rollout.cluster) if groups else set())
 
     def _list_patiently(self, client: _TargetGroups, arn: str) -> list[_TargetHealth]:
-        delays = delays_within(self._clock, _THROTTLING_PATIENCE, BALANCER_INTERVAL)
+        delays = delays_within(self._clock, _THROTTLING_TIMEOUT, BALANCER_INTERVAL)
         return retry(lambda: client.list_targets(arn), on=CloudApiError, delays=delays, sleep=self._clock.sleep)
 
 

@@ -49,7 +49,7 @@ _EVICTION_RETRY_INTERVAL = timedelta(seconds=5)
 #: A delivery is repeated after this time if the Node still does not show it.
 _REDELIVERY_INTERVAL = timedelta(seconds=30)
 #: Even an ignored budget is honored for this long, so that an operator can move a database's primary after the cordon.
-_BUDGET_PATIENCE = timedelta(seconds=30)
+_BUDGET_GRACE_PERIOD = timedelta(seconds=30)
 _ADDONS_INTERVAL = timedelta(seconds=5)
 #: The time for a controller to take a labeled node out of a load balancer that the coordinator cannot observe.
 _LABEL_TIME = timedelta(minutes=1)
@@ -251,8 +251,8 @@ class Reconciler:
             return BALANCER_INTERVAL
         if node.keeps_pods:
             return None
-        patience = min(_BUDGET_PATIENCE, rollout.drain_timeout / 2).total_seconds()
-        ignored = rollout.ignored_budgets if self._clock.monotonic() - step.since >= patience else ()
+        grace_seconds = min(_BUDGET_GRACE_PERIOD, rollout.drain_timeout / 2).total_seconds()
+        ignored = rollout.ignored_budgets if self._clock.monotonic() - step.since >= grace_seconds else ()
         drain = evict_pods(self._api, node.name, previous=step.seen.drain, ignored_budgets=ignored)
         step.seen = replace(step.seen, drain=drain)
         return _POLL_INTERVAL if drain.is_evicted else _EVICTION_RETRY_INTERVAL

@@ -34,7 +34,8 @@ def release_node(
 ) -> None:
     """Withdraw a node's task, and undo `take_out_of_service`. The Node may have been deleted or replaced."""
     withdraw_task(api, name, node_uid=uid)
-    cordon = True if stays_cordoned else False if uncordon else None
+    # None leaves the Node's cordon as it is.
+    cordon = stays_cordoned if stays_cordoned or uncordon else None
     _patch_node(
         api, name, uid, lambda node: build_release_patch(node, cordon=cordon, metadata=metadata or NodeMetadata())
     )

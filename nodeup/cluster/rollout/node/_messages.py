@@ -37,11 +37,13 @@ def append_log_cause(problem: str, lines: Sequence[str]) -> str:
 def summarize_apply_error(stderr: str) -> str:
     """Return the cause of a failed `nodeup apply` from its output, or "" if it printed no error."""
     _, found, rest = f"\n{stderr}".rpartition("\nerror: ")
+    if not found:
+        return ""
     message = _RUN_SUMMARY.sub("", " ".join(rest.partition("\nhint: ")[0].split()))
     problem, _, log_text = message.partition(_LOG_SUFFIX)
     lines = log_text.split(" | ")
     summary = append_log_cause(problem, lines)
-    return "" if not found else f"{problem}: {lines[-1]}" if log_text and summary == problem else summary
+    return f"{problem}: {lines[-1]}" if log_text and summary == problem else summary
 
 
 def list_secrets(config: NodeConfig) -> set[bytes]:

@@ -64,7 +64,7 @@ log = logging.getLogger(__name__)
 _NEXT_TASK_TIMEOUT = timedelta(seconds=3)
 _NEXT_TASK_POLL_INTERVAL = timedelta(milliseconds=250)
 #: Time to wait for the boot unit. A node that is Ready has been configured, so the unit is only retrying.
-_BOOT_UNIT_PATIENCE = timedelta(minutes=1)
+_BOOT_UNIT_TIMEOUT = timedelta(minutes=1)
 
 
 def execute_pending_task(options: SessionOptions, *, host: Host | None = None, clock: Clock | None = None) -> None:
@@ -125,7 +125,7 @@ class _Executor:
         self._register_secrets(unpack_configuration(journal.configuration, revision=task.revision))
         if journal.phase is not TrialPhase.REPORTING:
             log.info("resuming task %s in phase %s", task.id, journal.phase.value)
-            with take_over_machine(self.host, self.clock, patience=task.health_timeout, on_wait=self._reporter(task)):
+            with take_over_machine(self.host, self.clock, timeout=task.health_timeout, on_wait=self._reporter(task)):
                 journal = self._run_trial(journal)
         self._report_journal(journal)
 
@@ -223,7 +223,7 @@ class _Executor:
         while True:
             refuse_if_hold_file_exists(self.host)
             # The lock is released while etcd needs this node, because that can last long.
-            with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_PATIENCE, on_wait=wait):
+            with take_over_machine(self.host, self.clock, timeout=_BOOT_UNIT_TIMEOUT, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
                     self.node.report_start(task.id)
