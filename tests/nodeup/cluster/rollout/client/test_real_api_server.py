@@ -22,6 +22,7 @@ import pytest
 import yaml
 
 from agents.clock import SystemClock
+from agents.errors import RefusedError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
@@ -42,7 +43,10 @@ from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL
 from nodeup.cluster.rollout.objects.record import Downgrade, NodeMetadata, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import read_rollout, write_rollout
-from nodeup.cluster.rollout.objects.task import Preview, TaskKind
+from nodeup.cluster.rollout.objects.task import Preview, SettingChange, TaskKind
+from nodeup.commands import rotate
+from nodeup.commands._rotate_rollouts import RotationRollouts
+from nodeup.commands._rotate_status import find_cluster
 from tests.nodeup.cluster.rollout.client.simulated_cluster import (
     CLUSTER,
     NODES,
@@ -475,6 +479,43 @@ def test_stopped_rollout_shows_its_cause_and_is_resumed_or_replaced_by_a_new_pla
     assert code == ExitCode.OK, errors
     assert "This plan replaces that rollout." in output
     assert cluster.list_leftovers() == ["node-agents-rollout"]
+
+
+def create_rotation_rollouts(cluster: Cluster) -> RotationRollouts:
+    arguments = cli._build_parser("rotate").parse_args(["rotate", "service-account", "start", "--json", "--soak=0"])
+    request = rotate._parse_request(arguments)
+    return RotationRollouts(request, cluster.api, find_cluster(request.cluster))
+
+
+def test_rotation_rolls_out_its_keys_and_refuses_any_other_change(cluster: Cluster) -> None:
+    rollouts = create_rotation_rollouts(cluster)
+    cluster.set_log_level(WORKERS, 4)
+    cluster.coordinator.set()
+    with pytest.raises(RefusedError, match=r"would also change KubeletConfig\.logLevel"):
+        rollouts.run([WORKERS], is_urgent=False)
+
+    cluster.nodes.preview = Preview(settings=(SettingChange(path="KeypairIDs.service-account", old="1", new="2"),))
+    rollouts.run([WORKERS], is_urgent=True)
+
+    rollout = read_rollout(cluster.api).rollout
+    assert (rollout.phase, rollout.keys_only, rollout.needs_rehearsal) == (RolloutPhase.COMPLETE, True, False)
+    assert [(group.name, group.may_drain) for group in rollout.groups] == [(WORKERS, False)]
+    output, errors = cluster.capsys.readouterr()
+    assert (output, ": Complete" in errors) == ("", True)
+
+
+@pytest.mark.parametrize(("abort", "phase"), [(False, RolloutPhase.COMPLETE), (True, RolloutPhase.ABORTED)])
+def test_rotation_follows_or_aborts_an_unfinished_rollout(cluster: Cluster, abort: bool, phase: RolloutPhase) -> None:
+    cluster.set_log_level(WORKERS, 4)
+    cluster.run(*YES, "--detach")
+    if abort:
+        cluster.run("pause")
+    cluster.coordinator.set()
+
+    create_rotation_rollouts(cluster).wait(abort=abort)
+
+    assert read_rollout(cluster.api).rollout.phase is phase
+    assert cluster.capsys.readouterr().out == ""
 
 
 def test_unfinished_rollout_blocks_another_and_can_be_paused_and_aborted(cluster: Cluster) -> None:
