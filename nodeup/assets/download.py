@@ -27,6 +27,7 @@ from typing import BinaryIO
 from agents.errors import AgentError, DeadlineError, SpecError, TransientError, VerificationError
 from agents.host.atomic import sync_directory
 from agents.host.os_errors import translate_os_errors
+from agents.values._counts import count_of
 from agents.values.sizes import format_size
 from nodeup.assets.transport import OFFLINE, DownloadStream, DownloadTransport
 
@@ -196,7 +197,8 @@ class _HedgedDownload:
             except queue.Empty:
                 if time.monotonic() >= self._deadline and not self._extend_deadline():
                     raise DeadlineError(
-                        f"timed out downloading {self._name}; {len(self._running)} mirror(s) are too slow"
+                        f"timed out downloading {self._name}; "
+                        f"{count_of(len(self._running), 'mirror is', 'mirrors are')} too slow"
                     ) from None
                 fastest = max(attempt.received - before[attempt] for attempt in self._running)
                 if may_hedge and fastest < self._downloader.min_bytes_per_window:

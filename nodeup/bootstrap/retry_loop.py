@@ -17,6 +17,7 @@ from typing import Protocol
 from agents.clock import Clock
 from agents.errors import DeadlineError, TransientError
 from agents.secret import Secret
+from agents.values._counts import count_of
 from agents.waiting import run_attempts
 from nodeup.bootstrap.backoff import BOOTSTRAP_TIMEOUT, FailureCounts, compute_retry_delay
 from nodeup.bootstrap.failure import REQUEST_NOT_SENT, BootstrapFailure, BootstrapFailureReason
@@ -152,8 +153,8 @@ def _timeout_error(refusal: BootstrapFailure, failures: FailureCounts, waited: t
     minutes = waited.total_seconds() / 60
     return DeadlineError(
         (
-            f"timed out waiting for kops-controller after {failures.total} attempts over {minutes:.0f} minutes; "
-            f"last error: {refusal.message}"
+            f"timed out waiting for kops-controller after {count_of(failures.total, 'attempt')} "
+            f"over {count_of(round(minutes), 'minute')}; last error: {refusal.message}"
         ),
         code=f"bootstrap-{refusal.reason.value}",
         hint=refusal.hint,

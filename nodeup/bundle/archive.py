@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 from agents.errors import NotFoundError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from agents.values._counts import count_of
 from nodeup.bundle.manifest import MANIFEST, BundleEntry, BundleManifest, decode_manifest
 
 #: Size limit for the manifest, which normally has a few hundred lines.
@@ -97,7 +98,9 @@ def _read_entries(path: Path, tar: tarfile.TarFile, manifest: BundleManifest, co
         _discard_content(entry, chunks)
     if remaining:
         raise VerificationError(
-            f"{path} is truncated: {len(remaining)} files are missing, starting with {min(remaining)}", code="bundle"
+            f"{path} is truncated: {count_of(len(remaining), 'file is', 'files are')} missing, "
+            f"starting with {min(remaining)}",
+            code="bundle",
         )
 
 

@@ -15,6 +15,7 @@ from agents.cli.progress import print_progress
 from agents.codec.documents import load_yaml, parse_json
 from agents.errors import AccessError, SpecError, VerificationError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.sizes import format_size
 from nodeup.commands.apply import configure as configure_apply
 from nodeup.commands.apply import run as run_apply
@@ -392,12 +393,12 @@ def _print_summary(
 
     title = f"bundle for instance group {manifest.instance_group} ({manifest.role}) of {manifest.cluster_name}"
     counts = (
-        f"{len(manifest.entries_under('assets'))} assets, {len(manifest.images)} images, "
-        f"{len(manifest.entries_under('packages'))} packages"
+        f"{count_of(len(manifest.entries_under('assets')), 'asset')}, {count_of(len(manifest.images), 'image')}, "
+        f"{count_of(len(manifest.entries_under('packages')), 'package')}"
     )
     lines = [
         f"{title}, Kubernetes {manifest.kubernetes_version}, {', '.join(manifest.architectures)}",
-        f"{len(manifest.entries)} files, {format_size(manifest.size_bytes)}: {counts}",
+        f"{count_of(len(manifest.entries), 'file')}, {format_size(manifest.size_bytes)}: {counts}",
     ]
     if not manifest.entries_under("packages") and manifest.packages:
         lines.append(f"not included, but required on the node: packages {', '.join(manifest.packages)}")

@@ -22,6 +22,7 @@ from agents.cli.options import get_common_options, parse_nonempty_path
 from agents.cli.output import print_result
 from agents.errors import AccessError, RefusedError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 
 if TYPE_CHECKING:
     from agents.host.protocol import Host
@@ -184,7 +185,7 @@ def _execute_reset(arguments: argparse.Namespace, host: Host) -> ExitCode:
         outcomes = execute_reset(host, observe_machine, keep_images=arguments.keep_images, tell=print_outcome)
     sys.stderr.writelines(f"! {warning}\n" for warning in warnings)
     failed = [outcome for outcome in outcomes if outcome.error]
-    text = f"{len(outcomes) - len(failed)} steps done, {len(failed)} failed. {_NOT_REMOVED_NOTE}"
+    text = f"{count_of(len(outcomes) - len(failed), 'step')} done, {len(failed)} failed. {_NOT_REMOVED_NOTE}"
     items = [{"step": outcome.step.text, "error": outcome.error} for outcome in outcomes]
     print_result(get_common_options(arguments), "NodeReset", {"items": items, "warnings": warnings}, text)
     return ExitCode.FINDING if failed else ExitCode.OK

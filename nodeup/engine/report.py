@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from agents.redaction import redact
+from agents.values._counts import count_of
 from nodeup.engine.converge import ConvergeResult, StepOutcome, StepStatus
 from nodeup.engine.diff import FieldChange, ResourceDiff, format_field_value
 from nodeup.engine.edits import Overwrite, describe_edits
@@ -58,7 +59,7 @@ class PlanReport:
     def summary(self) -> str:
         """A one-line count of changes, restarts and downloads."""
         counts = [(len(self.changes), "change"), (len(self.restarts), "restart"), (len(self.downloads), "download")]
-        text = ", ".join(f"{count} {word}{'' if count == 1 else 's'}" for count, word in counts)
+        text = ", ".join(count_of(count, word) for count, word in counts)
         return f"{text}, {len(self.unreadable)} not readable." if self.unreadable else f"{text}."
 
 
@@ -129,7 +130,7 @@ def format_result_lines(result: ConvergeResult) -> Iterator[str]:
 def format_result_summary(result: ConvergeResult) -> str:
     """Return one line with the step counts, the duration and any need for a reboot. It starts with "N changes"."""
     counts = Counter(outcome.status for outcome in result.outcomes)
-    changes = f"{counts[StepStatus.CHANGED]} change{'' if counts[StepStatus.CHANGED] == 1 else 's'}"
+    changes = count_of(counts[StepStatus.CHANGED], "change")
     others = [
         f"{counts[status]} {status.value}"
         for status in StepStatus
@@ -306,7 +307,8 @@ def _decode_text(content: bytes) -> str | None:
 def _truncate_diff(lines: list[str]) -> list[str]:
     if len(lines) <= MAX_DIFF_LINES:
         return lines
-    return [*lines[:MAX_DIFF_LINES], f"    … {len(lines) - MAX_DIFF_LINES} more lines; use --json for the full diff"]
+    omitted = count_of(len(lines) - MAX_DIFF_LINES, "more line")
+    return [*lines[:MAX_DIFF_LINES], f"    … {omitted}; use --json for the full diff"]
 
 
 def _build_difference_document(difference: ResourceDiff) -> dict[str, object]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.errors import SpecError
+from agents.values._counts import count_of
 from nodeup.planners.context import PlanContext
 from nodeup.resources.image import ImageArchive
 from nodeup.resources.kinds import AnyResource
@@ -16,7 +17,7 @@ def plan_images(context: PlanContext) -> Iterator[AnyResource]:
         sources = image.texts("sources")
         if not sources or not image.text("hash"):
             raise SpecError(
-                f"{image.path}: expected source URLs and a hash, found {len(sources)} sources, "
+                f"{image.path}: expected source URLs and a hash, found {count_of(len(sources), 'source')}, "
                 f"hash {image.text('hash')!r}"
             )
         yield ImageArchive(sources=sources, hash=image.text("hash"))

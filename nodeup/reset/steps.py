@@ -8,10 +8,11 @@ to the operator.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Sized
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from posixpath import normpath
 
+from agents.values._counts import count_of
 from nodeup.facts.plugin_links import PLUGIN_LINK
 
 #: Directories that are removed recursively, except for the paths that `inspection` preserves.
@@ -171,7 +172,7 @@ class RemoveContainers:
     @property
     def text(self) -> str:
         """A one-line description of the step."""
-        return f"remove   {_format_count(self.containers, 'container')} of pods"
+        return f"remove   {count_of(len(self.containers), 'container')} of pods"
 
     @property
     def command(self) -> tuple[str, ...]:
@@ -199,7 +200,7 @@ class KillPodProcesses:
         names = sorted({name for _, name in self.processes})
         more = f" and {len(names) - _MAX_PROCESS_NAMES} more" if len(names) > _MAX_PROCESS_NAMES else ""
         return (
-            f"kill     {_format_count(self.processes, 'process', 'es')} of pods, if still running: "
+            f"kill     {count_of(len(self.processes), 'process', 'processes')} of pods, if still running: "
             f"{', '.join(names[:_MAX_PROCESS_NAMES])}{more}"
         )
 
@@ -360,10 +361,6 @@ def plan_reset_steps(view: ResetView, *, keep_images: bool) -> tuple[ResetStep, 
 def is_node_unit(unit: str, owned: Collection[str]) -> bool:
     """Return True if the unit is one of the standard node units or was created by nodeup."""
     return unit.startswith((*UNIT_STOP_ORDER, RUNTIME_UNIT)) or unit in owned
-
-
-def _format_count(items: Sized, noun: str, plural: str = "s") -> str:
-    return f"{len(items)} {noun}{'' if len(items) == 1 else plural}"
 
 
 def find_skipped_paths(view: ResetView, *, keep_images: bool) -> tuple[tuple[str, str], ...]:

@@ -14,6 +14,7 @@ from agents._pending_steps import read_pending_steps, write_pending_steps
 from agents.clock import Clock, SystemClock
 from agents.errors import AgentError
 from agents.host.protocol import Host
+from agents.values._counts import count_of
 from nodeup.assets.download import DISK_FULL
 from nodeup.assets.prune import collect_used_cache_names, free_cache_space, prune_cache
 from nodeup.bootstrap.state import compute_config_hash, save_config_copy, try_read_config_copy
@@ -128,7 +129,7 @@ def _start_apply_phase(request: _AttemptRequest, session: NodeSession, graph: St
     config_hash = boot.config_hash if session.approval is None else compute_config_hash(session.config.content)
     request.recorder.run = replace(request.recorder.run, config_hash=config_hash, node=boot.instance_group)
     request.progress.start_phase(
-        "apply", f"{len(graph.steps)} steps for {boot.instance_group} of {session.spec.cluster_name}"
+        "apply", f"{count_of(len(graph.steps), 'step')} for {boot.instance_group} of {session.spec.cluster_name}"
     )
     for path in session.foreign:
         log.warning("%s is no longer in the plan, but is not removed because it was modified outside of nodeup", path)

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from agents._pending_steps import PendingStep
 from agents.errors import SpecError, none_on_error
 from agents.service.status import AgentStatus, WaitingEntry
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp, parse_timestamp
 
@@ -117,7 +118,7 @@ def _format_timing(view: StatusView) -> str:
 
 def _format_pending_steps(pending: Sequence[PendingStep]) -> Iterator[str]:
     for step in pending:
-        yield f"  pending: {step.id}, after {step.attempts} attempt{'s' * (step.attempts != 1)}: {step.error}"
+        yield f"  pending: {step.id}, after {count_of(step.attempts, 'attempt')}: {step.error}"
     if pending:
         yield "  hint: nodeup retries pending steps in the background (journalctl -u 'nodeup-retry-*')"
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from agents.cli.tables import format_table
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from agents.values.names import format_names
 from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA
@@ -59,7 +60,7 @@ def _format_verdict(report: ClusterReport) -> str:
 
 def _count_findings(report: ClusterReport) -> str:
     counts = Counter(finding.severity.value for finding in report.findings)
-    return ", ".join(f"{count} {name}{'s' if count > 1 else ''}" for name, count in counts.items())
+    return ", ".join(count_of(count, name) for name, count in counts.items())
 
 
 def _format_finding(finding: Finding) -> Iterator[str]:
@@ -149,7 +150,8 @@ def _summarize(differences: Differences, group: str) -> Iterator[tuple[str, str]
         resources = [(kind, name) for kind, _, name in (text.partition(":") for text in ids)]
         names = [_shorten(kind, name, group) for kind, name in resources if kind not in counted]
         count = len(resources) - len(names)
-        rest = [f"{count} {'file' if label == 'adds' else 'certificate'}{'s' if count > 1 else ''}"] if count else []
+        noun = "file" if label == "adds" else "certificate"
+        rest = [count_of(count, noun)] if count else []
         if resources:
             yield label, ", ".join((*dict.fromkeys(names), *rest))
     if differences.not_compared:

@@ -12,6 +12,7 @@ from enum import Enum
 from urllib.parse import urlsplit
 
 from agents.errors import RefusedError, TransientError
+from agents.values._counts import count_of
 from agents.values.addresses import try_parse_ip
 from nodeup.spec.section import Section
 
@@ -181,7 +182,7 @@ def find_quorum_risk(cluster: EtcdCluster, member: EtcdPeer, others: Sequence[Me
         return ""
     return (
         f"a member without a Node counts as stopped ({(' or ' if free else ', ').join(unmatched)}), "
-        f"so {remaining} voter(s) would keep serving, and quorum requires {quorum}"
+        f"so {count_of(remaining, 'voter')} would keep serving, and quorum requires {quorum}"
     )
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from agents.errors import AgentError, RefusedError
 from agents.kube.pods import Pod
+from agents.values._counts import count_of
 from nodeup.cluster.removal._etcd_member_rules import MemberAction
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, is_up_to_date
 from nodeup.cluster.rollout.objects.record import Rollout, RolloutPhase
@@ -135,15 +136,13 @@ def _describe_steps(removal: Removal) -> Iterator[str]:
     if node is not None:
         yield f"withdraw rollout task {node.task}, and delete the Node" if node.task else "delete the Node"
     if removal.requests:
-        yield f"delete {len(removal.requests)} certificate renewal request(s)"
+        yield f"delete {count_of(len(removal.requests), 'certificate renewal request')}"
 
 
 def _describe_drain(node: ClusterNode, pods: tuple[Pod, ...]) -> str:
-    text = (
-        f"evict {len(pods)} pod(s), honoring their disruption budgets"
-        if node.is_ready
-        else f"evict {len(pods)} pod(s), honoring their disruption budgets until the node has been NotReady for 5m"
-    )
+    text = f"evict {count_of(len(pods), 'pod')}, honoring disruption budgets"
+    if not node.is_ready:
+        text += " until the node has been NotReady for 5m"
     unmanaged = ", ".join(str(pod) for pod in pods if not pod.has_controller)
     return f"{text}; no controller recreates {unmanaged}" if unmanaged else text
 

@@ -12,6 +12,7 @@ from agents.cli.progress import StepReporter
 from agents.errors import RefusedError
 from agents.kube.api import KubeApi
 from agents.kube.encryption_config import EncryptionConfig
+from agents.values._counts import count_of
 from nodeup.cluster.rotation._etcd_usage import read_used_keys
 from nodeup.cluster.rotation._rewrite import rewrite_objects
 from nodeup.cluster.rotation.observe import ClusterLocation
@@ -46,14 +47,15 @@ def rewrite_and_verify(
 ) -> None:
     """Rewrite the encrypted objects. Raise RefusedError if the second configuration could not read every value."""
     (config, remaining), progress = change, StepReporter()
-    result = rewrite_objects(api, config.resources, lambda count: progress.show(f"rewrote {count} objects"))
+    result = rewrite_objects(api, config.resources, lambda count: progress.show(f"rewrote {count_of(count, 'object')}"))
     progress.show("")
-    report(f"rewrote {result.rewritten} objects; checking a new backup of etcd {', '.join(etcd_clusters)}")
+    report(f"rewrote {count_of(result.rewritten, 'object')}; checking a new backup of etcd {', '.join(etcd_clusters)}")
     used = read_used_keys(etcd_clusters, cluster=cluster.name, state=cluster.state_store)
     for failure in (*result.failures[:_LOGGED_FAILURES], *result.unavailable_apis[:_LOGGED_FAILURES]):
         log.warning("cannot rewrite: %s", failure)
     if needed := find_keys_still_needed(used, remaining):
-        causes = f"; {len(result.failures)} requests failed, such as: {result.failures[0]}" if result.failures else ""
+        requests = count_of(len(result.failures), "request")
+        causes = f"; {requests} failed, such as: {result.failures[0]}" if result.failures else ""
         raise RefusedError(
             f"etcd still has values that are encrypted with {', '.join(needed)}, so no key was retired{causes}",
             code="encryption-key-in-use",

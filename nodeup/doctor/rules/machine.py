@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.diagnostics.diagnosis import DiagnosedProblem, Unknown, critical_problem, warning_problem
+from agents.values._counts import count_of
 from nodeup.doctor.view import NodeView
 
 #: Kernel parameters that pod-to-pod traffic requires. The other parameters in nodeup's sysctl file are only tuning.
@@ -114,6 +115,5 @@ def check_kernel_parameters(view: NodeView) -> Iterator[DiagnosedProblem]:
             fix=fix,
         )
     else:
-        yield warning_problem(
-            f"{len(mismatched)} kernel parameters differ from their values in /etc/sysctl.d", evidence=evidence, fix=fix
-        )
+        subject = count_of(len(mismatched), "kernel parameter differs", "kernel parameters differ")
+        yield warning_problem(f"{subject} from /etc/sysctl.d", evidence=evidence, fix=fix)

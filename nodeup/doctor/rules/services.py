@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.diagnostics.diagnosis import DiagnosedProblem, Observed, Unknown, critical_problem, warning_problem
+from agents.values._counts import count_of
 from nodeup.doctor.view import NodeView, ObservedUnit
 
 #: The process that must own each port, given as a prefix of the process name.
@@ -82,7 +83,9 @@ def check_failed_units(view: NodeView) -> Iterator[DiagnosedProblem]:
             yield critical_problem(f"{unit.name} failed ({unit.result})", evidence=evidence, fix=fix)
         elif unit.sub == "auto-restart" or (unit.restarts >= RESTART_LOOP_THRESHOLD and not unit.is_steady):
             yield critical_problem(
-                f"{unit.name} was restarted {unit.restarts} times and does not stay up", evidence=evidence, fix=fix
+                f"{unit.name} was restarted {count_of(unit.restarts, 'time')} and does not stay up",
+                evidence=evidence,
+                fix=fix,
             )
 
 

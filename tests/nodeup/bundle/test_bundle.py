@@ -218,7 +218,7 @@ def corrupt_last_entry(entries: list[TarEntry]) -> list[TarEntry]:
     ("change", "said"),
     [
         (corrupt_last_entry, "has SHA-256"),
-        (lambda entries: entries[:-1], "is truncated: 1 files are missing"),
+        (lambda entries: entries[:-1], "is truncated: 1 file is missing"),
         (
             lambda entries: [*entries, TarEntry(path="../../etc/cron.d/x", content=b"")],
             "that its manifest does not list",

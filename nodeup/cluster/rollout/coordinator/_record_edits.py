@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime
 
+from agents.values._counts import count_of
 from nodeup.cluster.rollout.coordinator._steps import Fail
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutFailure, RolloutPhase
@@ -59,5 +60,5 @@ def record_failure(rollout: Rollout, node: str, step: NodeStep, outcome: Fail) -
 
 def shorten(lines: tuple[str, ...]) -> tuple[str, ...]:
     """Limit the number and the length of lines."""
-    omitted = (f"({len(lines) - _MAX_LINES} more lines)",) if len(lines) > _MAX_LINES else ()
+    omitted = (f"({count_of(len(lines) - _MAX_LINES, 'more line')})",) if len(lines) > _MAX_LINES else ()
     return (*(line[:_MAX_LINE_LENGTH] for line in lines[:_MAX_LINES]), *omitted)

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from agents.values._counts import count_of
 from nodeup.cluster.rollout.coordinator._cluster import Cluster, Problem, is_established, list_disrupted, was_changed
 from nodeup.cluster.rollout.coordinator._pod_index import PodIndex
 from nodeup.cluster.rollout.objects.record import Rollout
@@ -26,12 +27,12 @@ def check_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
         locate_unready_pods(rollout, cluster, include_bound=health.follows_control_plane).items()
     ):
         if len(places) > health.unready_pods.get(name, 0):
-            message = f"{name} is critical and has {len(places)} pod(s) that are not ready"
+            message = f"{name} is critical and has {count_of(len(places), 'pod that is', 'pods that are')} not ready"
             yield Problem(message=message, workload=name, place=min(places))
     for name in list_short_workloads(rollout, pods):
         before = health.workloads[name].ready
         if pods.ready[name] < (expected := min(before, cluster.replicas.get(name, before))):
-            message = f"{name} has {pods.ready[name]} of {expected} pods ready"
+            message = f"{name} has {pods.ready[name]} of {count_of(expected, 'pod')} ready"
             yield Problem(message=message, workload=name, lacks_pods=True)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 
+from agents.values._counts import count_of
 from nodeup.cluster.rollout.node._preview_change import NodeChange, describe_difference, list_packages
 from nodeup.cluster.rollout.node._preview_sysctls import find_sysctl_reasons
 from nodeup.planners.context import PlanContext
@@ -57,7 +58,7 @@ def _find_admission_reasons(change: NodeChange) -> Iterator[str]:
         # Without maxPods, the limit may follow from the machine's network interfaces.
         limit = build_kubelet_section(change.candidate).number("maxPods") or _DEFAULT_MAX_PODS
         if limit < change.pods:
-            yield f"the kubelet's maxPods falls to {limit}, and the node has {change.pods} pods"
+            yield f"the kubelet's maxPods falls to {limit}, and the node has {count_of(change.pods, 'pod')}"
     key = "topologyManagerPolicy"
     yield from describe_difference(f"the kubelet's {key}", old.text(key) or "none", new.text(key) or "none")
     key = "allowedUnsafeSysctls"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from agents.kube.pods import DrainProgress
+from agents.values._counts import count_of
 from nodeup.cluster.rollout.objects.nodes import LOST_AFTER, ClusterNode
 
 #: A kubelet that restarts, or that loses its API server, is NotReady for less time than this.
@@ -21,5 +22,6 @@ def find_drain_obstacle(drain: DrainProgress, node: ClusterNode, now: datetime) 
     if downtime >= LOST_AFTER or (downtime >= _DOWN_AFTER and drain.is_evicted):
         return ""
     if drain.is_complete and (mounted := node.volumes_in_use - drain.kept_volumes) > 0:
-        return f"waiting for the kubelet to unmount {mounted} volume(s), which the Node lists in status.volumesInUse"
+        volumes = count_of(mounted, "volume")
+        return f"waiting for the kubelet to unmount {volumes}, which the Node lists in status.volumesInUse"
     return drain.message

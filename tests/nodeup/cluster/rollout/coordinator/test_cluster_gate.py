@@ -377,7 +377,7 @@ def test_drain_waits_for_volumes_except_those_of_daemon_sets() -> None:
     simulation.api.patch(f"{PODS}/logs", {"spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {}}]}})
     simulation.api.patch(f"{NODES}/web-0/status", {"status": {"volumesInUse": ["logs", "db"]}})
 
-    assert "unmount 1 volume(s)" in simulation.run().active[0].message
+    assert "unmount 1 volume," in simulation.run().active[0].message
     simulation.api.patch(f"{NODES}/web-0/status", {"status": {"volumesInUse": ["logs"]}})
     assert simulation.run().phase is RolloutPhase.COMPLETE
 
