@@ -67,11 +67,9 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
     target, contents, size = plan.target, plan.verified.contents, format_size(plan.verified.contents.size_bytes)
     situation = plan.judgement.found
     stats = f"{format_count(contents.keys)} keys  {contents.leases} leases  revision {contents.revision}"
-    verification = (
-        "according to its manifest"
-        if plan.proof_seconds is None
-        else f"sha256 ✓  gzip ✓  bolt ✓  ({plan.proof_seconds:.1f} s)"
-    )
+    verification = "according to its manifest"
+    if plan.proof_seconds is not None:
+        verification = f"sha256 ✓  gzip ✓  bolt ✓  ({plan.proof_seconds:.1f} s)"
     etcd = (
         f"etcd {situation.spec.etcd_version}, with the revision bumped above any that clients have seen and marked "
         "compacted"
@@ -163,6 +161,9 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
 def build_restore_plan_document(plan: RestorePlan, gone: Collection[str] = ()) -> dict[str, object]:
     """Build the plan's document for --json output."""
     contents, situation = plan.verified.contents, plan.judgement.found
+    live = None
+    if situation.live is not None:
+        live = encode_attributes(situation.live, "reported_at", "leader", "has_quorum", "revision")
     return {
         **plan.target.identity_fields,
         "store": plan.target.store.url,
@@ -175,9 +176,7 @@ def build_restore_plan_document(plan: RestorePlan, gone: Collection[str] = ()) -
             "dbSha256": plan.verified.snapshot.db_sha256,
         },
         "spec": situation.spec,
-        "live": None
-        if situation.live is None
-        else encode_attributes(situation.live, "reported_at", "leader", "has_quorum", "revision"),
+        "live": live,
         "refused": build_refusal_documents(plan.judgement.refused),
         "warnings": [line.removeprefix("Warning: ") for line in format_data_warnings(plan)],
         "beyond": None if plan.beyond is None else encode_attributes(plan.beyond, "last_revision", "until"),
@@ -295,13 +294,13 @@ def _describe_data_loss(plan: RestorePlan) -> str:
 def _format_clock_warnings(plan: RestorePlan) -> list[str]:
     if not plan.dated_ahead:
         return []
-    last = plan.dated_ahead[-1]
-    subject = (
-        "this backup is"
-        if plan.listed in plan.dated_ahead
-        else f"{len(plan.dated_ahead)} other backups (the last is {last.text}) are"
-    )
-    uploaded_at = format_timestamp((plan.listed if plan.listed in plan.dated_ahead else last).modified)
+    if plan.listed in plan.dated_ahead:
+        subject = "this backup is"
+        uploaded_at = format_timestamp(plan.listed.modified)
+    else:
+        last = plan.dated_ahead[-1]
+        subject = f"{len(plan.dated_ahead)} other backups (the last is {last.text}) are"
+        uploaded_at = format_timestamp(last.modified)
     return [
         (
             f"A clock was wrong: {subject} dated in the future; the actual upload time was {uploaded_at}. "

@@ -95,11 +95,8 @@ def plan_point_in_time_restore(
         is_moment=True,
         members=list_manifest_members(base),
     )
-    exact = (
-        format_timestamp(point.at)
-        if RestorePointFinder(backups).is_revision_ambiguous(point)
-        else str(point.path.revision)
-    )
+    is_ambiguous = RestorePointFinder(backups).is_revision_ambiguous(point)
+    exact = format_timestamp(point.at) if is_ambiguous else str(point.path.revision)
     return PointInTimePlan(
         point=point,
         judgement=check_restore(

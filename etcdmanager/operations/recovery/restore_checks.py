@@ -98,13 +98,15 @@ def check_restore(
     version = choose_restore_version(parse_data_version(chosen.server_version, chosen.storage_version), versions)
     if isinstance(version, Version) and version != spec.version:
         spec = replace(spec, etcd_version=str(version))
+    spec = _spec_without_gone_members(target, spec, overrides.gone)
+    unresponsive: tuple[str, ...] = ()
+    if live is not None and not live.has_quorum:
+        unresponsive = find_unresponsive_members_with_data(read_report(target.store, target.etcd))
     situation = RestoreTargetState(
         versions=versions,
-        spec=_spec_without_gone_members(target, spec, overrides.gone),
+        spec=spec,
         live=live,
-        silent=()
-        if live is None or live.has_quorum
-        else find_unresponsive_members_with_data(read_report(target.store, target.etcd)),
+        silent=unresponsive,
         last=last,
         pause=view.pause,
         now=datetime.now(UTC),

@@ -28,7 +28,7 @@ from etcdmanager.operations.recovery.upstream_restore import check_upstream_vers
 from etcdmanager.operations.target.node_config import is_config_for_target, load_node_config
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.progress import ProgressCallback
-from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate, build_restore_candidate
+from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate, RestoreRefusal, build_restore_candidate
 from etcdmanager.stored.backups.storage.metadata_only import find_newer_without_data
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.backups.storage.upstream import find_upstream_expiry
@@ -135,38 +135,30 @@ def plan_restore(
         BusyError: If another restore is queued or in progress.
         RefusedError: If upstream etcd-manager is the leader and cannot read the backup.
     """
-    backups, is_upstream = target.backups, find_upstream_cluster(target.store, target.etcd) is not None
+    backups = target.backups
+    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
     rollback = RollbackEvidence.NONE if is_upstream else find_rollback_evidence(target.store, target.etcd)
     may_be_upstream = is_upstream or rollback is RollbackEvidence.LIKELY
     stored = backups.list()
     listed = _resolve_backup(backups, backup_name, stored)
+
+    readable_keys = read_keys_after_rotation(target)
     # Only the database shows which keys its values need.
-    readable = read_keys_after_rotation(target)
-    started, verify = time.monotonic(), verification.is_required or readable is not None
+    must_verify = verification.is_required or readable_keys is not None
+    started = time.monotonic()
     # Upstream discards the live data before it opens the backup, so this is the only verification.
-    from_manifest = None if verify or may_be_upstream else load_verified_from_manifest(backups, listed)
-    if from_manifest is not None and from_manifest.manifest is not None and not from_manifest.manifest.etcd_cluster:
-        # No manager took this backup, so its manifest does not show which cluster it came from or whether clients can
-        # use it. Download and verify the backup instead.
-        from_manifest = None
+    from_manifest = None if must_verify or may_be_upstream else _load_trusted_manifest(backups, listed)
     verified = from_manifest or _verify_backup(target, listed, stored, verification)
     verify_seconds = None if from_manifest else time.monotonic() - started
-    if is_upstream and verified.manifest is not None and verified.manifest.encryption_key:
-        raise RefusedError(
-            f"refused, nothing was changed: {listed.text} is encrypted, and upstream etcd-manager cannot decrypt it",
-            code="upstream-leads",
-            hint="choose a backup that is not encrypted, or migrate the control plane first",
-        )
-    chosen = (
-        point.judgement.chosen if point is not None else _with_listed_time(listed, build_restore_candidate(verified))
-    )
+    if is_upstream:
+        _require_unencrypted(listed, verified)
+
+    chosen = _with_listed_time(listed, build_restore_candidate(verified)) if point is None else point.judgement.chosen
     checks = check_restore(target, target.control, chosen, overrides, own_spec=verified.meta.spec)
     if may_be_upstream and not overrides.anyway:
-        refusal = check_upstream_version(verified.meta.etcd_version, checks.found.spec)
-        checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
-    if readable is not None and verified.survey is not None and not overrides.anyway:
-        refusal = check_keys_are_readable(verified.survey.encrypted_with, readable)
-        checks = replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
+        checks = _add_refusal(checks, check_upstream_version(verified.meta.etcd_version, checks.found.spec))
+    if readable_keys is not None and verified.survey is not None and not overrides.anyway:
+        checks = _add_refusal(checks, check_keys_are_readable(verified.survey.encrypted_with, readable_keys))
     warn_about_distrusted_keys(target, listed.taken_at)
     return RestorePlan(
         target=target,
@@ -177,7 +169,7 @@ def plan_restore(
         dated_ahead=tuple(backup for backup in stored if backup.dated_ahead),
         without_data=find_newer_without_data(listed, stored),
         own_store=_differing_local_store(target, target.config_path),
-        beyond=_find_later_deltas(backups, listed, stored, chosen) if verify and point is None else None,
+        beyond=_find_later_deltas(backups, listed, stored, chosen) if must_verify and point is None else None,
         told=None if is_upstream else value_or_none(try_observe(lambda: read_report(target.store, target.etcd))),
         is_upstream=is_upstream,
         is_executor_unknown=not is_upstream and not has_native_manager_led(target.store),
@@ -195,6 +187,29 @@ def _resolve_backup(backups: BackupStore, name: str, stored: Sequence[ListedBack
             advice = f"if {name} is a revision, pass --before {name} to undo its change, or --at {name} to keep it"
             error.hint = f"{error.hint}; {advice}" if error.hint else advice
         raise
+
+
+def _load_trusted_manifest(backups: BackupStore, listed: ListedBackup) -> VerifiedBackup | None:
+    """Return the verification that the backup's manifest records, or None if the backup must be downloaded."""
+    verified = load_verified_from_manifest(backups, listed)
+    if verified is not None and verified.manifest is not None and not verified.manifest.etcd_cluster:
+        # No manager took this backup, so its manifest does not show which cluster it came from or whether clients can
+        # use it.
+        return None
+    return verified
+
+
+def _require_unencrypted(listed: ListedBackup, verified: VerifiedBackup) -> None:
+    if verified.manifest is not None and verified.manifest.encryption_key:
+        raise RefusedError(
+            f"refused, nothing was changed: {listed.text} is encrypted, and upstream etcd-manager cannot decrypt it",
+            code="upstream-leads",
+            hint="choose a backup that is not encrypted, or migrate the control plane first",
+        )
+
+
+def _add_refusal(checks: RestoreCheckResult, refusal: RestoreRefusal | None) -> RestoreCheckResult:
+    return replace(checks, refused=(*checks.refused, refusal)) if refusal else checks
 
 
 def _find_later_deltas(
@@ -218,11 +233,10 @@ def _find_later_deltas(
 def _differing_local_store(target: Target, config_path: str) -> str:
     """Return the store URL of this node's manager if it differs from the target's store, or "" otherwise."""
     config = value_or_none(try_observe(lambda: load_node_config(target.etcd, path=config_path)))
-    return (
-        ""
-        if config is None or value_or_none(try_observe(lambda: is_config_for_target(config, target))) is not False
-        else config.backup_store
-    )
+    if config is None:
+        return ""
+    is_same_store = value_or_none(try_observe(lambda: is_config_for_target(config, target)))
+    return config.backup_store if is_same_store is False else ""
 
 
 def _verify_backup(

@@ -143,11 +143,10 @@ class RestoreWatcher:
 
         on_wait = self._listener.create_backup_wait_callback()
         try:
-            response = (
-                poll_for_response(read_response, within=timeout)
-                if on_wait is None
-                else poll_for_backup(self._target, read_response, within=timeout, on_wait=on_wait)
-            )
+            if on_wait is None:
+                response = poll_for_response(read_response, within=timeout)
+            else:
+                response = poll_for_backup(self._target, read_response, within=timeout, on_wait=on_wait)
         except KeyboardInterrupt:
             list_hint = f"etcd-manager list-backups {self._target.etcd} will show it as pre-restore"
             self._listener.on_message(
@@ -226,12 +225,10 @@ class RestoreWatcher:
             stall_reason = f"the store is slow, so each step takes longer; {report.leader} is the leader"
         elif self._last_progress is not None:
             stall_reason = "" if is_current else "no manager is reporting progress; check that there is a leader"
+        elif stalled_for > _NO_LEADER_SECONDS:
+            stall_reason = "no manager has started the restore; check that there is a leader"
         else:
-            stall_reason = (
-                "no manager has started the restore; check that there is a leader"
-                if stalled_for > _NO_LEADER_SECONDS
-                else ""
-            )
+            stall_reason = ""
         if stall_reason and stall_reason != self._stall_reason:
             self._listener.on_stall(stall_reason, self._last_progress)
         self._stall_reason = stall_reason

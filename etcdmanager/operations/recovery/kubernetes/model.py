@@ -48,4 +48,6 @@ class ClusterOutcome:
     @property
     def state(self) -> Literal["ready", "degraded", "unknown"]:
         """The verdict for scripts."""
-        return "degraded" if self.problems else "unknown" if self.not_checked else "ready"
+        if self.problems:
+            return "degraded"
+        return "unknown" if self.not_checked else "ready"
