@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 
 from agents.cli.confirm import CommandPlan
 from agents.codec.encode import encode_attributes
+from agents.values._counts import choose_form, count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.daemon.status.formatting import format_count, format_size
@@ -66,7 +67,8 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
     """Format the restore plan as text. `gone` names the members that the operator declared lost."""
     target, contents, size = plan.target, plan.verified.contents, format_size(plan.verified.contents.size_bytes)
     situation = plan.judgement.found
-    stats = f"{format_count(contents.keys)} keys  {contents.leases} leases  revision {contents.revision}"
+    stats = f"{format_count(contents.keys, 'key')}  {count_of(contents.leases, 'lease')}  revision {contents.revision}"
+    members = count_of(situation.spec.member_count, "member")
     verification = "according to its manifest"
     if plan.proof_seconds is not None:
         verification = f"sha256 ✓  gzip ✓  bolt ✓  ({plan.proof_seconds:.1f} s)"
@@ -78,10 +80,7 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
     steps = [
         ("verify", f"{plan.listed.text}  {stats}  {verification}"),
         ("compare", _compare_with_live_cluster(plan)),
-        (
-            "prepare",
-            f"download, verify, unpack and compare on {situation.spec.member_count} members ({size} each){serves}",
-        ),
+        ("prepare", f"download, verify, unpack and compare on {members} ({size} each){serves}"),
         ("fence", "cut off clients from the old etcd"),
         ("restore", f"swap in the new data on every member, {etcd}"),
         (
@@ -103,7 +102,7 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
     if unreachable := plan.find_awaited_members(gone):
         options = " ".join(f"--gone {name}" for name in unreachable)
         lines.append(
-            f"The restore starts once {', '.join(unreachable)} respond{'s' * (len(unreachable) == 1)}. "
+            f"The restore starts once {', '.join(unreachable)} {choose_form(len(unreachable), 'responds', 'respond')}. "
             f"For machines that are permanently down, add: {options}"
         )
     if gone:
@@ -222,7 +221,7 @@ def format_point_in_time_plan(plan: PointInTimePlan) -> list[str]:
         f"  full backup   {path.full.name}, revision {path.full.revision}",
         (
             f"  deltas        {len(path.spans)} from chain {path.lineage}: "
-            f"{format_count(path.revision - path.full.revision)} revisions"
+            f"{format_count(path.revision - path.full.revision, 'revision')}"
         ),
         (
             "A backup of this revision (exempt from retention) is built on this machine and then restored like any "
@@ -275,7 +274,7 @@ def _describe_data_loss(plan: RestorePlan) -> str:
         return f"ALL current data is replaced by the backup's, dated {taken_at}. Whatever is not in the backup is LOST."
     if beyond is not None and beyond.until is not None:
         count = beyond.last_revision - chosen.end.revision
-        more = f"{format_count(count)} more revision{'s' * (count != 1)}"
+        more = format_count(count, "more revision")
         command = f"etcd-manager restore-backup {plan.target.etcd} --at {beyond.last_revision} {plan.target.options}"
         return (
             f"Data written after {taken_at} is LOST (the last {format_age(now - chosen.taken_at)}). "
@@ -299,7 +298,8 @@ def _format_clock_warnings(plan: RestorePlan) -> list[str]:
         uploaded_at = format_timestamp(plan.listed.modified)
     else:
         last = plan.dated_ahead[-1]
-        subject = f"{len(plan.dated_ahead)} other backups (the last is {last.text}) are"
+        count = len(plan.dated_ahead)
+        subject = f"{count_of(count, 'other backup')} (the last is {last.text}) {choose_form(count, 'is', 'are')}"
         uploaded_at = format_timestamp(last.modified)
     return [
         (
@@ -325,17 +325,13 @@ def _compare_with_live_cluster(plan: RestorePlan) -> str:
     if live is None:
         return "no manager has ever reported the cluster's status, so it is unknown whether the cluster has newer data"
     age = format_age(now - live.reported_at)
+    healthy = f"{len(live.healthy)} of {count_of(len(live.members), 'member')}"
     if not is_leader_report_fresh(live, now):
-        return (
-            f"quorum status unknown (last reported {age} ago by {live.leader}: "
-            f"{len(live.healthy)} of {len(live.members)} members healthy)"
-        )
+        return f"quorum status unknown (last reported {age} ago by {live.leader}: {healthy} healthy)"
     newer = _describe_newer_data(plan.judgement, live)
     if live.has_quorum:
-        return (
-            f"{len(live.healthy)} of {len(live.members)} members are serving at revision {live.revision}: "
-            f"{newer} ({age} ago)"
-        )
+        verb = choose_form(len(live.healthy), "is", "are")
+        return f"{healthy} {verb} serving at revision {live.revision}: {newer} ({age} ago)"
     if live.revision:
         command = f"see etcd-manager recover-from-member {plan.target.etcd}"
         return f"no quorum, but a member's etcd responds at revision {live.revision}: {newer} ({age} ago); {command}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from agents.cli.options import CommonOptions
 from agents.cli.output import print_result
 from agents.codec.encode import encode_attributes
+from agents.values._counts import count_of
 from etcdmanager.commands.recovery._kubernetes_output import FinishedRestore
 from etcdmanager.daemon.status.advice import insert_cluster_name
 from etcdmanager.daemon.status.formatting import format_count
@@ -72,8 +73,8 @@ def _format_undo_command(target: Target, pre_restore: BackupResponse | None, *, 
 
 def _format_result(receipt: RestoreReceipt, pre_restore: BackupResponse | None, undo: str) -> str:
     seconds = sum(receipt.took.values())
-    contents = f"{format_count(receipt.keys)} keys at revision {receipt.revision}"
-    members = f"{len(receipt.members)} member{'s' * (len(receipt.members) != 1)}"
+    contents = f"{format_count(receipt.keys, 'key')} at revision {receipt.revision}"
+    members = count_of(len(receipt.members), "member")
     lines = [f"Restored {receipt.backup}: {contents} on {members}, in {seconds:.1f} s."]
     if not receipt.bumped:
         lines.append(

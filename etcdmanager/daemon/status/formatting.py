@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from agents.values._counts import choose_form
 from agents.values.sizes import format_size
 
 __all__ = ["format_count", "format_progress_bar", "format_size"]
 
 
-def format_count(count: int) -> str:
-    """Format a count in groups of three digits, such as 18 202 994.
+def format_count(count: int, noun: str = "", plural: str = "") -> str:
+    """Format a count in groups of three digits, followed by the matching form of `noun`, such as "18 202 994 keys".
 
     Do not use this function for revisions, because operators paste those into commands.
     """
-    return f"{count:,}".replace(",", " ")
+    digits = f"{count:,}".replace(",", " ")
+    return f"{digits} {choose_form(count, noun, plural)}" if noun else digits
 
 
 def format_progress_bar(fraction: float, *, width: int) -> str:

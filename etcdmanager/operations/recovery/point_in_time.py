@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from agents.codec.encode import encode
 from agents.errors import NotFoundError, SpecError, none_on_error
+from agents.values._counts import count_of
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.operations.recovery.backup_choice import is_latest_full_backup
 from etcdmanager.operations.recovery.restore_checks import RestoreCheckResult, RestoreOverrides, check_restore
@@ -193,9 +194,9 @@ def _resolve_restore_path(
     try:
         directories = require_etcd_for_backup(target.backups, name, directories, may_download=request.may_download)
     except NotFoundError as error:
-        lost = point.path.revision - point.path.full.revision
+        lost = count_of(point.path.revision - point.path.full.revision, "more revision")
         fallback = (
-            f"without an etcd binary on this machine, you can restore the full backup and lose {lost} more revisions: "
+            f"without an etcd binary on this machine, you can restore the full backup and lose {lost}: "
             f"etcd-manager restore-backup {target.etcd} {name} {target.options}"
         )
         error.hint = "; ".join(filter(None, (error.hint, fallback)))

@@ -118,7 +118,7 @@ def back_up_trashed_directory(
 
 def describe_trash_backup(chosen: TrashedDirectory, taken: TakenBackup) -> str:
     """Return the sentence for the history and the operator."""
-    stats = f"revision {taken.revision}, {format_count(taken.keys)} keys"
+    stats = f"revision {taken.revision}, {format_count(taken.keys, 'key')}"
     return f"saved data-trashcan/{chosen.name} as pinned backup {taken.name}: {stats}"
 
 

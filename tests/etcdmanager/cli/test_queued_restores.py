@@ -301,7 +301,7 @@ def test_restore_excludes_members_declared_gone(run: Run, control: ControlStore,
     code, out, _ = run("restore-backup", "latest", *gone, "--plan")
     assert code == ExitCode.OK
     assert "MAKE SURE THAT THEY ARE OFF" in out
-    assert "on 1 members" in out
+    assert "on 1 member (" in out
     assert "--gone etcd-b --gone etcd-c" in out
 
     assert run("restore-backup", "latest", *gone, *YES, "--no-wait")[0] == ExitCode.OK

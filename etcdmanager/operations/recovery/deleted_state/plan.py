@@ -161,6 +161,8 @@ def _is_deleted_after(version: ObjectVersion, deletion: Deletion | None) -> bool
 
 def _describe_backups_left(versions: Collection[ObjectVersion]) -> str:
     first = format_timestamp(min(version.ended_at or NEVER for version in versions))
+    if len(versions) == 1:
+        return f"1 file of a backup or delta was deleted separately, and comes back only with --at {first}"
     return f"{len(versions)} files of backups or deltas were deleted separately, and come back only with --at {first}"
 
 

@@ -169,7 +169,7 @@ def test_restore_plan_warns_about_future_dated_backups(
     )
     out = capsys.readouterr().out
     assert f" 1 verify    {newest}" in out
-    assert f"1 other backups (the last is {misdated}) are dated in the future" in out
+    assert f"1 other backup (the last is {misdated}) is dated in the future" in out
 
     assert (
         run_command_line(["restore-backup", misdated, "--plan", "--backup-store", str(shelf.directory)]) == ExitCode.OK
