@@ -262,6 +262,26 @@ def test_restore_without_terminal_only_prints_plan(
     assert read_store_files(tmp_path) == before
 
 
+@pytest.mark.parametrize("consent", [(), ("--yes", "--cluster", CLUSTER)])
+@pytest.mark.parametrize("is_corrupt", [False, True])
+@pytest.mark.usefixtures("control")
+def test_restore_dry_run_prints_the_plan_and_writes_nothing(
+    run: Run, sample: SampleBackups, consent: tuple[str, ...], *, is_corrupt: bool
+) -> None:
+    def read_files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in sample.directory.rglob("*") if path.is_file()}
+
+    if is_corrupt:
+        sample.corrupt(sample.newest)
+    before = read_files()
+
+    result = run("restore-backup", "latest", "--dry-run", "--json", "--no-wait", *consent)
+
+    assert read_files() == before
+    assert result[0] == (ExitCode.VERIFICATION if is_corrupt else ExitCode.OK)
+    assert result[:2] == run("restore-backup", "latest", "--plan", "--json", "--no-wait", *consent)[:2]
+
+
 @pytest.mark.parametrize(
     ("wanted", "code", "said"),
     [
