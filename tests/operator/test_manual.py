@@ -21,6 +21,8 @@ YOUNG_HISTORY = "history is incomplete before"
 WRITER = r"  (–|kube[\w-]+)$"
 #: Only a slow undelete prints its steps, which start in lower case.
 UNDELETE_PROGRESS = "^(?!create )[a-z]"
+#: The cells of a timeline, its ages and its legend depend on the timing.
+TIMELINE_MARKS = r"(?<=backups)  .*|(?<=^restorable)  .*|^ +\d.* ago .*|^[<=/] .*"
 NAMESPACE_IS_GONE = r"deleted .* namespace/shop"
 
 
@@ -61,7 +63,8 @@ def back_up(shell: Shell) -> None:
         "backup-now",
         shell.run("etcd-manager backup-now --label before-upgrade --keep 30d", omit=["^(?!created)"]),
         shell.run("etcd-manager list-backups", until="restorable to any point"),
-        varies=[r".* (schedule|deltas)$", r"^ L "],  # A new cluster takes one or two backups by itself.
+        # A new cluster takes one or two backups by itself.
+        varies=[r".* (schedule|deltas)$", r"^ L ", TIMELINE_MARKS, r"^\d+ more period.*"],
     )
     shell.show("backup-check", shell.run("etcd-manager check --nagios --max-age 30m", until="OK"))
 

@@ -220,7 +220,7 @@ def test_list_backups_command_reports_older_backups_if_none_match_since_option(r
     (old / "_etcd_backup.meta").unlink()
     old.rmdir()
     assert done.returncode == ExitCode.FINDING
-    assert "has 1 backups, but none in the last 24h; the newest is 2020-01-01T00:00:00Z-000001" in done.stdout
+    assert "has 1 backup, but none in the last 24h; the newest is 2020-01-01T00:00:00Z-000001" in done.stdout
 
 
 def test_interrupted_backup_now_command_reports_that_request_stays_queued(room: CliWorkspace) -> None:

@@ -1,25 +1,28 @@
-"""`etcd-manager list-backups`: list the backups in a store, newest first, with details from their manifests."""
+"""`etcd-manager list-backups`: list the backups in a store, newest first, and draw what can be restored."""
 
 from __future__ import annotations
 
 import argparse
 import re
-from dataclasses import replace
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
-from agents.cli.tables import format_table
+from agents.cli.tables import _choose_hidden_columns, format_table
 from agents.codec.encode import encode_attributes
-from agents.errors import AccessError
+from agents.errors import AccessError, AgentError
 from agents.exit_codes import ExitCode
+from agents.values._counts import choose_form, count_of
 from agents.values.durations import format_age
-from agents.values.timestamps import format_timestamp
+from etcdmanager.commands.backup._period_output import build_history, build_period_document, format_periods
+from etcdmanager.commands.backup._timeline import draw_timeline
 from etcdmanager.commands.common.deleted_cluster import explaining_deletion
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.target import add_cluster_arguments, format_error_with_hint, resolve_target
 from etcdmanager.daemon.status.formatting import format_count, format_size
-from etcdmanager.daemon.status.read import require_cluster
+from etcdmanager.daemon.status.read import ReportedProblem, require_cluster
 from etcdmanager.daemon.status.store_damage import find_store_damage, read_report_if_any
 from etcdmanager.daemon.status.versions import read_cluster_versions
 from etcdmanager.operations.backup_queries.checked_timeline import _read_writer_report
@@ -33,25 +36,29 @@ from etcdmanager.stored.backups.storage.deleted import (
 from etcdmanager.stored.backups.storage.details import BackupDetails, _classify, read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.control.recorder import is_recorder_store
-from etcdmanager.stored.deltas._read_periods import read_periods
+from etcdmanager.stored.deltas._read_periods import StoredChain, read_periods
 from etcdmanager.stored.deltas.point_in_time import RestorableWindow, _list_windows
 
 _COLUMNS = ("ID", "NAME", "AGE", "SIZE", "ETCD", "REVISION", "KEYS", "MEMBERS", "STATE", "WHY")
 _WIDE_COLUMNS = ("LEASES", "DB", "TOOK", "LABEL", "SHA256")
+#: The columns that a narrow terminal leaves out, least useful first.
+_OPTIONAL_COLUMNS = ("MEMBERS", "ETCD", "SIZE", "KEYS", "REVISION")
 _RIGHT_ALIGNED = {"ID", "AGE", "SIZE", "REVISION", "KEYS", "MEMBERS", "LEASES", "DB", "TOOK"}
+#: The stored label of a base backup is the reason for which it was requested, which the backup has since resolved.
+_BASE_REQUEST = re.compile(r"^(delta chain \S+) has no full backup to apply its deltas to$")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     parser.add_argument(
-        "--since", metavar="TIME|REVISION", help="list only backups taken since this point, such as 24h or 02:50"
+        "--since", metavar="TIME|REVISION", help="start the list and the timeline at this point, such as 24h or 02:50"
     )
     parser.add_argument(
         "-o",
         "--output",
         choices=("table", "wide", "json", "legacy"),
         default="table",
-        help="select the output format; legacy prints only names, like upstream's tool",
+        help="select the output format; wide adds columns and periods; legacy prints only names, like upstream's tool",
     )
     add_cluster_arguments(parser)
 
@@ -73,70 +80,126 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for backup in listed:
             print(backup.text)
         return ExitCode.OK
+    listing = _read_listing(target, backups, listed, since=arguments.since)
+    options = get_common_options(arguments)
+    options = replace(options, json=options.json or arguments.output == "json")
+    text = "" if options.json else _format_listing(listing, is_wide=arguments.output == "wide")
+    print_result(options, "BackupList", _build_listing_document(listing), text)
+    is_newest_restorable = bool(listing.rows) and listing.rows[0].is_restorable
+    return ExitCode.OK if is_newest_restorable and not listing.damage else ExitCode.FINDING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Listing:
+    """The contents of a store at the time `now`."""
+
+    target: Target
+    now: datetime
+    #: The value of --since and the time that it selects. Both are None without that option.
+    since_text: str | None
+    since: datetime | None
+    #: All backups, oldest first.
+    listed: tuple[ListedBackup, ...]
+    #: The backup that `latest` selects, or None if the store has no backups.
+    latest: ListedBackup | None
+    #: The backups that --since selects, newest first.
+    rows: list[BackupDetails]
+    #: The other backups. They are read only if there are windows, which can start before --since.
+    earlier_rows: list[BackupDetails]
+    chains: list[StoredChain]
+    windows: tuple[RestorableWindow, ...]
+    #: The number of deleted backups that `recover-state` can bring back.
+    deleted: int
+    #: The part of the newest recorded state that is missing, or None.
+    damage: ReportedProblem | None
+
+
+def _read_listing(
+    target: Target, backups: BackupStore, listed: tuple[ListedBackup, ...], *, since: str | None
+) -> _Listing:
     now = datetime.now(UTC)
-    selected = listed
-    if arguments.since:
-        oldest = parse_since(arguments.since, now=now, backups=backups)
-        selected = tuple(backup for backup in listed if backup.taken_at >= oldest)
+    oldest = parse_since(since, now=now, backups=backups) if since else None
+    selected = tuple(backup for backup in listed if oldest is None or backup.taken_at >= oldest)
     versions = read_cluster_versions(target.store, target.etcd)
     rows = read_backup_details(backups, selected, versions)
     report = read_report_if_any(backups)
-    windows = _list_windows(read_periods(backups, _read_writer_report(report)))
-    # A window can start before --since.
+    chains = read_periods(backups, _read_writer_report(report))
+    windows = _list_windows(chains)
     earlier = tuple(backup for backup in listed if windows and backup not in selected)
-    windows = exclude_refused_bases(windows, [*rows, *read_backup_details(backups, earlier, versions)])
-    headers = (*_COLUMNS, *_WIDE_COLUMNS) if arguments.output == "wide" else _COLUMNS
-    latest = backups.resolve("latest", listed) if listed else None
+    earlier_rows = read_backup_details(backups, earlier, versions)
+    return _Listing(
+        target=target,
+        now=now,
+        since_text=since,
+        since=oldest,
+        listed=listed,
+        latest=backups.resolve("latest", listed) if listed else None,
+        rows=rows,
+        earlier_rows=earlier_rows,
+        chains=chains,
+        windows=exclude_refused_bases(windows, [*rows, *earlier_rows]),
+        deleted=count_deleted_backups(target.store, listed),
+        damage=find_store_damage(backups, report),
+    )
+
+
+def _format_listing(listing: _Listing, *, is_wide: bool) -> str:
+    lines = _format_backups(listing, is_wide=is_wide) if listing.rows else [_format_empty_listing(listing)]
+    lines += [f"! {problem}" for problem in _describe_backup_problems(listing)]
+    if any(window.until is not None for window in listing.windows):
+        lines += ["", *_format_timeline(listing), ""]
+    if listing.windows:
+        command = _choose_restore_command(listing.target)
+        lines += format_periods(listing.windows, command, listing.now, shows_all=is_wide)
+    if listing.damage:
+        lines.append(f"! {listing.damage.reason}")
+    return "\n".join(lines)
+
+
+def _format_backups(listing: _Listing, *, is_wide: bool) -> list[str]:
+    """Return the table, and a note if it lacks columns because the terminal is narrow."""
+    headers = (*_COLUMNS, *_WIDE_COLUMNS) if is_wide else _COLUMNS
     cells = [
-        _format_cells(row, "L" if row.listed is latest else number, now)[: len(headers)]
-        for number, row in enumerate(rows)
+        _format_cells(row, "L" if row.listed is listing.latest else number, listing.now)[: len(headers)]
+        for number, row in enumerate(listing.rows)
     ]
-    deleted = count_deleted_backups(target.store, listed)
-    text = (
-        format_table(headers, cells, right=_RIGHT_ALIGNED)
-        if rows
-        else _format_empty_listing(backups, listed, since=arguments.since, deleted=deleted)
-    )
-    text += f"\n! {describe_deleted_backups(deleted)}; {format_recovery_hint(backups.url)}" if deleted else ""
-    text += _format_read_errors(rows)
-    text += "".join(
-        f"\n! {row.listed.text} is corrupt: {row.corruption}; after a repair, run verify-backup on it"
-        for row in rows
-        if row.corruption
-    )
-    if refusals := [row.refusal for row in rows if row.refusal is not None]:
-        text += f"\n! {len(refusals)} of {len(rows)} backups cannot be restored: {format_error_with_hint(refusals[0])}"
-    command = _choose_restore_command(target) if windows else ""
-    text += "".join(f"\n{_format_restore_window(window, command, now)}" for window in windows)
-    damage = find_store_damage(backups, report)
-    text += f"\n! {damage.reason}" if damage else ""
-    items, points = [_build_document(row) for row in rows], [_build_window_document(window) for window in windows]
-    options = get_common_options(arguments)
-    options = replace(options, json=options.json or arguments.output == "json")
-    print_result(
-        options,
-        "BackupList",
-        {**target.identity_fields, "store": backups.url, "items": items, "pointInTime": points}
-        | ({"deletedBackups": deleted, "hint": format_recovery_hint(backups.url)} if deleted else {})
-        | ({"problems": [damage]} if damage else {}),
-        text,
-    )
-    return ExitCode.OK if rows and rows[0].is_restorable and not damage else ExitCode.FINDING
+    hidden = [] if is_wide else _choose_hidden_columns(headers, cells, optional=_OPTIONAL_COLUMNS)
+    shown = [index for index, header in enumerate(headers) if header not in hidden]
+    rows = [[row[index] for index in shown] for row in cells]
+    table = format_table([headers[index] for index in shown], rows, right=_RIGHT_ALIGNED)
+    return [table, f"add -o wide to see {', '.join(hidden)}"] if hidden else [table]
 
 
-def _format_read_errors(rows: list[BackupDetails]) -> str:
-    """Return one line for each kind of read error, naming the newest affected backup."""
+def _format_timeline(listing: _Listing) -> list[str]:
+    """Read the times of the restores, and draw the timeline. A reader of backups may lack access to those times."""
+    notes = []
+    try:
+        restores = [receipt.finished_at for receipt in listing.target.control.list_receipts()]
+    except AgentError as error:
+        restores = []
+        notes.append(f"restores are not shown: {error}")
+    history = build_history(listing.windows, listing.chains, [*listing.rows, *listing.earlier_rows], restores)
+    return [*draw_timeline(history, since=listing.since, now=listing.now), *notes]
+
+
+def _describe_backup_problems(listing: _Listing) -> Iterator[str]:
+    """Describe deleted and corrupt backups, and each kind of error with the newest backup that it affects."""
+    rows = listing.rows
+    total = count_of(len(rows), "backup")
+    if listing.deleted:
+        yield f"{describe_deleted_backups(listing.deleted)}; {format_recovery_hint(listing.target.store.url)}"
     by_code: dict[str, list[AccessError]] = {}
     for row in rows:
         if row.error is not None:
             by_code.setdefault(row.error.code, []).append(row.error)
-    return "".join(
-        (
-            f"\n! {len(errors)} of {len(rows)} backups are partly or completely unreadable: "
-            f"{format_error_with_hint(errors[0])}"
-        )
-        for errors in by_code.values()
-    )
+    for errors in by_code.values():
+        verb = choose_form(len(errors), "is", "are")
+        yield f"{len(errors)} of {total} {verb} partly or completely unreadable: {format_error_with_hint(errors[0])}"
+    for row in rows:
+        if row.corruption:
+            yield f"{row.listed.text} is corrupt: {row.corruption}; after a repair, run verify-backup on it"
+    if refusals := [row.refusal for row in rows if row.refusal is not None]:
+        yield f"{len(refusals)} of {total} cannot be restored: {format_error_with_hint(refusals[0])}"
 
 
 def _choose_restore_command(target: Target) -> str:
@@ -145,40 +208,14 @@ def _choose_restore_command(target: Target) -> str:
     return "restore-backup" if target.etcd == "main" else f"restore-backup {target.etcd}"
 
 
-def _format_restore_window(window: RestorableWindow, command: str, now: datetime) -> str:
-    first = format_timestamp(window.first.taken_at)
-    revisions = f"revisions {window.first.revision} to {window.last_revision}"
-    if window.until is None:
-        return (
-            f"! deltas from {first} onward cover {revisions}, but {window.problem_with} cannot be read: "
-            f"{window.problem}"
-        )
-    until = format_timestamp(window.until)
-    return (
-        f"restorable to any point from {first} to {until} ({format_age(now - window.until)} ago), {revisions}: "
-        f"{command} --at TIME{'' if window.is_checked else ' (older deltas were not checked for gaps)'}"
-    )
-
-
-def _build_window_document(window: RestorableWindow) -> dict[str, object]:
-    return {
-        "lineage": str(window.lineage),
-        "from": window.first.taken_at,
-        "until": window.until,
-        "problem": window.problem,
-        "firstRevision": window.first.revision,
-        "lastRevision": window.last_revision,
-        "checked": window.is_checked,
-    }
-
-
-def _format_empty_listing(
-    backups: BackupStore, listed: tuple[ListedBackup, ...], *, since: str | None, deleted: int
-) -> str:
-    if not listed:
-        return f"no backups found in {backups.url}" + ("" if deleted else " (check the store URL)")
+def _format_empty_listing(listing: _Listing) -> str:
+    url = listing.target.store.url
+    if not listing.listed:
+        return f"no backups found in {url}" + ("" if listing.deleted else " (check the store URL)")
+    since = listing.since_text
     period = f"in the last {since}" if re.fullmatch(r"([\d.]+ ?[a-z]+)+(?<!ago)", str(since)) else f"since {since}"
-    return f"{backups.url} has {len(listed)} backups, but none {period}; the newest is {listed[-1].text}"
+    total = count_of(len(listing.listed), "backup")
+    return f"{url} has {total}, but none {period}; the newest is {listing.listed[-1].text}"
 
 
 def _format_cells(row: BackupDetails, number: int | str, now: datetime) -> list[object]:
@@ -200,9 +237,24 @@ def _format_cells(row: BackupDetails, number: int | str, now: datetime) -> list[
         manifest.leases if manifest else None,
         format_size(manifest.db_size_bytes) if manifest else None,
         f"{manifest.took_seconds:.1f}s" if manifest else None,
-        manifest.label if manifest else "",
+        _BASE_REQUEST.sub(r"base of \1", manifest.label) if manifest else "",
         manifest.gz_sha256[:12] if manifest else None,
     ]
+
+
+def _build_listing_document(listing: _Listing) -> dict[str, object]:
+    url = listing.target.store.url
+    document = {
+        **listing.target.identity_fields,
+        "store": url,
+        "items": [_build_document(row) for row in listing.rows],
+        "pointInTime": [build_period_document(window) for window in listing.windows],
+    }
+    if listing.deleted:
+        document |= {"deletedBackups": listing.deleted, "hint": format_recovery_hint(url)}
+    if listing.damage:
+        document["problems"] = [listing.damage]
+    return document
 
 
 def _build_document(row: BackupDetails) -> dict[str, object]:

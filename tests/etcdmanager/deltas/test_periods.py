@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -13,11 +14,14 @@ from uuid import uuid4
 
 import pytest
 
+from agents.clock import SystemClock
 from agents.errors import AgentError, none_on_error
-from agents.stores.memory import open_named_memory_store
+from agents.stores.memory import MemoryStore, open_named_memory_store
 from agents.values.backup_layout import SNAPSHOT
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
+from etcdmanager.commands.backup._period_output import build_history
+from etcdmanager.commands.backup._timeline import TimeRange
 from etcdmanager.object_history.timeline.timeline import HistoryGap
 from etcdmanager.operations.backup_queries.checked_timeline import CheckedTimeline
 from etcdmanager.operations.recovery.point_in_time import PointRequest, find_requested_point
@@ -25,8 +29,12 @@ from etcdmanager.operations.recovery.restore_plan import _find_later_deltas
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.restoring.safety_rules import RestoreCandidate
 from etcdmanager.stored.backups.storage._lost_changes import read_position
+from etcdmanager.stored.backups.storage.details import read_backup_details
 from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.control.receipt import RestoreReceipt
+from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas._read_periods import read_periods
+from etcdmanager.stored.deltas.base_backups import BaseBackupMonitor
 from etcdmanager.stored.deltas.chain import DeltaChainId, RevisionSpan, group_contiguous_spans
 from etcdmanager.stored.deltas.latest_point import find_latest_point
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder, _list_windows
@@ -252,3 +260,56 @@ def test_listing_beyond_the_read_limit_finds_missing_deltas_and_is_marked_as_unc
 
     assert [window.is_checked for window in checked] == [True, True]
     assert list(unchecked) == [replace(window, is_checked=False) for window in checked]
+
+
+def list_backups(recording: Recording, capsys, *options: str) -> list[str]:
+    run_command_line(["list-backups", *options, f"--backup-store={recording.url}"])
+    return capsys.readouterr().out.splitlines()
+
+
+def test_listing_after_many_restores_has_one_timeline_and_wide_output_has_every_period(capsys) -> None:
+    recording = Recording("write " + "restore write " * 12 + "report")
+    for number, chain in enumerate(sorted(recording.deltas.list())[1:]):
+        fields = {"backup": "b", "members": (), "revision": 1, "keys": 1}
+        receipt = RestoreReceipt(command=f"c{number}", finished_at=chain.started_at, **fields)
+        ControlStore(recording.store).finish_restore(receipt)
+
+    below_table = list_backups(recording, capsys)[15:]
+
+    backups, _, restores, *drawing, _, newest, others = below_table
+    assert (backups.count("*"), restores.count("R"), len(drawing)) == (13, 12, 3)
+    assert all(line.isascii() and len(line) < 80 for line in below_table if line != newest)
+    assert f"to {format_timestamp(recording.now)} (" in newest
+    assert others.startswith("12 more periods: add -o wide")
+    assert sum("restorable to any point" in line for line in list_backups(recording, capsys, "-o", "wide")) == 13
+
+
+def test_listing_names_the_previous_period_too_if_the_newest_is_only_a_backup(capsys) -> None:
+    lines = list_backups(Recording("write restore write lost backup"), capsys)
+
+    assert re.findall(r"revisions (\d+ to \d+)", "\n".join(lines)) == ["1103 to 1103", "1101 to 1102"]
+
+
+def test_timeline_shows_only_times_that_need_no_unread_delta_as_restorable() -> None:
+    recording = Recording("write corrupt write backup write write")
+    backups = recording.backups
+    newest_bytes = sum(delta.size_bytes for delta in recording.deltas.list_entries()[recording.chain][-2:])
+    chains = read_periods(backups, max_bytes=newest_bytes)
+
+    history = build_history(_list_windows(chains), chains, read_backup_details(backups, backups.list()), ())
+
+    assert history.periods == [TimeRange(start=min(recording.truth), end=recording.now)]
+    assert history.checked_periods == [TimeRange(start=backups.list()[-1].taken_at, end=recording.now)]
+    assert [recording.restore_at(at) is not None for at in recording.probes] == [True, False, False, False, True, True]
+
+
+def test_base_backup_is_not_labeled_with_the_problem_that_it_solved(capsys) -> None:
+    recording = Recording("write")
+    labels: list[str] = []
+    BaseBackupMonitor(BackupStore(MemoryStore()), labels.append, SystemClock()).check(recording.chain)
+    name = f"{format_timestamp(recording.now)}-000002"
+    recording.backups.write_snapshot(name, [CONTENT])
+    recording.backups.commit(name, make_upstream_meta(), replace(MANIFEST, label=labels[0]))
+
+    assert f"  base of delta chain {recording.chain}  " in "\n".join(list_backups(recording, capsys, "-o", "wide"))
+    assert labels[0] in "\n".join(list_backups(recording, capsys, "--json"))
