@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-_UNITS = ("", "K", "M", "G", "T", "P")
+_UNITS = ("B", "K", "M", "G", "T", "P")
 
 
 def format_size(size_bytes: int) -> str:
-    """Format a size with two or three digits and a binary unit, like `ls -h`: 0, 873, 4.2K, 14M, 1.1G."""
+    """Format a size with two or three digits and a binary unit: 0B, 873B, 4.2K, 14M, 1.1G."""
     value, unit = float(size_bytes), 0
     while value >= 1000 and unit < len(_UNITS) - 1:
         value, unit = value / 1024, unit + 1

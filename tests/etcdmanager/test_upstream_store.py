@@ -177,7 +177,7 @@ def test_store_of_the_quick_tests_has_the_real_layout(cluster: Cluster, tmp_path
     ("command", "code", "expected"),
     [
         ("status", ExitCode.FINDING, "?/1"),
-        ("members", ExitCode.FINDING, "1 member(s) of etcd 3.5.16"),
+        ("members", ExitCode.FINDING, "1 member of etcd 3.5.16"),
         ("check", ExitCode.FINDING, "WARNING"),
         ("doctor", ExitCode.OK, "1 finding"),
         ("history", ExitCode.OK, "upstream etcd-manager runs"),

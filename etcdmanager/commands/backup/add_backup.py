@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     text = (
         f"imported {imported.source} as pinned backup {imported.name}: revision {imported.revision}, "
-        f"{format_count(imported.keys)} keys"
+        f"{format_count(imported.keys, 'key')}"
     )
     hint = f"etcd-manager restore-backup {target.etcd} {imported.name} {target.options}"
     print_result(

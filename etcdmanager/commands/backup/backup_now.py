@@ -14,6 +14,7 @@ from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import print_result
 from agents.codec.encode import encode_attributes
 from agents.errors import SpecError
+from agents.values._counts import count_of
 from agents.values.durations import parse_human_duration
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.backup.keep import parse_pin_expiry
@@ -117,8 +118,9 @@ def run(arguments: argparse.Namespace) -> None:
     content: dict[str, object] = {"name": name, "request": request.id, "member": request.member}
     if manifest is not None:
         state = "verified" if manifest.is_verified else "not verified"
-        stats = f"revision {manifest.revision}, {format_count(manifest.keys)} keys, {manifest.leases} leases"
-        text += f": {state}, {stats}, {format_size(manifest.gz_size_bytes)} in {manifest.took_seconds:.1f} s"
+        counts = f"{format_count(manifest.keys, 'key')}, {count_of(manifest.leases, 'lease')}"
+        text += f": {state}, revision {manifest.revision}, {counts}"
+        text += f", {format_size(manifest.gz_size_bytes)} in {manifest.took_seconds:.1f} s"
         content |= {"verified": manifest.is_verified, **encode_attributes(manifest, "revision", "keys", "leases")}
     print_result(options, "Backup", content, text)
 

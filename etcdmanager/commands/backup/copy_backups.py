@@ -16,6 +16,7 @@ from agents.cli.progress import StepReporter
 from agents.cli.tables import format_table
 from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode, get_exit_code
+from agents.values._counts import count_of
 from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.option_values import parse_since
 from etcdmanager.commands.common.progress import show_backup_progress
@@ -65,7 +66,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     deltas = (
         DeltaCopyOutcome()
         if arguments.only
-        else copy_following_deltas(source, target, on_progress=lambda done: steps.show(f"copied {done} deltas"))
+        else copy_following_deltas(
+            source, target, on_progress=lambda done: steps.show(f"copied {count_of(done, 'delta')}")
+        )
     )
     steps.show("")
     rows = [

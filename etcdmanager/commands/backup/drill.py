@@ -18,6 +18,7 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.durations import format_age, parse_human_duration
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.backup_argument import add_backup_argument, parse_etcd_and_backup
@@ -126,7 +127,8 @@ def _format_result(
         else f"hash {restored.booted.hash_kv:08x} matches the cluster's"
     )
     stats = (
-        f"revision {drill.revision}, {format_count(drill.keys)} keys, {restored.booted.leases} leases; {hash_result}"
+        f"revision {drill.revision}, {format_count(drill.keys, 'key')}, "
+        f"{count_of(restored.booted.leases, 'lease')}; {hash_result}"
     )
     return "\n".join(
         [

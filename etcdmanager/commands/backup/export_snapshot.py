@@ -16,6 +16,7 @@ from agents.cli.output import print_result
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.missing_data import warn_about_missing_data
 from etcdmanager.commands.common.point_in_time_options import add_point_in_time_options, parse_point_in_time_options
@@ -162,7 +163,7 @@ def _print_export(
         f"wrote and verified {written}",
         (
             f"it has the data as of {format_timestamp(source.at)}: revision {contents.revision}, "
-            f"{format_count(contents.keys)} keys, {contents.leases} leases, etcd {job.etcd_version}"
+            f"{format_count(contents.keys, 'key')}, {count_of(contents.leases, 'lease')}, etcd {job.etcd_version}"
         ),
         *(f"warning: {warning}" for warning in warnings),
         f"\n{steps.before}:",

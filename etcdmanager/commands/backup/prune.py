@@ -19,6 +19,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import AccessError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.config.spec import DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
@@ -76,7 +77,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         *(f"- {name}" for name in deleted),
         *(f"= kept {name}, which was just pinned or has a file that may be undeleted" for name in kept),
         *(f"! cannot delete {name}: {error}" for name, error in failed.items()),
-        f"{len(deleted)} backups deleted.",
+        f"{count_of(len(deleted), 'backup')} deleted.",
     ]
     document = _build_document(target, backups, deleted, failed, is_deleted=True)
     print_result(get_common_options(arguments), "BackupPruning", document, "\n".join(lines))
@@ -85,12 +86,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _describe_plan(target: Target, backups: BackupStore, expired: Sequence[str]) -> CommandPlan:
     lines = [f"- {name}" for name in expired]
-    closing = [f"{len(expired)} backups would be deleted. Nothing has been changed."]
+    closing = [f"{count_of(len(expired), 'backup')} would be deleted. Nothing has been changed."]
     closing += [f"To confirm, add --yes --cluster {target.cluster}"] if expired else []
     return CommandPlan(
         kind="BackupPruning",
         document=_build_document(target, backups, expired, {}, is_deleted=False),
-        text="\n".join([*lines, f"{len(expired)} backups of {target.cluster} will be permanently deleted."]),
+        text="\n".join(
+            [*lines, f"{count_of(len(expired), 'backup')} of {target.cluster} will be permanently deleted."]
+        ),
         preview_text="\n".join([*lines, *closing]),
     )
 

@@ -21,6 +21,7 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
@@ -99,7 +100,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_result(options, "Upgrade", content, text)
         return ExitCode.OK
     wait_for_upgrade(target, plan.desired, timeout, report_progress=print_status)
-    print_result(options, "Upgrade", {**content, "done": True}, f"all {plan.members} members run etcd {plan.desired}")
+    subject = "the member runs" if plan.members == 1 else f"all {count_of(plan.members, 'member')} run"
+    print_result(options, "Upgrade", {**content, "done": True}, f"{subject} etcd {plan.desired}")
     return ExitCode.OK
 
 

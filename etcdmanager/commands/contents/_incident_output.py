@@ -7,6 +7,7 @@ import shlex
 import tempfile
 from collections.abc import Mapping, Sequence
 
+from agents.values._counts import count_of
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.commands.common.target import format_selection
 from etcdmanager.object_history.undelete.suggestion import IncidentSummary
@@ -34,7 +35,7 @@ def format_undelete_command(words: Sequence[str], options: str) -> str:
 def format_incident(incident: IncidentSummary) -> str:
     """Return one line with the time, the place and the size of an incident."""
     names = incident.namespaces
-    place = f"{len(names)} namespaces" if len(names) > _MAX_NAMESPACES else ", ".join(names)
+    place = f"{count_of(len(names), 'namespace')}" if len(names) > _MAX_NAMESPACES else ", ".join(names)
     where = f" in {place}" if place else ""
     return f"{format_second(incident.time)}  {incident.subject}{where}: {format_counts(incident.resources)}"
 

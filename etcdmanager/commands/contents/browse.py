@@ -83,7 +83,7 @@ def _print_groups(
     stored = sum(sizes.values())
     rows = [(format_count(group.keys), format_size(group.stored_bytes), format_key(group.prefix)) for group in groups]
     text = format_table(_COLUMNS, rows, right={"KEYS", "SIZE"})
-    text += f"\n{format_count(len(sizes))} keys, {format_size(stored)}, revision {revision}"
+    text += f"\n{format_count(len(sizes), 'key')}, {format_size(stored)}, revision {revision}"
     items = [
         {"prefix": format_key(group.prefix), "keys": group.keys, "storedBytes": group.stored_bytes} for group in groups
     ]

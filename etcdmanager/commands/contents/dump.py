@@ -15,6 +15,7 @@ from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
 from agents.host.private_file import create_private_file
+from agents.values._counts import count_of
 from etcdmanager.commands.contents._notes import open_source_with_notes
 from etcdmanager.commands.contents._options import add_at_option
 from etcdmanager.commands.contents.open_backup import (
@@ -75,7 +76,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             count = write_archive(keys, prefix, file)
         revision = keys.revision
     content = {"file": str(out), "revision": revision, "keys": count}
-    print_result(
-        get_common_options(arguments), "BackupDump", content, f"wrote {count} keys at revision {revision} to {out}"
-    )
+    text = f"wrote {count_of(count, 'key')} at revision {revision} to {out}"
+    print_result(get_common_options(arguments), "BackupDump", content, text)
     return ExitCode.OK

@@ -9,6 +9,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from etcdmanager.commands.contents._notes import open_source_with_notes
 from etcdmanager.commands.contents._options import (
     add_object_arguments,
@@ -80,11 +81,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             names = require_keys_with_prefix(keys, selection.prefix)
         as_yaml = arguments.output == "yaml" if arguments.output else bool(selection.selectors)
         items = extract_manifests(keys, names, out, finder) if as_yaml else extract_values(keys, names, out)
-        noun = ("manifest" if as_yaml else "value") + ("" if len(items) == 1 else "s")
+        noun = "manifest" if as_yaml else "value"
         print_result(
             options,
             "BackupExtract",
             {"directory": str(out), "revision": keys.revision, "items": items},
-            f"wrote {len(items)} {noun} at revision {keys.revision} to {out}",
+            f"wrote {count_of(len(items), noun)} at revision {keys.revision} to {out}",
         )
     return ExitCode.OK

@@ -13,6 +13,7 @@ from agents.cli.output import API_VERSION, print_result
 from agents.cli.tables import format_table
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.sizes import format_size
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.contents._notes import open_source_with_notes
@@ -173,7 +174,8 @@ def _format_value(stored: StoredValue, *, keys_only: bool) -> list[str]:
     described = describe_value(stored.value)
     if described.encoding in {ValueEncoding.TEXT, ValueEncoding.JSON, ValueEncoding.CBOR, ValueEncoding.EMPTY}:
         return [format_key(stored.key), convert_to_json(stored.value).decode()]
-    return [format_key(stored.key), f"<{described}, {len(stored.value)} bytes; use --print-value-only to print them>"]
+    size = count_of(len(stored.value), "byte")
+    return [format_key(stored.key), f"<{described}, {size}; use --print-value-only to print them>"]
 
 
 def _build_document(stored: StoredValue) -> dict[str, object]:

@@ -53,13 +53,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     lines = [f"{_format_usage_table(title, rows)}\n" for title, rows in ranked.items() if rows]
     lines += [f"warning: {gap}" for gap in gaps]
     lines.append(
-        f"Whole cluster: {format_count(tally.total.writes)} writes, {format_size(tally.total.written_bytes)} written "
+        f"Whole cluster: {format_count(tally.total.writes, 'write')}, "
+        f"{format_size(tally.total.written_bytes)} written "
         f"and {_format_growth(tally.total.growth_bytes)} growth in {format_age(period)} of recorded history."
     )
     if not tally.by_resource:
         lines.append(f"No writes to {selection} {changes} are recorded. Use --since to look further back.")
     if tally.hidden.writes:
-        lines.append(f"{format_count(tally.hidden.writes)} writes to Leases and Events are hidden; --all shows them.")
+        hidden = format_count(tally.hidden.writes, "write to a Lease or Event is", "writes to Leases and Events are")
+        lines.append(f"{hidden} hidden; --all shows them.")
     lines.append(_format_estimate(size, remaining, period))
     content = {
         **changes.target.identity_fields,
@@ -93,7 +95,7 @@ def _format_usage_table(title: str, rows: list[tuple[str, Usage]]) -> str:
 
 
 def _format_growth(size_bytes: int) -> str:
-    return f"{'-' if size_bytes < 0 else '+'}{format_size(abs(size_bytes))}" if size_bytes else "0"
+    return f"{'-' if size_bytes < 0 else '+'}{format_size(abs(size_bytes))}" if size_bytes else format_size(0)
 
 
 def _format_estimate(size: DatabaseSize | None, remaining: timedelta | None, period: timedelta) -> str:

@@ -26,6 +26,7 @@ from agents.cli.suggested_commands import completing_commands
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.kube.options import add_kubeconfig_option
+from agents.values._counts import count_of
 from etcdmanager.commands.common.target import format_selection
 from etcdmanager.commands.contents._change_output import escape_controls
 from etcdmanager.commands.contents._incident_output import (
@@ -271,7 +272,8 @@ def _format_period(proposal: Proposal, *, is_done: bool = False) -> str:
         lines += (f"  {key} in {key.namespace}" if key.namespace else f"  {key}" for key in routine[:_MAX_LISTED])
         lines += [f"  and {len(routine) - _MAX_LISTED} more"] if routine[_MAX_LISTED:] else []
     if len(incidents) > 1:
-        lines += ("", f"Warning: this period has {len(incidents)} separate incidents, and some may have been intended:")
+        counted = count_of(len(incidents), "separate incident")
+        lines += ("", f"Warning: this period has {counted}, and some may have been intended:")
         for each in incidents[:_MAX_LISTED]:
             lines.append(f"  {format_incident(each)}")
             lines += [] if is_done else [f"    to undo only this one: {format_undelete_command(each.arguments, '')}"]
@@ -312,7 +314,7 @@ def _export(options: CommonOptions, target: Target, proposal: Proposal, director
     files = write_manifests(proposal.plan, Path(directory))
     text = (
         f"{report.format_plan(proposal.found, proposal.plan)}{_format_period(proposal)}\n\n"
-        f"Wrote {len(files)} file{'s' * (len(files) != 1)} to {directory}, "
+        f"Wrote {count_of(len(files), 'file')} to {directory}, "
         "with Secret values in full. The cluster has not been changed.\nUnlike undelete itself, kubectl create -f "
         "does not restore status or references to recreated owners, and does not release volumes to their claims."
     )

@@ -12,6 +12,7 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.refresh import add_refresh_options, refresh_output
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
@@ -101,7 +102,8 @@ def _build_member_list(target: Target, config_path: str) -> tuple[dict[str, obje
 def _describe_upstream_members(report: ClusterReport) -> str:
     cluster = report.cluster
     spec = (
-        f"its cluster spec asks for {cluster.desired_member_count} member(s) of etcd {cluster.desired_version}"
+        f"its cluster spec asks for {count_of(cluster.desired_member_count, 'member')} "
+        f"of etcd {cluster.desired_version}"
         if cluster.wanted is not None
         else "its cluster spec is missing or unreadable"
     )

@@ -17,6 +17,7 @@ from agents.clock import SystemClock
 from agents.diagnostics.support_bundle import pack_support_bundle, write_bundle
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
+from agents.values._counts import count_of
 from etcdmanager.commands.common.target import add_cluster_arguments, get_option, resolve_target
 from etcdmanager.operations.doctor.support_bundle import (
     collect_all_parts,
@@ -67,8 +68,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     content = pack_support_bundle(given, secrets, name=name, now=now)
     write_bundle(path, content)
     text = (
-        f"wrote {path}: {len(given)} files, {len(content) >> 10} KiB; known and suspected secrets were redacted, "
-        "but review the archive before sharing it"
+        f"wrote {path}: {count_of(len(given), 'file')}, {len(content) >> 10} KiB; "
+        "known and suspected secrets were redacted, but review the archive before sharing it"
     )
     print_result(
         get_common_options(arguments),

@@ -24,6 +24,7 @@ from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.progress import show_backup_wait
@@ -119,7 +120,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     printer = RestoreProgressPrinter(choose_text_style())
     receipt = RestoreWatcher(target, target.control, command, listener=printer).wait_until_finished(timeout)
     summary = (
-        f"recovered from {name}: serving {format_count(receipt.keys)} keys on {', '.join(receipt.members)}; "
+        f"recovered from {name}: serving {format_count(receipt.keys, 'key')} on {', '.join(receipt.members)}; "
         f"the data is saved as backup {backup.name}"
     )
     content = {"member": name, "backup": backup.name, **encode_attributes(receipt, "command", "members", "keys")}
@@ -179,7 +180,7 @@ def _describe_data_loss(sources: Sequence[RecoverySource], copy: RecoverySource)
     best = sources[0]
     if not members or (0 not in {best.cluster_id, copy.cluster_id} and best.cluster_id != copy.cluster_id):
         return "all later writes"
-    return f"{format_count(best.revision - copy.revision)} revisions"
+    return format_count(best.revision - copy.revision, "revision")
 
 
 def _format_plan(target: Target, report: ClusterReport, name: str, gone: tuple[str, ...]) -> str:
@@ -206,7 +207,10 @@ def _format_plan(target: Target, report: ClusterReport, name: str, gone: tuple[s
                 f" 2 restore    that backup on {', '.join(responding)} as a new cluster; "
                 "each member's old data is moved to data-trashcan/"
             ),
-            f" 3 grow       to the desired {report.desired_member_count} members as machines with empty disks join",
+            (
+                f" 3 grow       to the desired {count_of(report.desired_member_count, 'member')} "
+                "as machines with empty disks join"
+            ),
             (
                 f"Declared permanently gone: {', '.join(gone) or 'none'}. MAKE SURE THAT THEY ARE OFF: "
                 "if they are running, they could serve the old data."

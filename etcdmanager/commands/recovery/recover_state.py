@@ -19,6 +19,7 @@ from agents.cli.progress import StepReporter
 from agents.errors import SpecError
 from agents.exit_codes import ExitCode
 from agents.stores.url import open_store
+from agents.values._counts import count_of
 from agents.values.object_versions import Availability
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.target import add_target_options, format_error_with_hint, resolve_target
@@ -63,7 +64,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     steps.show("")
     lines = [
-        f"brought back {result.recovered} objects in {request.store.url}",
+        f"brought back {count_of(result.recovered, 'object')} in {request.store.url}",
         *_describe_outcome(result.remaining),
         *(f"INCOMPLETE: {problem}" for problem in result.problems),
         "Fix the causes, then run this command again." if result.problems else _describe_next_steps(request),
@@ -121,7 +122,7 @@ def _describe_objects(request: StateRequest, plan: StatePlan) -> Iterator[str]:
     wanted = plan.selection.wanted
     size = format_size(sum(version.size_bytes for version in wanted))
     since = f", deleted since {format_timestamp(plan.deletion.started_at)}" if plan.deletion else ""
-    yield f"Bring back {len(wanted)} objects ({size}) in {request.store.url}{since}:"
+    yield f"Bring back {count_of(len(wanted), 'object')} ({size}) in {request.store.url}{since}:"
     for top, count in sorted(Counter(version.key.partition("/")[0] for version in wanted).items()):
         names = [version.key.partition("/")[2] for version in wanted if version.key.startswith(f"{top}/")]
         yield f"  {top}/: {', '.join(names) if top in _NAMED_DIRECTORIES else count}" if names else f"  {top}"

@@ -12,6 +12,7 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.errors import AgentError, ConflictError, RefusedError, SpecError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from etcdmanager.commands.common.target import add_cluster_arguments, parse_selection, resolve_target
 from etcdmanager.stored.replication.key_copies import KeyCopy, KeyCopyStore
@@ -74,7 +75,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         raise ConflictError(f"{directory.url} changed after the plan was made; nothing was changed", hint="retry")
     write_keys(plan, directory)
     lines = [
-        f"Wrote {len(plan.create)} files of copy {copy.number} to {directory.url}.",
+        f"Wrote {count_of(len(plan.create), 'file')} of copy {copy.number} to {directory.url}.",
         *(f"= kept the state store's own version of {path}" for path in plan.kept),
         *notes,
         "Next: if the backups were lost too, copy them back with copy-backups, or the managers start an empty etcd.",
@@ -117,7 +118,7 @@ def _format_plan(copy: KeyCopy, plan: KeyRestorePlan, url: str, notes: list[str]
         heading,
         *(f"+ {path}" for path in plan.create),
         *(f"= keep the state store's own version of {path}" for path in plan.kept),
-        f"{len(plan.create)} files to create, {len(plan.identical)} already identical.",
+        f"{count_of(len(plan.create), 'file')} to create, {len(plan.identical)} already identical.",
         *notes,
     ]
     return "\n".join(lines)

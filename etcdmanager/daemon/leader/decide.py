@@ -15,6 +15,7 @@ from datetime import timedelta
 from typing import TypeVar, assert_never
 
 from agents.retry import compute_delay
+from agents.values._counts import count_of
 from etcdmanager.daemon.leader.actions import (
     Action,
     Defragment,
@@ -320,6 +321,7 @@ def _check_action_delay(view: ClusterView, action: Action, rule: str) -> Wait | 
     """
     failure = view.get_failure(rule)
     if failure is not None and view.now - failure.last < _choose_backoff(failure, action):
-        reason = f"{failure.message} (failed {failure.count} times since {failure.since:%H:%M:%S}Z; retrying)"
+        times = count_of(failure.count, "time")
+        reason = f"{failure.message} (failed {times} since {failure.since:%H:%M:%S}Z; retrying)"
         return Wait(code=failure.code, reason=reason, hint=failure.hint)
     return wait_for_conflicting_operation(view, action) if rule not in FINISHING_RULES else None

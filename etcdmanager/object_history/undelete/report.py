@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
 from agents.cli.tables import format_table
+from agents.values._counts import count_of
 from etcdmanager.object_history.objects.names import ObjectKey
 from etcdmanager.object_history.undelete._executor import Outcome
 from etcdmanager.object_history.undelete._kinds import handler_for
@@ -219,7 +220,7 @@ def summarize_result(outcomes: Collection[Outcome]) -> str:
 
 def count_objects(count: int) -> str:
     """Return a count with the right form of the noun."""
-    return "1 object" if count == 1 else f"{count} objects"
+    return count_of(count, "object")
 
 
 def _name_result(outcome: Outcome) -> str:

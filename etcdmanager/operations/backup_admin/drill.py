@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from agents.errors import AccessError, AgentError, BusyError, SpecError, VerificationError
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL
 from etcdmanager.daemon.status.upstream import find_upstream_cluster
 from etcdmanager.daemon.status.versions import read_cluster_versions
@@ -166,7 +167,8 @@ def _record_result(target: Target, drill: DrillResult, *, kind: str = "drill") -
     The light check records corruption itself.
     """
     check = VerificationRecord(checked_at=drill.at, kind=kind, by=drill.by, problem=drill.problem)
-    text = f"{drill.backup}: {drill.problem or f'{drill.keys} keys in {drill.took_seconds:.1f} s'}"
+    outcome = drill.problem or f"{count_of(drill.keys, 'key')} in {drill.took_seconds:.1f} s"
+    text = f"{drill.backup}: {outcome}"
     try:
         manifest = target.backups.read_manifest(drill.backup) if kind == "drill" else None
         if manifest is not None:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 from agents.diagnostics.diagnosis import try_observe, value_or_none
 from agents.errors import AccessError, SpecError
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from etcdmanager.config.spec import DEFAULT_DAILY_RETENTION, DEFAULT_HOURLY_RETENTION
 from etcdmanager.operations.target.node_config import load_config_for_target
@@ -64,7 +65,7 @@ def delete_backups(
             target.control.ring_doorbell()
             target.record_event(
                 "prune",
-                f"deleted {len(deleted)} backups, {deleted[0]} to {deleted[-1]}"
+                f"deleted {count_of(len(deleted), 'backup')}, {deleted[0]} to {deleted[-1]}"
                 if deleted[1:]
                 else f"deleted {deleted[0]}",
             )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from agents.errors import SpecError, VerificationError
+from agents.values._counts import count_of
 from etcdmanager.object_history.apiserver.decoder import ObjectDecoder
 from etcdmanager.object_history.objects.formatting import format_yaml_diff
 from etcdmanager.object_history.objects.metadata import read_metadata
@@ -101,4 +102,4 @@ def _format_raw_value(value: bytes) -> list[str]:
     description = describe_value(value)
     if description.encoding in _TEXT_ENCODINGS and read_metadata(value) is None:
         return value.decode().split("\n")
-    return [f"({description}, {len(value)} bytes)"]
+    return [f"({description}, {count_of(len(value), 'byte')})"]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from agents.codec.documents import parse_json
 from agents.errors import NotFoundError, SpecError
+from agents.values._counts import count_of
 from etcdmanager.object_history.objects.names import (
     CRD_PREFIX,
     ObjectSelector,
@@ -137,8 +138,8 @@ def require_key(keys: KeyState, requested_key: bytes, format_selection: Callable
     )
     hint = (
         (
-            f"{len(keys.keys(similar_prefix))} keys start with {format_key(similar_prefix)}: use --prefix, "
-            "or etcd-manager browse"
+            f"{count_of(len(keys.keys(similar_prefix)), 'key starts', 'keys start')} "
+            f"with {format_key(similar_prefix)}: use --prefix, or etcd-manager browse"
         )
         if similar_prefix is not None
         else ""

@@ -14,6 +14,7 @@ from agents.diagnostics.diagnosis import Diagnosis, Observed, Unknown
 from agents.errors import ConflictError
 from agents.host.protocol import Host
 from agents.stores.protocol import Store
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, SPEC_KEY
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.advice import CONFIGURE_CLUSTER_COMMAND
@@ -80,6 +81,6 @@ def _repair_control_files(view: DoctorView, store: Store, now: datetime) -> Iter
     except ConflictError:
         return
     yield AppliedRepair(
-        f"recreated control/etcd-cluster-spec from the running cluster: {spec.member_count} members, "
+        f"recreated control/etcd-cluster-spec from the running cluster: {count_of(spec.member_count, 'member')}, "
         f"etcd {spec.etcd_version}"
     )

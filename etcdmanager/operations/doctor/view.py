@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 
 from agents.diagnostics.diagnosis import NOT_CHECKED, Observed, Unknown, value_or_none
+from agents.values._counts import count_of
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.lock_record import LockRecord
 from etcdmanager.daemon.member.tls.inventory import MemberCertificate
@@ -270,8 +271,8 @@ def _derive_spec_from_members(cluster_status: ClusterStatus) -> Observed[Cluster
         return Unknown("the leader knows neither the desired member count nor etcd's member list")
     if cluster_status.voters % 2 == 0:
         return Unknown(
-            f"the desired member count is unknown, and etcd lists {cluster_status.voters} voting members, "
-            "so a member may have been lost"
+            f"the desired member count is unknown, and etcd lists "
+            f"{count_of(cluster_status.voters, 'voting member')}, so a member may have been lost"
         )
     versions = {member.version for member in cluster_status.serving_members if member.role == "voter"}
     if len(versions) != 1 or "" in versions:

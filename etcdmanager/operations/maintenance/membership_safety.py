@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from etcdmanager.daemon.status.model import MemberStatus
 from etcdmanager.daemon.status.read import _MEMBERS_NOT_OBSERVED, QUERIED_DIRECTLY, ClusterReport
@@ -225,7 +226,7 @@ def check_member_is_surplus(report: ClusterReport) -> SafetyAdvice | None:
     return SafetyAdvice(
         code="members-as-wanted",
         reason=(
-            f"the cluster has {voters} members and the spec requires {desired}, "
+            f"the cluster has {count_of(voters, 'member')} and the spec requires {desired}, "
             f"so a removed member would be replaced: {hint}"
         ),
     )

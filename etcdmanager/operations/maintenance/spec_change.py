@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
+from agents.values._counts import count_of
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.advice import insert_cluster_name
 from etcdmanager.daemon.status.read import ClusterReport, read_report
@@ -95,14 +96,14 @@ def describe_spec_change_steps(
         descriptions.append(f"{RESTART_STEP}, because upstream's leader reads the spec only when it is elected")
     elif not voters:
         descriptions.append(
-            f"form the cluster once {after.member_count} managers respond, "
+            f"form the cluster once {count_of(after.member_count, 'manager responds', 'managers respond')}, "
             "provided that no disk or backup contains data"
         )
     elif after.member_count > voters:
         descriptions += [
             "take a backup, unless the newest backup is less than five minutes old",
             (
-                f"add {after.member_count - voters} member(s), one at a time: "
+                f"add {count_of(after.member_count - voters, 'member')}, one at a time: "
                 "each peer with an empty disk joins as a learner and is promoted once it has caught up"
             ),
         ]
@@ -110,7 +111,7 @@ def describe_spec_change_steps(
         descriptions += [
             "take a backup, unless the newest backup is less than five minutes old",
             (
-                f"remove {voters - after.member_count} member(s), one at a time, "
+                f"remove {count_of(voters - after.member_count, 'member')}, one at a time, "
                 f"keeping quorum ({quorum_size(voters)} of {voters}); their data is moved to the trash"
             ),
         ]
@@ -159,4 +160,4 @@ def _build_desired_spec(before: ClusterSpec | None, count: int, version: str) ->
 
 
 def _describe_spec(spec: ClusterSpec) -> str:
-    return f"{spec.member_count} member{'s' if spec.member_count > 1 else ''} of etcd {spec.etcd_version}"
+    return f"{count_of(spec.member_count, 'member')} of etcd {spec.etcd_version}"

@@ -10,8 +10,8 @@ from agents.values.sizes import format_size
 @pytest.mark.parametrize(
     ("size_bytes", "text"),
     [
-        (0, "0"),
-        (873, "873"),
+        (0, "0B"),
+        (873, "873B"),
         (4300, "4.2K"),
         (14 << 20, "14M"),
         (1000 << 20, "1.0G"),

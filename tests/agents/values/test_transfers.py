@@ -16,5 +16,5 @@ def test_time_left_follows_the_rate_since_the_step_was_first_seen():
 def test_no_time_left_is_shown_without_a_total_or_a_rate():
     estimator = TransferEstimator()
     assert estimator.describe("download", 0, 0, now=0) == "download"
-    assert estimator.describe("download", 0, GIB, now=10) == "download: 0 of 1.0G (0%)"
+    assert estimator.describe("download", 0, GIB, now=10) == "download: 0B of 1.0G (0%)"
     assert estimator.describe("download", GIB, 0, now=20) == "download: 1.0G"

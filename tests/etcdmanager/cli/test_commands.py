@@ -530,7 +530,7 @@ def test_prune_prints_plan_and_deletes_only_with_full_cluster_name(
     assert run("prune", "--daily", "7d")[0:2] == (
         ExitCode.OK,
         (
-            f"- {sample.bare}\n1 backups would be deleted. Nothing has been changed.\nTo confirm, "
+            f"- {sample.bare}\n1 backup would be deleted. Nothing has been changed.\nTo confirm, "
             f"add --yes --cluster {CLUSTER}\n"
         ),
     )
@@ -539,7 +539,7 @@ def test_prune_prints_plan_and_deletes_only_with_full_cluster_name(
 
     code, out, _ = run("prune", "--daily", "7d", "--yes", "--cluster", CLUSTER)
 
-    assert (code, out) == (ExitCode.OK, f"- {sample.bare}\n1 backups deleted.\n")
+    assert (code, out) == (ExitCode.OK, f"- {sample.bare}\n1 backup deleted.\n")
     assert not (tmp_path / STORE / sample.bare / "etcd.backup.gz").exists()
 
 

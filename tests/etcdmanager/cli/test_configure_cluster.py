@@ -38,7 +38,7 @@ def test_configure_cluster_plan_lists_effects_and_changes_nothing(run: Run, cont
     code, out, _ = run("--member-count", "3", "--etcd-version", "v3.5.30")
 
     assert code == ExitCode.OK
-    assert "add 2 member(s), one at a time" in out
+    assert "add 2 members, one at a time" in out
     assert "from etcd 3.5.16 to 3.5.30" in out
     assert control.read_spec() == ClusterSpec(member_count=1, etcd_version="3.5.16")
 

@@ -108,7 +108,7 @@ def test_prune_defaults_to_retention_of_local_manager(
     monkeypatch.setattr("etcdmanager.operations.target.node_settings.CONFIG_PATH_TEMPLATE", f"{tmp_path}/{{etcd}}.yaml")
 
     assert run_command_line(["prune"]) == ExitCode.OK
-    assert f"- {sample.bare}\n1 backups would be deleted" in capsys.readouterr().out
+    assert f"- {sample.bare}\n1 backup would be deleted" in capsys.readouterr().out
     assert run_command_line(["prune", "--daily", "3650d"]) == ExitCode.OK
     assert "0 backups would be deleted" in capsys.readouterr().out
 

@@ -127,7 +127,7 @@ def test_upstream_is_recognized_only_if_it_was_the_last_leader(
     ("command", "code", "expected"),
     [
         ("status", ExitCode.FINDING, "unknown ?/3 – 3.5.16 – – 4m"),
-        ("members", ExitCode.FINDING, "asks for 3 member(s) of etcd 3.5.16"),
+        ("members", ExitCode.FINDING, "asks for 3 members of etcd 3.5.16"),
         ("watch --count 1", ExitCode.OK, "upstream etcd-manager runs this cluster"),
         ("history", ExitCode.OK, "upstream etcd-manager runs this cluster"),
         ("check", ExitCode.FINDING, "WARNING"),

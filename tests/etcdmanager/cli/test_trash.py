@@ -92,7 +92,7 @@ def test_trash_command_succeeds_if_trash_is_empty_and_fails_without_node_config(
 def test_trash_entry_without_etcd_data_is_listed_but_cannot_be_backed_up(run: Run, tmp_path: Path) -> None:
     (tmp_path / "member/data-trashcan/odd").mkdir(parents=True)
 
-    assert run("trash")[1].splitlines()[1].split()[:5] == ["odd", "odd", "0", "–", "–"]
+    assert run("trash")[1].splitlines()[1].split()[:5] == ["odd", "odd", "0B", "–", "–"]
     assert run("trash", "--to-backup", "odd")[0] == ExitCode.NOT_FOUND
     code, _, err = run("trash", "--to-backup", "none")
     assert code == ExitCode.NOT_FOUND

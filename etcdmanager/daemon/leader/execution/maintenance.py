@@ -195,7 +195,7 @@ class MaintenanceExecutor:
         if comparison.divergent_peers:
             log.error("hash mismatch at revision %d: the members hold different keys: %s", revision, comparison.hashes)
         else:
-            log.info("all %d members hold the same keys at revision %d", len(members), revision)
+            log.info("all members hold the same keys at revision %d (%d compared)", revision, len(members))
 
     async def _hash_member_keys(self, peer: ObservedPeer, revision: int) -> HashKV:
         try:

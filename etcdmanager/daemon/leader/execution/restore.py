@@ -27,6 +27,7 @@ from agents.errors import (
     VerificationError,
 )
 from agents.stores._concurrent import RequestBatch
+from agents.values._counts import count_of
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
@@ -357,8 +358,8 @@ class RestoreExecutor:
         if manifest is not None and manifest.has_statistics and (keys != manifest.keys or revision < manifest.revision):
             raise VerificationError(
                 (
-                    f"the restored cluster has {keys} keys at revision {revision}, "
-                    f"but the backup had {manifest.keys} keys at revision {manifest.revision}"
+                    f"the restored cluster has {count_of(keys, 'key')} at revision {revision}, "
+                    f"but the backup had {count_of(manifest.keys, 'key')} at revision {manifest.revision}"
                 ),
                 code="restored-differs-from-backup",
             )
@@ -405,7 +406,7 @@ class RestoreExecutor:
         )
         await asyncio.to_thread(control.finish_restore, receipt)
         self._report = None
-        log.info("restored %s: %d keys at revision %d", claim.backup, claim.keys, claim.revision)
+        log.info("restored %s: %s at revision %d", claim.backup, count_of(claim.keys, "key"), claim.revision)
 
     def _request_pre_restore_backup(self, claim: RestoreClaim) -> str:
         """Request a backup of the replaced data and return the request ID, or "" if the restore replaced nothing.

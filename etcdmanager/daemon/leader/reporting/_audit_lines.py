@@ -6,6 +6,7 @@ gets its own entry.
 
 from __future__ import annotations
 
+from agents.values._counts import count_of
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import RestoreExactly
 from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
@@ -31,9 +32,8 @@ def format_audit_entry(action: a.Action, view: ClusterView) -> tuple[str, str] |
         case a.RefuseBackup(request=request, code=code, reason=reason):
             return "backup", f"refused the backup requested by {request.requested_by} ({code}): {reason}"
         case a.DeleteBackups(names=names):
-            return "retention", f"deleted {len(names)} backups, {names[0]} to {names[-1]}" if len(
-                names
-            ) > 1 else f"deleted {names[0]}"
+            span = f"{count_of(len(names), 'backup')}, {names[0]} to {names[-1]}"
+            return "retention", f"deleted {span if len(names) > 1 else names[0]}"
         case a.LiftQuarantine(peer=peer):
             return "quarantine", f"released {peer} from quarantine"
         case a.SwapInLate(peer=peer):
@@ -112,7 +112,7 @@ def _format_restore_entry(action: a.Action) -> tuple[str, str] | None:  # noqa: 
         case RestoreExactly(reason=reason):
             text = f"kept no objects in their latest state: {reason}"
         case a.FinishRestore(claim=claim):
-            text = f"restored {claim.backup}: {claim.keys} keys at revision {claim.revision}"
+            text = f"restored {claim.backup}: {count_of(claim.keys, 'key')} at revision {claim.revision}"
             if claim.kept is not None and claim.kept.counts:
                 text += f"; kept the latest objects from {claim.kept.source}"
         case _:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from datetime import datetime, timedelta
 
+from agents.values._counts import count_of
 from agents.values.versions import try_parse_version
 from etcdmanager.daemon.leader.actions import DeleteBackups, Notice, RefuseBackup, RuleResult, TakeBackup
 from etcdmanager.daemon.leader.rules.quarantine import is_raft_leader
@@ -37,8 +38,8 @@ def report_backups_from_the_future(view: Running) -> RuleResult:
     return Notice(
         code="backup-from-the-future",
         reason=(
-            f"{len(future_dated)} backups have a timestamp in the future, most recently {future_dated[-1].name}: "
-            "the clock of a machine is or was wrong"
+            f"{count_of(len(future_dated), 'backup has', 'backups have')} a timestamp in the future, "
+            f"most recently {future_dated[-1].name}: the clock of a machine is or was wrong"
         ),
         hint="check the clocks of the machines; the backup name `latest` still selects the newest data",
     )

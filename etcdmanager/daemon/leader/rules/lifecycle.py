@@ -12,6 +12,7 @@ forbids that here.
 
 from __future__ import annotations
 
+from agents.values._counts import count_of
 from agents.values.versions import try_parse_version
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.actions import (
@@ -112,7 +113,7 @@ def refuse_over_backups(view: NoCluster) -> RuleResult:
     return Wait(
         code="S1-backups-exist",
         reason=(
-            f"refusing to form a new cluster: the backup store holds {len(backups)} backups, "
+            f"refusing to form a new cluster: the backup store holds {count_of(len(backups), 'backup')}, "
             f"the newest is {backups[-1].name}"
         ),
         hint=_RESTORE_HINT,

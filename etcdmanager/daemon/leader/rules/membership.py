@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from agents.values._counts import count_of
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.rules._stalls import find_stalled_peers
 from etcdmanager.daemon.leader.rules.backups import select_healthy_backup_sources
@@ -221,9 +222,9 @@ def wait_while_cut_off(view: Running) -> a.RuleResult:
     return a.Wait(
         code="managers-cut-off",
         reason=(
-            f"etcd has quorum ({member} follows a raft leader), but only {len(view.healthy_peers)} of "
-            f"{view.voter_count} members' managers are reachable; membership changes are suspended; unavailable: "
-            f"{_describe_unavailable_peers(view)}"
+            f"etcd has quorum ({member} follows a raft leader), but only "
+            f"{len(view.healthy_peers)} of {view.voter_count} members' managers are reachable; "
+            f"membership changes are suspended; unavailable: {_describe_unavailable_peers(view)}"
         ),
         hint=(
             "check the network and the etcd-manager-ca certificate on each machine; do not restore a backup, "
@@ -367,7 +368,9 @@ def remove_superfluous_member(view: Running) -> a.RuleResult:
         return None
     chosen = max(members, key=lambda m: _removal_priority(view, m))
     return plan_member_removal(
-        view, chosen, why=f"the cluster has {len(members)} members, but the spec requires {spec.member_count}"
+        view,
+        chosen,
+        why=f"the cluster has {count_of(len(members), 'member')}, but the spec requires {spec.member_count}",
     )
 
 

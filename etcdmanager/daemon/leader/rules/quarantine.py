@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from agents.values._counts import count_of
 from etcdmanager.daemon.leader.actions import LiftQuarantine, Notice, RuleResult
 from etcdmanager.daemon.leader.state.view import ObservedPeer, Running
 from etcdmanager.etcd.quorum import quorum_size
@@ -33,7 +34,8 @@ def lift_quarantine(view: Running) -> RuleResult:
     return Notice(
         code="quarantine-waits",
         reason=(
-            f"{len(quarantined)} members stay in quarantine until these members are serving: {', '.join(not_serving)}"
+            f"{count_of(len(quarantined), 'member stays', 'members stay')} in quarantine "
+            f"until these members are serving: {', '.join(not_serving)}"
         ),
     )
 

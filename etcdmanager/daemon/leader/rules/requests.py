@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import assert_never
 
+from agents.values._counts import count_of
 from agents.values.sizes import format_size
 from etcdmanager.daemon.leader.actions import AnswerMemberRequest, MoveRaftLeader, Notice, RemoveMember, RuleResult
 from etcdmanager.daemon.leader.rules.membership import (
@@ -92,8 +93,8 @@ def _plan_remove(view: Running, request: MemberRequest) -> RuleResult:
     if spec is None or len(members) <= spec.member_count:
         spec_text = f"the spec requires {spec.member_count}" if spec is not None else "there is no spec"
         text = (
-            f"the cluster has {len(members)} members and {spec_text}, so a removed member would be replaced; "
-            "lower memberCount first, or use replace-member"
+            f"the cluster has {count_of(len(members), 'member')} and {spec_text}, "
+            "so a removed member would be replaced; lower memberCount first, or use replace-member"
         )
         return AnswerMemberRequest(request=request, code="members-as-wanted", text=text)
     return _bind_result_to_request(
@@ -111,7 +112,7 @@ def _plan_replace(view: Running, request: MemberRequest) -> RuleResult:
             return None
         return AnswerMemberRequest(
             request=request,
-            text=f"{request.member} is not in etcd's member list, which has {len(members)} other members",
+            text=f"{request.member} is not in etcd's member list, which has {count_of(len(members), 'other member')}",
         )
     if request.id in view.seen.maintenance.removed_for:
         text = (

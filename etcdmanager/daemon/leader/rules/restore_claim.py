@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agents.values._counts import count_of
 from agents.values.versions import Version
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.rules.backups import rank_backup_sources
@@ -141,9 +142,10 @@ def wait_for_restore_peers(view: Restoring) -> a.RuleResult:
         if (not peer.is_ours if peer.etcd is None else not peer.etcd.is_learner)
     )
     if absent_count and absent_count + upstream_count >= quorum_size(absent_count + voter_count):
+        absent = count_of(absent_count, "peer does not respond, and it", "peers do not respond, and together they")
         return a.Wait(
             code="absent-peers-could-serve",
-            reason=f"{absent_count} peers do not respond, and together they could still serve the old data",
+            reason=f"{absent} could still serve the old data",
             hint=f"bring the unreachable peers back; for machines that are permanently off: {_format_gone_hint(view)}",
         )
     return None

@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from agents.errors import RefusedError
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version, try_parse_version
 from etcdmanager.config.spec import ClusterSpec
@@ -95,7 +96,8 @@ def reject_partial_restore(view: Restoring) -> RuleResult:
     spec, running = view.command.spec, len(view.seen.configured_peers)
     if spec is None or running <= spec.member_count:
         return None
-    reason = f"{running} members are running, but the restore command specifies {spec.member_count}"
+    members = count_of(running, "member is", "members are")
+    reason = f"{members} running, but the restore command specifies {spec.member_count}"
     return _reject_if_unclaimed(
         view, "restore-leaves-members-behind", reason, "restore with the current member count, then shrink the cluster"
     )

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
+from agents.values._counts import count_of
 from agents.values.sizes import format_size
 from agents.values.versions import Version, try_parse_version
 from etcdmanager.daemon.leader.actions import CompareHashes, Notice, RuleResult, TakeBackup, summarize_findings
@@ -265,7 +266,7 @@ def _describe_unready_member(peer: ObservedPeer, furthest: int) -> str:
     if configured is not None and running is not None and not satisfies_version(running, configured):
         return f"runs {running}, but is configured to run {configured}"
     behind = furthest - status.raft_applied_index
-    return f"is {behind} entries behind" if behind > MAX_RAFT_LAG else ""
+    return f"is {count_of(behind, 'entry', 'entries')} behind" if behind > MAX_RAFT_LAG else ""
 
 
 def _get_running_version(peer: ObservedPeer) -> Version | None:

@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 
 from agents.errors import AgentError, none_on_error
+from agents.values._counts import count_of
 from agents.values.versions import Version, try_parse_version
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
@@ -496,7 +497,7 @@ def _describe_member_problem(described: MemberDescription) -> str:
     process = described.process
     if process.failures and process.last_exit:
         last = find_exit_reason(process.last_log_lines)[:200]
-        return f"etcd exited {process.failures} times: {process.last_exit}{'; ' + last if last else ''}"
+        return f"etcd exited {count_of(process.failures, 'time')}: {process.last_exit}{'; ' + last if last else ''}"
     return ""
 
 

@@ -17,6 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from agents.errors import RefusedError, VerificationError
+from agents.values._counts import count_of
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.responses import KeyValue
 from etcdmanager.stored.backups.restoring.scratch_etcd import run_etcd_from_backup
@@ -51,13 +52,14 @@ async def copy_backup_into_etcd(
         if not await _is_subset(target, source):
             held = await target.count()
             raise RefusedError(
-                f"cannot restore {backup}: etcd already holds {held} keys, which would be mixed with the backup's",
+                f"cannot restore {backup}: etcd already holds {count_of(held, 'key')}, "
+                "which would be mixed with the backup's",
                 code="logical-restore-not-empty",
             )
         leases = await _copy_leases(source, target)
         keys = await _copy_keys(source, target, leases)
         await _verify_copy(source, target, backup)
-    log.info("copied %d keys and %d leases from backup %s", keys, len(leases), backup)
+    log.info("copied %s and %s from backup %s", count_of(keys, "key"), count_of(len(leases), "lease"), backup)
     return keys
 
 

@@ -24,6 +24,7 @@ from agents.errors import (
 )
 from agents.kube.access import KubeAccess
 from agents.kube.api import KubeApi
+from agents.values._counts import count_of
 from agents.values.names import format_names
 from agents.values.sizes import format_size
 from agents.values.versions import Version
@@ -186,7 +187,9 @@ class _Rehearsal:
             asyncio.to_thread(self._read, server, self.resources),
             asyncio.gather(*map(self._check_component, self.setup.others)),
         )
-        self.report.passed.append(f"read {result.objects} objects of {result.resources} resources")
+        self.report.passed.append(
+            f"read {count_of(result.objects, 'object')} of {count_of(result.resources, 'resource')}"
+        )
         self.report.not_checked.extend(f"{name}, which need a conversion webhook" for name in result.need_conversion)
         if self.older_api:
             with KubeApi(server.access, timeout=_REQUEST_TIMEOUT) as api:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from agents.errors import NotFoundError, RefusedError, SpecError
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from etcdmanager.operations.recovery.backup_choice import AUTO, choose_backup
@@ -143,7 +144,8 @@ def _choose_chain(chains: _Chains, revision: int, history: str) -> DeltaChainId 
     if len(found) > 1:
         options = ", ".join(f"--history {chain} (began {format_timestamp(chain.started_at)})" for chain in found)
         raise RefusedError(
-            f"revision {revision} is ambiguous: it occurs in {len(found)} histories, which a restore separated",
+            f"revision {revision} is ambiguous: it occurs in {count_of(len(found), 'history', 'histories')}, "
+            "which a restore separated",
             code="revision-ambiguous",
             hint=f"use a time instead, or add one of: {options}",
         )

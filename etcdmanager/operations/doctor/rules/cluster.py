@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from agents.diagnostics.diagnosis import DiagnosedProblem, critical_problem, warning_problem
+from agents.values._counts import count_of
 from etcdmanager.daemon.status.formatting import format_count, format_size
 from etcdmanager.daemon.status.read import ReportedProblem
 from etcdmanager.etcd._disk_space import NO_ROOM_TO_DEFRAGMENT, VOLUME_HINT
@@ -95,7 +96,9 @@ def check_restore_blocks_clients(view: DoctorView) -> Iterator[DiagnosedProblem]
     blocker = next(iter(report.problems), None)
     yield critical_problem(
         "a restore is in progress, and clients are not being served",
-        evidence=blocker.reason if blocker is not None else f"{len(cluster.serving_members)} members are serving",
+        evidence=blocker.reason
+        if blocker is not None
+        else f"{count_of(len(cluster.serving_members), 'member is', 'members are')} serving",
         fix=(blocker.hint if blocker is not None else "")
         or f"wait for a minute; then: etcd-manager status {view.etcd}",
     )
@@ -231,7 +234,8 @@ def check_voter_count(view: DoctorView) -> Iterator[DiagnosedProblem]:
     cluster = view.cluster
     if cluster.has_quorum and cluster.voters < cluster.desired_member_count:
         yield warning_problem(
-            f"the cluster has {cluster.voters} voting members, but {cluster.desired_member_count} are desired",
+            f"the cluster has {count_of(cluster.voters, 'voting member')}, "
+            f"but {cluster.desired_member_count} are desired",
             evidence=_leader_problem_reason(view, "no-peer-to-add")
             or ", ".join(f"{m.name} is a learner" for m in cluster.members if m.role == "learner")
             or "no member is joining",
@@ -247,7 +251,8 @@ def check_even_voter_count(view: DoctorView) -> Iterator[DiagnosedProblem]:
     cluster = view.cluster
     if cluster.voters and cluster.voters % 2 == 0 and cluster.phase == "Running":
         yield warning_problem(
-            f"{cluster.voters} voting members tolerate no more machine failures than {cluster.voters - 1} would",
+            f"{count_of(cluster.voters, 'voting member')} tolerate no more machine failures "
+            f"than {cluster.voters - 1} would",
             evidence=f"desired member count: {cluster.desired_member_count or 'unknown'}",
             fix="use an odd number of members; an even number is normal between two membership changes",
         )
@@ -259,7 +264,7 @@ def check_raft_lag(view: DoctorView) -> Iterator[DiagnosedProblem]:
         lag = view.cluster.highest_raft_index - member.raft_index
         if lag > _MAX_INDEX_LAG:
             yield warning_problem(
-                f"{member.name} is {format_count(lag)} raft entries behind",
+                f"{member.name} is {format_count(lag, 'raft entry', 'raft entries')} behind",
                 evidence=f"raft index {member.raft_index}",
                 fix="check the member for a slow disk or network",
             )

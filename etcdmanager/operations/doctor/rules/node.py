@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from agents.diagnostics.diagnosis import DiagnosedProblem, critical_problem, value_or_none, warning_problem
 from agents.errors import SpecError
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
 from agents.values.versions import Version
@@ -98,8 +99,8 @@ def check_free_inodes(view: DoctorView) -> Iterator[DiagnosedProblem]:
         and filesystem.free_inodes < filesystem.inodes * _MIN_FREE_INODE_RATIO
     ):
         yield critical_problem(
-            f"{filesystem.mount_point} has {filesystem.free_inodes} inodes left",
-            evidence=f"{filesystem.inodes} inodes in total",
+            f"{filesystem.mount_point} has {count_of(filesystem.free_inodes, 'inode')} left",
+            evidence=f"{count_of(filesystem.inodes, 'inode')} in total",
             fix="find out what is creating so many files on this file system",
         )
 
@@ -225,7 +226,7 @@ def check_service(view: DoctorView) -> Iterator[DiagnosedProblem]:
     if unit.active not in {"active", "reloading"}:
         yield critical_problem(
             f"{name} is not running",
-            evidence=f"{unit.active} ({unit.sub}), {unit.restarts} restarts",
+            evidence=f"{unit.active} ({unit.sub}), {count_of(unit.restarts, 'restart')}",
             fix=(
                 f"journalctl -u {name}; the service starts only if its data directory exists (with kops: "
                 "when protokube has mounted and published the volume)"
@@ -233,7 +234,7 @@ def check_service(view: DoctorView) -> Iterator[DiagnosedProblem]:
         )
     elif unit.restarts > 5 and (unit.started_ago is None or unit.started_ago < _RESTART_WINDOW):
         yield warning_problem(
-            f"{name} was restarted {unit.restarts} times",
+            f"{name} was restarted {count_of(unit.restarts, 'time')}",
             evidence=f"{unit.active} ({unit.sub}){f' for {format_age(unit.started_ago)}' if unit.started_ago else ''}",
             fix=f"journalctl -u {name} shows the cause; systemctl reset-failed {name} resets the counter",
         )
@@ -260,7 +261,7 @@ def check_manager_health(view: DoctorView) -> Iterator[DiagnosedProblem]:
         )
     if status.restarts:
         yield warning_problem(
-            f"etcd on this node exited unexpectedly {status.restarts} times",
+            f"etcd on this node exited unexpectedly {count_of(status.restarts, 'time')}",
             evidence=status.last_exit or "etcd printed no exit reason",
             fix=f"read {view.etcd_log_location}",
         )

@@ -15,6 +15,7 @@ from agents.diagnostics.diagnosis import (
     warning_problem,
 )
 from agents.stores.protocol import STORE_FULL
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, CREATED_KEY, LOCK_KEY, SPEC_KEY
 from agents.values.durations import format_age
 from agents.values.timestamps import format_timestamp
@@ -258,7 +259,7 @@ def check_leader_changes(view: DoctorView) -> Iterator[DiagnosedProblem]:
     elections = value_or_none(view.store.leaderships) or ()
     if len(elections) >= _LEADER_CHANGE_THRESHOLD:
         yield warning_problem(
-            f"the leader changed {len(elections)} times in the last hour",
+            f"the leader changed {count_of(len(elections), 'time')} in the last hour",
             evidence=f"last change at {format_timestamp(max(elections))} (`etcd-manager history --since 1h`)",
             fix=(
                 "check for a slow or failing store, or for managers that cannot reach each other: "

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 from agents.clock import Clock
 from agents.errors import AgentError, NotFoundError, RefusedError, TransientError, VerificationError
 from agents.host.local import LocalHost
+from agents.values._counts import count_of
 from etcdmanager.etcd.binaries import EtcdBinaryFinder
 from etcdmanager.etcd.snapshot import SnapshotVerifier
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
@@ -163,7 +164,10 @@ class DataDirectorySalvager:
         etcd = find_etcd_for_data(finder, parse_data_version(order.spec.etcd_version, stored))
         await asyncio.to_thread(_disable_auth_in, DataDirectory.from_path(copy))
         extra_entries = await asyncio.to_thread(commit_all_entries, copy / "member/wal")
-        log.info("the backup includes %d raft log entries that were not known to be committed", extra_entries)
+        log.info(
+            "the backup includes %s not known to be committed",
+            count_of(extra_entries, "raft log entry that was", "raft log entries that were"),
+        )
         async with run_scratch_etcd(
             copy, etcd=Path(etcd.etcd), arguments=("--force-new-cluster",), report=report
         ) as client:

@@ -26,6 +26,7 @@ from pathlib import Path
 
 from agents.errors import AgentError, NotFoundError, RefusedError, SpecError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, SNAPSHOT, SPEC_KEY
 from agents.values.timestamps import format_second
 from etcdmanager.stored.backups.formats.bolt import is_etcd_database, read_contents
@@ -421,7 +422,8 @@ def _ambiguous_source_error(name: str, candidates: Sequence[Path]) -> SpecError:
     newest = sorted(candidates, key=lambda path: (times[path], path), reverse=True)[:_MAX_LISTED]
     listed = ", ".join(f"{path} ({format_second(times[path])})" for path in newest)
     return SpecError(
-        f"{name} holds {len(candidates)} snapshots or data directories, newest first: {listed}",
+        f"{name} holds {count_of(len(candidates), 'snapshot or data directory', 'snapshots or data directories')}, "
+        f"newest first: {listed}",
         code="several-sources",
         hint=f"specify one of them, for example {newest[0]}",
     )

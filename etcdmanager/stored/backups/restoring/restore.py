@@ -30,6 +30,7 @@ from agents.errors import DeadlineError, RefusedError, SpecError, TransientError
 from agents.host.atomic import sync_directory
 from agents.host.child import ProcessResult, run_child
 from agents.host.os_errors import translate_os_errors
+from agents.values._counts import count_of
 from agents.values.versions import Version
 from etcdmanager.etcd._disk_space import SpaceNeed, require_space
 from etcdmanager.etcd.snapshot import TRAILER_BYTES
@@ -360,8 +361,8 @@ def _finalize_data_dir(
     if restored.leases != expected.leases or restored.revision < written + raised:
         raise VerificationError(
             (
-                f"{tool} restored {restored.leases} leases at revision {restored.revision}, but the backup has "
-                f"{expected.leases} leases at revision {expected.revision}; "
+                f"{tool} restored {count_of(restored.leases, 'lease')} at revision {restored.revision}, "
+                f"but the backup has {count_of(expected.leases, 'lease')} at revision {expected.revision}; "
                 f"the restore should keep every lease and raise the revision by {raised}"
             ),
             code="restore-differs",

@@ -20,6 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.backups.formats.bolt import StoredMember
@@ -222,7 +223,8 @@ def describe_newer_data(live: LeaderReport, end: BackupPosition) -> str:
     """Return a message fragment that describes the live data that the backup does not contain."""
     if why := end.explain_incomparable(live.cluster_id):
         return f"its data (revision {live.revision}) {why}"
-    return f"its last {max(0, live.revision - end.revision)} revisions are not in the backup"
+    newer = count_of(max(0, live.revision - end.revision), "revision is", "revisions are")
+    return f"its last {newer} not in the backup"
 
 
 def _check_recent_restore(intent: RestoreOptions, last: RestoreReceipt | None, now: datetime) -> RestoreRefusal | None:

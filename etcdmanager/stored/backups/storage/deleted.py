@@ -10,6 +10,7 @@ from datetime import datetime
 from agents.errors import AgentError
 from agents.stores.history import VersionQuery, open_history
 from agents.stores.protocol import Store
+from agents.values._counts import count_of
 from agents.values.backup_layout import KOPS_STORES, META
 from agents.values.object_versions import Availability, ObjectVersion
 from etcdmanager.config.spec import kops_cluster_from_url
@@ -64,7 +65,7 @@ def format_recovery_hint(store_url: str) -> str:
 
 def describe_deleted_backups(count: int) -> str:
     """Return the message for a result of `count_deleted_backups`."""
-    return f"the bucket still has {count} deleted backup{'' if count == 1 else 's'} as old or soft-deleted versions"
+    return f"the bucket still has {count_of(count, 'deleted backup')} as old or soft-deleted versions"
 
 
 def find_deletions_of_newest_backup(versions: Iterable[ObjectVersion]) -> Iterator[ObjectVersion]:

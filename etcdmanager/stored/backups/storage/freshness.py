@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import IntEnum
 
+from agents.values._counts import count_of
 from agents.values.durations import format_age
 from etcdmanager.stored.backups.formats.restorable import ClusterVersions, find_version_refusal
 from etcdmanager.stored.backups.storage.details import read_data_version
@@ -95,7 +96,7 @@ def check_freshness(
     if future_count := sum(
         (b.dated_ahead and now - b.taken_at < WRONG_CLOCK_REPORT_PERIOD) or not recency(b)[1] for b in backups
     ):
-        warnings.append(f"{future_count} backup(s) are dated in the future: check the clocks")
+        warnings.append(f"{count_of(future_count, 'backup is', 'backups are')} dated in the future: check the clocks")
     newest = max(backups, key=recency)
     if recency(newest) > recency(good):
         warnings.append(f"the newest backup, {newest.name}, is not verified")
@@ -131,11 +132,8 @@ def _check_unverified_backups(
             message=f"{last.name} is {format_age(age)} old and not verified, {reason}",
             age=age,
         )
-    message = (
-        f"none of {len(backups)} backups is verified{_format_empty_count(backups)}"
-        if backups
-        else "there are no backups"
-    )
+    subject = "the only backup is not" if len(backups) == 1 else f"none of {count_of(len(backups), 'backup')} is"
+    message = f"{subject} verified{_format_empty_count(backups)}" if backups else "there are no backups"
     return FreshnessResult(level=CheckLevel.CRITICAL, message=message, age=None)
 
 

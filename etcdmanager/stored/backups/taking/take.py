@@ -22,6 +22,7 @@ from pathlib import Path
 
 from agents.clock import Clock
 from agents.errors import AgentError, TransientError
+from agents.values._counts import count_of
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.etcd.responses import HashKV, MemberList, MemberStatus
 from etcdmanager.peering.messages import OperationProgress, TakenBackup
@@ -156,10 +157,10 @@ class BackupTaker:
         if order.keep:
             await asyncio.to_thread(backups.pin, name.text)
         log.info(
-            "took backup %s: revision %s, %s keys, %s bytes, %.1f s",
+            "took backup %s: revision %s, %s, %s bytes, %.1f s",
             name,
             manifest.revision,
-            manifest.keys,
+            count_of(manifest.keys, "key"),
             stored.gz_size_bytes,
             took.total_seconds(),
         )

@@ -43,7 +43,7 @@ def evaluate_freshness(*backups: BackupFreshnessInfo, told: float | None = 0.5) 
         pytest.param(
             evaluate_freshness(make_backup(1, verified=False)),
             CheckLevel.CRITICAL,
-            "none of 1 backups is verified",
+            "the only backup is not verified",
             id="only an unverified backup",
         ),
         pytest.param(
@@ -55,7 +55,7 @@ def evaluate_freshness(*backups: BackupFreshnessInfo, told: float | None = 0.5) 
         pytest.param(
             evaluate_freshness(make_upstream_backup(31)),
             CheckLevel.CRITICAL,
-            "none of 1 backups",
+            "the only backup is not",
             id="old upstream backup",
         ),
         pytest.param(
@@ -82,7 +82,7 @@ def evaluate_freshness(*backups: BackupFreshnessInfo, told: float | None = 0.5) 
         pytest.param(
             evaluate_freshness(make_backup(10), make_backup(-600)),
             CheckLevel.WARNING,
-            "1 backup(s) are dated in the future",
+            "1 backup is dated in the future",
             id="a wrong clock",
         ),
         pytest.param(

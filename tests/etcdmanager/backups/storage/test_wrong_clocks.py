@@ -138,7 +138,7 @@ def test_freshness_check_warns_about_future_dated_backup_even_if_a_recent_backup
     )
 
     assert result.level is CheckLevel.WARNING
-    assert result.message.startswith(f"{good} is verified and 10m old, but 1 backup(s) are dated in the future")
+    assert result.message.startswith(f"{good} is verified and 10m old, but 1 backup is dated in the future")
 
 
 def test_recently_uploaded_old_data_does_not_count_as_fresh_backup(shelf: DatedBackupStore) -> None:
