@@ -35,7 +35,7 @@ def build_upstream_refusal(target: Target, upstream: UpstreamCluster, *, ignored
         f"refused, nothing was changed: upstream etcd-manager runs etcd {target.etcd} (its last backup is {age} "
         f"old), and ignores {ignored}",
         code="upstream-leads",
-        hint=f"{instead}; or migrate the control plane first (docs/getting-started/migration.md); {IF_STILL_MIGRATED}",
+        hint=f"{instead}; or migrate the control plane first (with kops: see `nodeup preflight`); {IF_STILL_MIGRATED}",
     )
 
 

@@ -74,10 +74,11 @@ def format_replacement_hint(view: Running, name: str) -> str:
         return f"wait: {name} has an empty disk and will be replaced one minute after it last served"
     if find_spare_peers(view):
         return f"etcd-manager replace-member {name}"
+    unit = manager_unit_name(view.seen.cluster_name)
     return (
-        f"reset the data of {name}: on that machine stop {manager_unit_name(view.seen.cluster_name)} and its etcd, "
-        "move `data` and `state*` into another directory, and start the service again (docs/incidents.md has the "
-        "commands)"
+        f"reset the data of {name} while the other members have quorum: on that machine, run `systemctl stop {unit}` "
+        f"and `systemctl kill {unit}` to stop its etcd too, move `data` and `state*` on the volume into another "
+        "directory, and start the service again"
     )
 
 
@@ -162,8 +163,8 @@ def _format_corrupt_alarm_hint(view: Running) -> str:
         return "the alarm is cleared automatically once all members are serving and their keys have been compared"
     if comparison is not None and _are_all_members_equal(view, comparison):
         return (
-            "all members hold the same keys, so clear the alarm: etcdctl alarm disarm (docs/incidents.md has its "
-            "options)"
+            "all members hold the same keys, so clear the alarm: etcdctl alarm disarm (with kops: pass "
+            "--endpoints, and etcd-ca.crt, etcd-client.crt and etcd-client.key in /srv/kubernetes/kube-apiserver)"
         )
     return (
         "wait until all members are serving and their keys have been compared; "

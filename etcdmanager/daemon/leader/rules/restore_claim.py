@@ -22,9 +22,9 @@ from etcdmanager.etcd.quorum import quorum_size
 #: Instructions for including a member with corrupt state in the restore. --gone does not help, because it applies only
 #: to machines whose managers do not respond.
 _CORRUPT_STATE_HINT = (
-    "on a peer with corrupt state, stop the manager and etcd, then either copy the file `state.previous` over `state` "
-    "or move `data` and `state*` into another directory, and start the manager again (docs/incidents.md has the "
-    "commands)"
+    "on a peer with corrupt state, stop the manager and etcd (`systemctl stop`, then `systemctl kill` the manager's "
+    "unit), then either copy the file `state.previous` over `state` or move `data` and `state*` into another "
+    "directory, and start the manager again"
 )
 
 

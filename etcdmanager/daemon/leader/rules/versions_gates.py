@@ -132,7 +132,7 @@ def check_binaries_installed(view: Running, change: PendingRestart) -> RuleResul
                 "installed"
             ),
             hint=(
-                "migrate those nodes to this implementation first (docs/getting-started/migration.md), "
+                "migrate those nodes to this implementation first (with kops: see `nodeup preflight`), "
                 "or request the current version again"
             ),
         )

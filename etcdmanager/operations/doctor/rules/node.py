@@ -327,8 +327,7 @@ def _renewal_hint(cert: MemberCertificate, etcd: str) -> str:
     if cert.role == "ca":
         return (
             "renew the CA with its current key, copy it to every member and client, and restart them one at a time "
-            "(with kops: rotate the keyset instead, as in docs/operations/rotate-secrets of kops; "
-            "nodeup writes the new CA)"
+            "(with kops: rotate the keyset instead, see `nodeup rotate --help`)"
         )
     return f"systemctl restart etcd-manager@{etcd} reissues the certificate; etcd keeps running"
 

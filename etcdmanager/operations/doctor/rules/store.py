@@ -138,7 +138,10 @@ def check_store_supports_lock(view: DoctorView) -> Iterator[DiagnosedProblem]:
                 severity=Severity.INFO,
                 says="the backup store cannot hold the leader lock, so electing a leader needs a majority of managers",
                 evidence=step.error,
-                fix="no action is needed; docs/reference/stores.md lists the guarantees that are weaker",
+                fix=(
+                    "no action is needed; without conditional writes, two simultaneous requests can overwrite each "
+                    "other, so check the status after you queue or cancel a restore"
+                ),
             )
 
 
