@@ -22,6 +22,7 @@ from functools import partial
 from importlib import import_module
 
 from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
+from agents.cli._conventions import add_option_aliases, move_json_output_last
 from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command, run_with_error_handling
@@ -234,7 +235,7 @@ def main() -> int:
 
 def run_command_line(argv: Sequence[str]) -> int:
     """Run the given command line and return the exit code."""
-    argv = rewrite_help_command(_move_subcommand_first(argv))
+    argv = rewrite_help_command(_move_subcommand_first(move_json_output_last(argv)))
     subcommand = next((argument for argument in argv if argument not in _GLOBAL_OPTIONS), "")
     if subcommand.startswith("-"):
         return _run_manager_command(argv)
@@ -297,6 +298,7 @@ def build_parser(chosen: str) -> argparse.ArgumentParser:
             run = getattr(module, subcommand.function)
             subparser.set_defaults(run=_with_adapted_hints(run, prints_stored_data=chosen in _DATA_SUBCOMMANDS))
     add_builtin_commands(subparsers, build_parser)
+    add_option_aliases(parser)
     return parser
 
 

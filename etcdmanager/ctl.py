@@ -1,6 +1,6 @@
 """`etcd-manager-ctl`: the commands, single-dash flags and output of upstream's tool, on the same store.
 
-    etcd-manager-ctl -backup-store=URL [-member-count=N] [-etcd-version=V] [-o json]
+    etcd-manager-ctl -backup-store=URL [-member-count=N] [-etcd-version=V] [-o json | --json]
         [get | configure-cluster | list-backups | list-commands | restore-backup NAME | delete-command NAME]
 
 Unless -o is given, stdout matches upstream byte for byte. Additional messages go to stderr.
@@ -41,6 +41,7 @@ from etcdmanager.stored.control.store import ControlStore
 #: etcd version.
 _DEFAULT_SPEC = ClusterSpec(member_count=1, etcd_version="3.2.24")
 _FLAGS = {"backup-store": "/backups", "member-count": "0", "etcd-version": "", "o": "go"}
+_ALIASES = {"--json": "-o=json", "-ojson": "-o=json"}
 #: The exit code that Go's flag package uses for invalid flags.
 _EXIT_INVALID_FLAGS = 2
 #: Help text for each command, giving its arguments and its purpose.
@@ -149,7 +150,10 @@ def parse_arguments(argv: Sequence[str]) -> CtlArguments:
     Raises:
         SpecError: If a flag or its value is invalid.
     """
-    values, positionals = parse_flags_with_defaults(argv, _FLAGS)
+    # Flags after the command are ignored, as with upstream. A change must not start if one of them is --dry-run.
+    if any(word.lstrip("-").startswith("dry-run") for word in argv):
+        raise SpecError("etcd-manager-ctl does not support --dry-run; use etcd-manager, which shows a plan first")
+    values, positionals = parse_flags_with_defaults([_ALIASES.get(word, word) for word in argv], _FLAGS)
     if not values["member-count"].isdecimal():
         raise SpecError(f"invalid value {values['member-count']!r} for flag -member-count")
     if values["o"] not in {form.value for form in CtlOutputFormat}:

@@ -1,4 +1,4 @@
-"""Command groups, usage examples and the meaning of exit code 2, for `--help` and the man pages."""
+"""Command groups, similar commands, examples and the meaning of exit code 2, for `--help` and the man pages."""
 
 from __future__ import annotations
 
@@ -37,6 +37,68 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Manage members": ("move-leader", "replace-member", "remove-member"),
         "Maintain the cluster": ("pause", "resume", "configure-cluster", "upgrade", "defrag", "rehearse"),
     }
+)
+
+#: The commands that `--help` lists. `help --all`, the man pages and the completions have every command.
+_COMMON_COMMANDS = (
+    *("status", "doctor", "members"),
+    *("undelete", "restore-backup", "recover-from-member"),
+    *("list-backups", "backup-now", "verify-backup", "record"),
+    *("log", "get"),
+)
+
+#: Groups of commands that are easily confused. The help of each command shows its group.
+_SIMILAR_COMMANDS: tuple[Mapping[str, str], ...] = (
+    {
+        "status": "to see whether etcd is healthy, and what the leader is waiting for",
+        "doctor": "to find the cause of a problem, and its fix",
+        "check": "to alert on missing or old backups from a monitoring system",
+        "members": "to see each member, or whether its machine is safe to stop",
+        "watch": "to follow lag, growth and response times",
+    },
+    {
+        "undelete": "if Kubernetes objects were deleted; the cluster keeps running",
+        "restore-backup": "to return all of etcd's data to a backup or a past time",
+        "recover-from-member": "if quorum is lost for good, but a member still has the data",
+        "recover-state": "if the cluster was deleted from a versioned bucket",
+        "restore-keys": "if the state store's CAs and secrets are lost; restores no etcd data",
+    },
+    {
+        "verify-backup": "to check that a backup is intact, without running etcd",
+        "verify-backup --deep": "to also check that etcd starts from it",
+        "drill": "to also compare it with the live cluster, and report that in status",
+        "rehearse": "to test a new kube-apiserver or its flags on a backup's data",
+    },
+    {
+        "history": "to see what operators and managers did, such as restores",
+        "log": "to see when Kubernetes objects or keys changed",
+        "diff": "to see what differs between two points in time",
+        "top": "to see which resources and clients write the most",
+    },
+    {
+        "get": "to print some objects or keys",
+        "browse": "to list keys and their sizes",
+        "view": "to query a past state with kubectl",
+        "extract": "to write objects as files that you can edit or apply",
+        "dump": "to write all raw keys to one archive",
+        "export-snapshot": "to write a snapshot that another tool restores",
+    },
+    {
+        "backup-now": "to take one backup now",
+        "add-backup": "to import a snapshot file or a data directory",
+        "trash --to-backup": "to import data that a restore or a removal replaced on this node",
+        "copy-backups": "to copy existing backups to another store",
+    },
+    {
+        "replace-member": "to swap a member for a peer with an empty disk",
+        "remove-member": "to choose which member leaves, after you lowered the member count",
+        "configure-cluster": "to change the member count, or set the version without waiting",
+        "upgrade": "to check a change of etcd's version, start it and wait for it",
+    },
+    {
+        "run": "to run an etcd member, including its backups",
+        "record": "to back up an etcd that kubeadm, k3s or another tool runs",
+    },
 )
 
 EXAMPLES: Mapping[str, str] = MappingProxyType(
@@ -298,7 +360,7 @@ EXAMPLES: Mapping[str, str] = MappingProxyType(
         etcd-manager undelete namespace/shop --replace
 
         # Write the manifests for review instead of creating the objects
-        etcd-manager undelete crd/widgets.example.com --output manifests
+        etcd-manager undelete crd/widgets.example.com --out manifests
         """,
         "dump": """
         # Export all keys to an archive

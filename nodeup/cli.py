@@ -13,9 +13,12 @@ from importlib import import_module
 from types import MappingProxyType
 
 from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
+from agents.cli._conventions import DRY_RUN, add_option_aliases, is_dry_run, move_json_output_last, refuse_dry_run
 from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command
+from agents.errors import SpecError
+from agents.exit_codes import ExitCode
 from nodeup.commands.legacy import is_upstream_syntax, translate_upstream_args
 
 #: Help text for each subcommand. Each subcommand's module has its name, with underscores. `nodeup.manual` defines
@@ -45,11 +48,15 @@ VERBS: Mapping[str, str] = MappingProxyType(
         ),
     }
 )
+_ROLLOUT_DRY_RUN_HINT = (
+    "use `nodeup rollout --plan`, which changes no machine, but writes temporary objects to the cluster to request "
+    "each group's preview"
+)
 
 
 def main() -> int:
     """Run nodeup, and return its exit code."""
-    argv = rewrite_help_command(sys.argv[1:])
+    argv = rewrite_help_command(move_json_output_last(sys.argv[1:]))
     args = translate_upstream_args(argv) if is_upstream_syntax(argv, (*VERBS, *BUILTIN_COMMANDS)) else argv
     subcommand = next((arg for arg in args if arg in VERBS), "")
     return run_command(args, lambda: _build_parser(subcommand))
@@ -62,13 +69,36 @@ def _build_parser(selected: str) -> argparse.ArgumentParser:
     subparsers = parser.add_subparsers(required=True, metavar="COMMAND")
     for name, text in VERBS.items():
         subparser = subparsers.add_parser(name, help=text, description=text)
-        add_common_options(subparser)
         if name == selected:
-            module = import_module(f"nodeup.commands.{name.replace('-', '_')}")
-            module.configure(subparser)
-            subparser.set_defaults(run=module.run)
+            _configure_subcommand(subparser, name)
     add_builtin_commands(subparsers, _build_parser)
+    add_option_aliases(parser)
     return parser
+
+
+def _configure_subcommand(parser: argparse.ArgumentParser, name: str) -> None:
+    module = import_module(f"nodeup.commands.{name.replace('-', '_')}")
+    add_common_options(parser)
+    module.configure(parser)
+    parser.set_defaults(run=module.run)
+    if name == "apply":
+        parser.add_argument(DRY_RUN, action="store_true", help="run `nodeup plan` instead, which changes nothing")
+        parser.set_defaults(run=lambda arguments: (_plan_apply if is_dry_run(arguments) else module.run)(arguments))
+    if name == "rollout":
+        refuse_dry_run(parser, hint=_ROLLOUT_DRY_RUN_HINT)
+
+
+def _plan_apply(arguments: argparse.Namespace) -> ExitCode:
+    """Run `apply --dry-run`."""
+    from nodeup.commands import plan
+
+    if arguments.only or arguments.accept_stored_config:
+        raise SpecError(
+            "--dry-run cannot show the effect of --only or --accept-stored-config; nothing was changed",
+            code="usage",
+            hint="omit that option to see everything that a plain apply would change",
+        )
+    return plan.run(argparse.Namespace(**vars(arguments), no_diff=False))
 
 
 if __name__ == "__main__":

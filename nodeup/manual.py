@@ -1,4 +1,4 @@
-"""Command groups, usage examples and the meaning of exit code 2, for `--help` and the man pages."""
+"""Command groups, similar commands, examples and the meaning of exit code 2, for `--help` and the man pages."""
 
 from __future__ import annotations
 
@@ -14,6 +14,30 @@ COMMAND_GROUPS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Change the cluster": ("preflight", "rollout", "rotate", "remove-node"),
         "Prepare files and assets": ("render", "assets", "bundle"),
     }
+)
+
+#: Groups of commands that are easily confused. The help of each command shows its group.
+_SIMILAR_COMMANDS: tuple[Mapping[str, str], ...] = (
+    {
+        "status": "to see how the last run went",
+        "doctor": "to find the cause of a problem, and its fix",
+        "plan": "to see what apply would change",
+        "verify": "to find manual changes, by comparing every byte",
+    },
+    {
+        "apply": "to configure this machine now",
+        "install": "to configure this machine now and at every boot",
+        "rollout": "to update all nodes of a cluster, in a safe order",
+    },
+    {
+        "rollback": "to undo a run on this machine",
+        "reset": "to remove the node's configuration from this machine",
+        "remove-node": "to drain a node, and remove it from the cluster and from etcd",
+    },
+    {
+        "certs": "to list or renew this machine's certificates",
+        "rotate": "to replace the CAs and keys of the whole cluster",
+    },
 )
 
 EXAMPLES: Mapping[str, str] = MappingProxyType(

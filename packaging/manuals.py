@@ -13,6 +13,7 @@ from completions import PARSER_FACTORIES
 
 from agents.cli._builtin_commands import build_full_parser, get_subcommand_parsers
 from agents.cli.help import (
+    _load_similar_commands,
     describe_exit_codes,
     format_as_sentence,
     format_usage_line,
@@ -46,6 +47,12 @@ def format_man_page(parser: argparse.ArgumentParser, *, also: list[str]) -> str:
         escape_roff(format_usage_line(parser)),
     ]
     lines += [".SH DESCRIPTION", escape_roff(format_as_sentence(parser.description or ""))]
+    if parser.epilog:
+        lines += [".PP", escape_roff(parser.epilog)]
+    if purposes := _load_similar_commands(parser.prog):
+        lines.append(".SH WHICH COMMAND TO USE")
+    for command, purpose in purposes.items():
+        lines += [".TP", f"\\fB{escape_roff(command)}\\fR", escape_roff(purpose)]
     for title, actions in iter_help_groups(parser):
         lines += [
             f".SH {escape_roff(title.upper())}",

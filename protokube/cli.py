@@ -10,6 +10,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from agents.cli._builtin_commands import add_builtin_commands
+from agents.cli._conventions import add_option_aliases, move_json_output_last
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
@@ -25,7 +26,7 @@ DEFAULT_CONFIG_PATH = "/etc/node-agents/protokube.yaml"
 
 def main() -> int:
     """Run the subcommand given in `sys.argv` and return its exit code."""
-    return run_command(rewrite_help_command(sys.argv[1:]), _build_parser)
+    return run_command(rewrite_help_command(move_json_output_last(sys.argv[1:])), _build_parser)
 
 
 def _build_parser() -> argparse.ArgumentParser:
@@ -69,6 +70,7 @@ def _build_parser() -> argparse.ArgumentParser:
     permit.add_argument("--i-really-want-an-empty-cluster", metavar="CLUSTER", default="", help="ignored")
     permit.add_argument("--reason", default="", metavar="TEXT", help="ignored")
     add_builtin_commands(subcommands, lambda _: _build_parser())
+    add_option_aliases(parser)
     return parser
 
 

@@ -1,9 +1,18 @@
-"""Usage examples for each protokube subcommand and the meaning of exit code 2, for `--help` and the man pages."""
+"""Advice on similar commands, examples and the meaning of exit code 2, for `--help` and the man pages."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
+
+#: Groups of commands that are easily confused. The help of each command shows its group.
+_SIMILAR_COMMANDS: tuple[Mapping[str, str], ...] = (
+    {
+        "status": "to see what the running daemon reports",
+        "volumes": "to see the devices and mounts, even if the daemon is down",
+        "doctor": "to find the cause of a problem, and its fix",
+    },
+)
 
 EXAMPLES: Mapping[str, str] = MappingProxyType(
     {

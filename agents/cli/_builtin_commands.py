@@ -1,4 +1,4 @@
-"""The `help` and `completion` subcommands, which nodeup, protokube and etcd-manager share.
+"""The `help`, `version` and `completion` subcommands, which nodeup, protokube and etcd-manager share.
 
 shtab generates the completion scripts. It is imported only when `completion` runs.
 """
@@ -6,23 +6,29 @@ shtab generates the completion scripts. It is imported only when `completion` ru
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Callable
 
 from agents.cli.options import add_common_options, get_common_options
 from agents.cli.output import print_result
-from agents.cli.parser import Parser
+from agents.cli.parser import Parser, _read_version
 
 #: Builds a program's parser with the arguments of the given subcommand, or of no subcommand for "".
 ParserFactory = Callable[[str], argparse.ArgumentParser]
 
-BUILTIN_COMMANDS = ("completion", "help")
+BUILTIN_COMMANDS = ("version", "completion", "help")
 SHELLS = ("bash", "zsh", "fish")
 #: shtab's file completer for fish, extended to handle `--option=PATH`.
 _FISH_FILE_COMPLETER = "(__fish_complete_path (commandline -ct | string replace -r -- '^--[^=]*=' ''))"
 
 
 def add_builtin_commands(subparsers: argparse._SubParsersAction[Parser], build: ParserFactory) -> None:
-    """Add `completion` and `help`. Call this after adding the program's own subcommands."""
+    """Add `version`, `completion` and `help`. Call this after adding the program's own subcommands."""
+    text = "print the version"
+    version = subparsers.add_parser("version", help=text, description=text)
+    add_common_options(version)
+    version.set_defaults(run=lambda arguments: _print_version(arguments, build("")))
+
     text = "print the shell completion script for bash, zsh or fish"
     completion = subparsers.add_parser("completion", help=text, description=text)
     completion.add_argument("shell", choices=SHELLS, metavar="SHELL", help="bash, zsh or fish")
@@ -35,8 +41,9 @@ def add_builtin_commands(subparsers: argparse._SubParsersAction[Parser], build: 
     text = "show the examples and options of a command"
     help_parser = subparsers.add_parser("help", help=text, description=text)
     help_parser.add_argument("topic", nargs="?", choices=commands, metavar="COMMAND", help="the command to describe")
+    help_parser.add_argument("--all", action="store_true", help="list every command, not only the common ones")
     add_common_options(help_parser)
-    help_parser.set_defaults(run=lambda arguments: _print_help(build, arguments.topic or ""))
+    help_parser.set_defaults(run=lambda arguments: _print_help(build, arguments.topic or "", lists_all=arguments.all))
 
 
 def build_completion_script(build: ParserFactory, shell: str) -> str:
@@ -75,9 +82,19 @@ def _set_default_completer(parser: argparse.ArgumentParser, completer: object) -
         _set_default_completer(subparser, completer)
 
 
-def _print_help(build: ParserFactory, command: str) -> None:
+def _print_help(build: ParserFactory, command: str, *, lists_all: bool) -> None:
+    from agents.cli.help import build_help_text
+
     parser = build(command)
-    get_subcommand_parsers(parser).get(command, parser).print_help()
+    sys.stdout.write(build_help_text(get_subcommand_parsers(parser).get(command, parser), lists_all=lists_all))
+
+
+def _print_version(arguments: argparse.Namespace, parser: argparse.ArgumentParser) -> None:
+    """Print the same line as the program's --version."""
+    prefix = parser._option_string_actions["--version"].const  # noqa: SLF001
+    version = _read_version()
+    content = {"program": parser.prog, "version": version}
+    print_result(get_common_options(arguments), "Version", content, f"{prefix} {version}")
 
 
 def _print_completion(arguments: argparse.Namespace, build: ParserFactory) -> None:

@@ -3,6 +3,7 @@
     --plan, or no terminal            show the plan and change nothing
     a terminal                        show the plan, then prompt for confirmation
     --yes [--cluster NAME]            do not prompt; the cluster name must still match
+    --dry-run                         like --plan, and --yes has no effect (`agents.cli._conventions`)
 
 The operator types the full cluster name if the change is irreversible, and "yes" if a subcommand can undo it. A failed
 confirmation exits with code 4 (docs/reference/contracts.md).

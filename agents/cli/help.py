@@ -9,15 +9,18 @@ when help is requested:
     '''}
     FINDINGS = {"plan": "there are changes"}       # meaning of exit code 2, for subcommands that use it
     COMMAND_GROUPS = {"Configure": ("plan", "apply")}      # optional headings for the command list
+    _COMMON_COMMANDS = ("plan",)                           # optional: `--help` lists only these
+    _SIMILAR_COMMANDS = ({"plan": "to see …", "verify": "to find …"},)      # optional: when to use which
 """
 
 from __future__ import annotations
 
 import argparse
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib import import_module
+from types import ModuleType
 
 #: Help lines for the exit codes that any command can return, other than 0 and 2 (see `agents.exit_codes`).
 ERROR_EXIT_CODE_LINES = (
@@ -44,9 +47,14 @@ _BUILTIN_EXAMPLES = {
     # Enable completion in the current bash session only
     source <({program} completion bash)
     """,
+    "version": """
+    # Print the version, as text or for a script
+    {program} version
+    {program} version -o json
+    """,
     "help": """
     # List all commands
-    {program} help
+    {program} help --all
 
     # Show the examples and options of one command
     {program} help status
@@ -69,9 +77,7 @@ class ManualPage:
 def load_manual_page(prog: str) -> ManualPage:
     """Return the manual page of a command such as "nodeup plan", or an empty page if the program has no manual."""
     program, _, subcommand = prog.partition(" ")
-    try:
-        manual = import_module(f"{program.replace('-', '')}.manual")
-    except ModuleNotFoundError:
+    if (manual := _import_manual(program)) is None:
         return ManualPage(examples=(), findings="")
     examples: Mapping[str, str] = manual.EXAMPLES
     findings: Mapping[str, str] = manual.FINDINGS
@@ -84,20 +90,57 @@ def load_manual_page(prog: str) -> ManualPage:
     )
 
 
-def build_help_text(parser: argparse.ArgumentParser) -> str:
-    """Return a command's help text."""
+def build_help_text(parser: argparse.ArgumentParser, *, lists_all: bool = False) -> str:
+    """Return a command's help text. `lists_all` also lists the subcommands that most users do not need."""
     page = load_manual_page(parser.prog)
+    listed = () if lists_all else _load_common_commands(parser.prog)
     sections = [
         format_as_sentence(parser.description or ""),
+        parser.epilog or "",
+        _format_section("Which command to use", _describe_similar_commands(_load_similar_commands(parser.prog))),
         _format_section("Examples", page.examples),
         _format_section("Usage", (format_usage_line(parser),)),
-        _format_groups(parser),
+        _format_groups(parser, listed),
         _format_section("Exit codes", describe_exit_codes(page)),
-        f"Run `{parser.prog} help COMMAND` for the options of a command."
-        if " " not in parser.prog and page.examples
-        else "",
+        _format_footer(parser.prog, is_shortened=bool(listed)) if " " not in parser.prog and page.examples else "",
     ]
     return "\n\n".join(section for section in sections if section) + "\n"
+
+
+def _import_manual(program: str) -> ModuleType | None:
+    try:
+        return import_module(f"{program.replace('-', '')}.manual")
+    except ModuleNotFoundError:
+        return None
+
+
+def _load_common_commands(prog: str) -> tuple[str, ...]:
+    """Return the subcommands that `--help` lists, or () if it lists all of them."""
+    program, _, subcommand = prog.partition(" ")
+    return () if subcommand else getattr(_import_manual(program), "_COMMON_COMMANDS", ())
+
+
+def _load_similar_commands(prog: str) -> Mapping[str, str]:
+    """Return a command and those that are easily confused with it, each with the purpose for which to choose it."""
+    program, _, subcommand = prog.partition(" ")
+    groups: Iterable[Mapping[str, str]] = getattr(_import_manual(program), "_SIMILAR_COMMANDS", ())
+    for group in groups:
+        # An entry may have an option, as in "verify-backup --deep".
+        if any(command.split()[0] == subcommand for command in group):
+            return group
+    return {}
+
+
+def _describe_similar_commands(purposes: Mapping[str, str]) -> tuple[str, ...]:
+    width = max(map(len, purposes), default=0)
+    return tuple(f"{command:{width}}  {purpose}" for command, purpose in purposes.items())
+
+
+def _format_footer(program: str, *, is_shortened: bool) -> str:
+    options = f"Run `{program} help COMMAND` for the options of a command."
+    if is_shortened:
+        return f"These are the common commands. Run `{program} help --all` to list all of them.\n{options}"
+    return options
 
 
 def format_as_sentence(text: str) -> str:
@@ -121,13 +164,20 @@ def format_usage_line(parser: argparse.ArgumentParser) -> str:
     return " ".join((parser.prog, *positionals, *required, "[options]"))
 
 
-def iter_help_groups(parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[argparse.Action]]]:
-    """Yield the title and actions of each help section: command groups, arguments and option groups."""
+def iter_help_groups(
+    parser: argparse.ArgumentParser, only_commands: Collection[str] = ()
+) -> Iterator[tuple[str, list[argparse.Action]]]:
+    """Yield the title and actions of each help section: command groups, arguments and option groups.
+
+    The command groups have all subcommands, unless `only_commands` names some.
+    """
     for group in parser._action_groups:  # noqa: SLF001
         actions = [action for action in group._group_actions if action.help != argparse.SUPPRESS]  # noqa: SLF001
         commands = next((action for action in actions if isinstance(action, argparse._SubParsersAction)), None)  # noqa: SLF001
         if commands is not None:
-            yield from _group_commands(commands._choices_actions, load_manual_page(parser.prog))  # noqa: SLF001
+            choices = commands._choices_actions  # noqa: SLF001
+            listed = [choice for choice in choices if choice.dest in only_commands or not only_commands]
+            yield from _group_commands(listed, load_manual_page(parser.prog))
         elif actions:
             title = group.title or ""
             yield _TITLES.get(title, title[:1].upper() + title[1:]), actions
@@ -154,10 +204,10 @@ def _format_section(title: str, lines: tuple[str, ...]) -> str:
     return "\n".join((f"{title}:", *(f"{_INDENT}{line}".rstrip() for line in lines))) if lines else ""
 
 
-def _format_groups(parser: argparse.ArgumentParser) -> str:
+def _format_groups(parser: argparse.ArgumentParser, only_commands: Collection[str]) -> str:
     """Format all sections with one formatter, so that their descriptions start in the same column."""
     formatter = parser._get_formatter()  # noqa: SLF001
-    for title, actions in iter_help_groups(parser):
+    for title, actions in iter_help_groups(parser, only_commands):
         formatter.start_section(title)
         formatter.add_arguments(actions)
         formatter.end_section()

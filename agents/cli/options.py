@@ -8,6 +8,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from agents.cli._conventions import get_reserved_output_options
+
 
 def add_common_options(parser: argparse.ArgumentParser) -> None:
     """Add --json, --verbose, --quiet, --no-color and --log-json to a parser.
@@ -18,11 +20,12 @@ def add_common_options(parser: argparse.ArgumentParser) -> None:
     # SUPPRESS prevents the subparser's defaults from resetting options given before the subcommand.
     # `get_common_options` applies the defaults.
     group = parser.add_argument_group("common options")
+    other_spelling = "" if "-o" in get_reserved_output_options(parser) else "; same as -o json"
     group.add_argument(
         "--json",
         action="store_true",
         default=argparse.SUPPRESS,
-        help="print the result as one JSON document on stdout, and errors as JSON on stderr",
+        help=f"print the result as one JSON document on stdout, and errors as JSON on stderr{other_spelling}",
     )
     group.add_argument(
         "-v",

@@ -1,4 +1,4 @@
-"""The argument parser of every command, with its rules for option order, `help` and `--version`."""
+"""The argument parser of every command, with its rules for option order, conventions, `help` and `--version`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,13 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, NoReturn
 
+from agents.cli._conventions import (
+    explain_missing_option,
+    get_reserved_output_options,
+    has_dry_run,
+    normalize_options,
+    require_dry_run_support,
+)
 from agents.errors import SpecError
 
 if TYPE_CHECKING:
@@ -32,6 +39,8 @@ class Parser(argparse.ArgumentParser):
     would require the positional arguments to be adjacent. Options cannot be abbreviated, so that `--y` never turns into
     the `--yes` of a destructive subcommand when an option is added or renamed. The value of an option with the metavar
     DURATION is validated during parsing, before the subcommand starts.
+
+    The parser also accepts the spellings in `agents.cli._conventions`, such as `-o json` and `--dry-run`.
     """
 
     #: If True, unrecognized arguments are returned to the caller instead of causing a usage error.
@@ -49,10 +58,25 @@ class Parser(argparse.ArgumentParser):
     def _parse_known_args(
         self, arg_strings: list[str], namespace: argparse.Namespace, *more: bool
     ) -> tuple[argparse.Namespace, list[str]]:
-        """Parse the arguments after moving the positional ones to the front.
+        """Parse the arguments according to the conventions.
 
         `more` holds the extra parameters that newer versions of argparse pass.
         """
+        if any(action.nargs == argparse.PARSER and action.required for action in self._actions):
+            # The subcommand's parser knows which conventions apply.
+            return self._parse_in_any_order(arg_strings, namespace, *more)
+        line = normalize_options(arg_strings, reserved=get_reserved_output_options(self))
+        if not has_dry_run(line):
+            return self._parse_in_any_order(line, namespace, *more)
+        require_dry_run_support(self, line)
+        parsed, unknown = self._parse_in_any_order(line, namespace, *more)
+        vars(parsed).update(dry_run=True, plan=True, yes=False)
+        return parsed, unknown
+
+    def _parse_in_any_order(
+        self, arg_strings: list[str], namespace: argparse.Namespace, *more: bool
+    ) -> tuple[argparse.Namespace, list[str]]:
+        """Parse the arguments after moving the positional ones to the front."""
         has_subcommands = any(action.nargs in {argparse.PARSER, argparse.REMAINDER} for action in self._actions)
         if has_subcommands:
             line = self._move_cluster_options_behind_subcommand(arg_strings)
@@ -85,10 +109,10 @@ class Parser(argparse.ArgumentParser):
         from agents.cli.suggestions import did_you_mean
 
         first = next((word for word in unknown if word.startswith("-")), unknown[0])
-        self.error(
-            "unrecognized arguments: "
-            f"{' '.join(unknown)}{did_you_mean(first.partition('=')[0], self._option_string_actions)}"
-        )
+        option = first.partition("=")[0]
+        known = self._option_string_actions
+        advice = explain_missing_option(option, known) or did_you_mean(option, known)
+        self.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
 
     def _move_positionals_first(self, line: Sequence[str]) -> list[str]:
         """Reorder the arguments so that positional arguments come first, followed by the options and their values."""
@@ -169,6 +193,8 @@ def _join_time_or_revision(words: Sequence[str]) -> tuple[str, list[str]]:
 def rewrite_help_command(argv: Sequence[str]) -> Sequence[str]:
     """Rewrite `help [COMMAND]` and `COMMAND help` to `[COMMAND] --help`. Leave other command lines unchanged."""
     words = [word for word in argv if not word.startswith("-")]
+    if words == ["help"] and "--all" in argv:
+        return argv
     if words[:1] == ["help"]:
         at = argv.index("help")
         command = takewhile(lambda word: word != "help" and not word.startswith("-"), argv[at + 1 :])
@@ -197,7 +223,11 @@ class _VersionAction(argparse.Action):
     """
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        from agents.project_version import get_project_version
-
-        sys.stdout.write(f"{self.const} {get_project_version() or 'unknown'}\n")
+        sys.stdout.write(f"{self.const} {_read_version()}\n")
         parser.exit()
+
+
+def _read_version() -> str:
+    from agents.project_version import get_project_version
+
+    return get_project_version() or "unknown"

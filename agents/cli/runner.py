@@ -27,6 +27,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
+from agents.cli._conventions import requests_json
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import explain_output_errors, ignore_closed_pipe, print_error, silence_stdout
 from agents.errors import AccessError, AgentError
@@ -54,7 +55,7 @@ def run_command(argv: Sequence[str], build: Callable[[], argparse.ArgumentParser
                 return ExitCode.INTERRUPTED
         return ExitCode.OK if code is None else code
 
-    return run_with_error_handling(act, as_json="--json" in argv)
+    return run_with_error_handling(act, as_json=requests_json(argv))
 
 
 def _make_progress_indicator(

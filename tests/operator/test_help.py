@@ -6,6 +6,7 @@ import argparse
 import re
 import shlex
 from collections.abc import Iterator
+from importlib import import_module
 
 import pytest
 
@@ -52,7 +53,15 @@ def test_help_sections_appear_in_order_and_omit_hidden_options() -> None:
     text = build_help_text(parser)
 
     headings = [line for line in text.splitlines() if line and not line.startswith(" ")]
-    assert headings == ["Show what would change.", "Examples:", "Usage:", "Arguments:", "Options:", "Exit codes:"]
+    assert headings == [
+        "Show what would change.",
+        "Which command to use:",
+        "Examples:",
+        "Usage:",
+        "Arguments:",
+        "Options:",
+        "Exit codes:",
+    ]
     assert "  nodeup plan THING --out FILE [options]\n" in text
     assert "  2 there are pending changes\n" in text
     assert "hidden" not in text
@@ -66,3 +75,12 @@ def test_help_works_for_program_without_manual_module() -> None:
 def test_every_command_is_in_exactly_one_help_group(program: str, ungrouped: set[str]) -> None:
     grouped = [name for _, names in load_manual_page(program).command_groups for name in names]
     assert sorted(grouped) == sorted(list_subcommands(program) - ungrouped - set(BUILTIN_COMMANDS))
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_similar_commands_exist_and_are_in_one_group_each(program: str) -> None:
+    groups = import_module(f"{program.replace('-', '')}.manual")._SIMILAR_COMMANDS
+    names = [name for group in groups for name in {command.split()[0] for command in group}]
+
+    assert len(names) == len(set(names))
+    assert set(names) <= list_subcommands(program)

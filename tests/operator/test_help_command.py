@@ -92,10 +92,25 @@ def test_help_of_run_command_does_not_list_config_and_env_file_flags_as_ignored(
 
 @pytest.mark.parametrize("program", ["etcd-manager", "nodeup"])
 def test_help_lists_incident_commands_first_and_builtin_commands_last(run: Run, program: str) -> None:
-    text = run(f"{program} --help")[1]
+    text = run(f"{program} help --all")[1]
     assert f"{program} COMMAND ... [options]\n\nInspect and troubleshoot:\n  status " in text
     other = text.partition("\nOther commands:\n")[2].partition("\n\n")[0]
     assert re.findall(r"^  (\S+)", other, re.MULTILINE)[-2:] == ["completion", "help"]
+
+
+def test_help_lists_a_dozen_commands_and_says_where_the_others_are(run: Run) -> None:
+    def list_shown(line: str) -> set[str]:
+        return set(re.findall(r"^  ([a-z][a-z-]+)  ", run(line)[1], re.MULTILINE))
+
+    assert len(list_shown("etcd-manager --help")) == 12
+    assert "etcd-manager help --all" in run("etcd-manager --help")[1]
+    assert list_shown("etcd-manager help --all") >= list_subcommands("etcd-manager")
+
+
+def test_help_of_similar_commands_says_which_to_use(run: Run) -> None:
+    for command in ("drill", "rehearse", "verify-backup"):
+        section = run(f"etcd-manager help {command}")[1].partition("Which command to use:")[2].partition("\n\n")[0]
+        assert all(f"\n  {name}  " in section for name in ("drill", "rehearse", "verify-backup --deep"))
 
 
 @pytest.mark.parametrize("command", ["", "status"])

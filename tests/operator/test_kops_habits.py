@@ -185,6 +185,7 @@ def server(home: Path, cluster: _Cluster) -> Iterator[str]:
         (f"--state /x rollout --name {CLUSTER} status --state /x", ExitCode.NOT_FOUND, "rollout"),
         ("remove-node a", None, f"Plan for {CLUSTER}"),
         ("remove-node a --yes", ExitCode.REFUSED, "--yes requires --cluster"),
+        (f"remove-node a --dry-run --yes --cluster {CLUSTER}", None, "Nothing has been changed"),
         (f"--name {OTHER} remove-node a", ExitCode.REFUSED, f"the kubeconfig selects cluster {CLUSTER}"),
     ],
 )

@@ -20,7 +20,9 @@ ROOT = Path(__file__).resolve().parents[2]
 MODULES = {"nodeup": "nodeup.cli", "protokube": "protokube.cli", "etcd-manager": "etcdmanager.cli"}
 #: Pairs of a partial command line and the word that its last word must complete to.
 CASES = [
-    ("nodeup ver", "verify"),
+    ("nodeup veri", "verify"),
+    ("etcd-manager masterl", "masterleases"),
+    ("etcd-manager prune --dry", "--dry-run"),
     ("nodeup plan --no-d", "--no-diff"),
     ("nodeup plan --profile k", "kops"),
     ("nodeup plan --conf kube_", "kube_env.yaml"),

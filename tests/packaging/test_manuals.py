@@ -27,6 +27,12 @@ def test_man_page_groups_commands_like_help() -> None:
     assert text.index(".SH INSPECT AND TROUBLESHOOT") < text.index(".SH RECOVER") < text.index(".SH OTHER COMMANDS")
 
 
+def test_man_pages_list_every_command_and_compare_similar_ones() -> None:
+    pages = build_man_pages()
+    assert "\\fBmasterleases\\fR" in pages["/usr/share/man/man8/etcd-manager.8"]
+    assert ".SH WHICH COMMAND TO USE\n.TP\n\\fBhistory\\fR" in pages["/usr/share/man/man8/etcd-manager-log.8"]
+
+
 @pytest.mark.extended
 def test_packages_include_man_pages(tmp_path: Path) -> None:
     program = tmp_path / "nodeup"

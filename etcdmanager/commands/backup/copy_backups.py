@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 
-from agents.cli.options import get_common_options
+from agents.cli._conventions import DRY_RUN, is_dry_run
+from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import print_result
 from agents.cli.progress import StepReporter
 from agents.cli.tables import format_table
@@ -27,7 +29,7 @@ from etcdmanager.operations.backup_admin.delta_copies import DeltaCopyOutcome, c
 from etcdmanager.operations.target.lookup import open_store_with_node_credentials
 from etcdmanager.operations.target.node_settings import environment_for_store, read_local_settings
 from etcdmanager.operations.target.target import Target
-from etcdmanager.stored.backups.storage.store import BackupStore
+from etcdmanager.stored.backups.storage.store import BackupStore, ListedBackup
 from etcdmanager.stored.replication.key_copies import KeyCopyStore
 from etcdmanager.stored.replication.kops_files import ClusterDirectory
 
@@ -43,6 +45,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--with-keys", action="store_true", help="also write an encrypted copy of the cluster's CAs, secrets and spec"
     )
+    parser.add_argument(DRY_RUN, action="store_true", help="list the backups that would be copied, and write nothing")
     add_cluster_arguments(parser)
 
 
@@ -60,6 +63,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         find_oldest=partial(_parse_since, arguments.since, source) if arguments.since else None,
         only=arguments.only or ("latest" if arguments.latest else ""),
     )
+    if is_dry_run(arguments):
+        _print_plan(get_common_options(arguments), source, target, missing)
+        return ExitCode.OK
     steps = StepReporter()
     key_document, key_text, key_error = _copy_keys(cluster, target) if arguments.with_keys else ({}, "", None)
     copies = copy_backups(source, target, missing, progress_for=partial(show_backup_progress, steps))
@@ -94,6 +100,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         return get_exit_code(failed)
     # Copying needs no key.
     return ExitCode.OK if arguments.only else warn_about_missing_data(BackupStore(source.store))
+
+
+def _print_plan(
+    options: CommonOptions, source: BackupStore, target: BackupStore, missing: Sequence[ListedBackup]
+) -> None:
+    newest_first = missing[::-1]
+    lines = [f"+ {backup.text}  {format_size(backup.size_bytes)}" for backup in newest_first]
+    lines.append(f"{count_of(len(missing), 'backup')} would be copied to {target.url}. Deltas and keys are not listed.")
+    lines.append("Nothing has been changed.")
+    items = [{"name": backup.text, "sizeBytes": backup.size_bytes} for backup in newest_first]
+    print_result(options, "BackupCopyPlan", {"from": source.url, "to": target.url, "items": items}, "\n".join(lines))
 
 
 def _describe_deltas(deltas: DeltaCopyOutcome) -> tuple[dict[str, object], str]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import argparse
 from datetime import UTC, datetime
 
+from agents.cli._conventions import refuse_dry_run
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
@@ -61,6 +62,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="only delete files that a killed drill left on this node, without restoring anything",
     )
+    refuse_dry_run(parser, hint="a drill never changes the cluster; with --no-record, it does not write to the store")
     add_target_options(parser)
 
 

@@ -40,7 +40,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
             f"or {length.days}d)"
         )
         parser.add_argument(option, default="", metavar="DURATION", help=text)
-    parser.add_argument("--dry-run", dest="plan", action="store_true", help="same as --plan")
     add_confirmation_options(parser, subject="whose backups are deleted")
     add_cluster_arguments(parser)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from agents.cli._conventions import reserve_output_options
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import RefusedError, SpecError
@@ -44,6 +45,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=str.lower,
         help="write manifests or the stored bytes (default: yaml for objects, raw for a key prefix)",
     )
+    reserve_output_options(parser, "-o", "--output")
     parser.add_argument(
         "--out",
         type=Path,

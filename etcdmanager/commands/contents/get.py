@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
+from agents.cli._conventions import reserve_output_options
 from agents.cli.options import CommonOptions, get_common_options
 from agents.cli.output import API_VERSION, print_result
 from agents.cli.tables import format_table
@@ -58,6 +59,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "-o", "--output", choices=("yaml", "json", "name"), type=str.lower, help="print objects as kubectl does"
     )
+    reserve_output_options(parser, "-o", "--output")
     parser.add_argument("--show-managed-fields", action="store_true", help="keep managedFields in YAML and JSON")
     parser.add_argument("--prefix", action="store_true", help="print all keys that start with KEY")
     parser.add_argument("--keys-only", action="store_true", help="print only the keys, without their values")

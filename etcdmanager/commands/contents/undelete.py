@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import re
 import shlex
 from collections.abc import Callable, Sequence
@@ -12,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agents.cli._conventions import is_dry_run, reserve_output_options
 from agents.cli.confirm import (
     CommandPlan,
     ConfirmationMode,
@@ -58,6 +60,8 @@ from etcdmanager.operations.target.upstream_refusals import build_unknown_deleti
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
+log = logging.getLogger(__name__)
+
 _MAX_LISTED = 8
 _HELM_ROLLBACK = re.compile(r"helm rollback \S+ \d+ --namespace [\w-]+")
 
@@ -93,8 +97,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="use the objects as of this time, such as 15m or 02:50 (default: just before their deletion began)",
     )
     parser.add_argument(
-        "--output", default="", metavar="DIR", help="write the manifests to DIR for review, and change nothing"
+        "--out",
+        "--output",
+        dest="output",
+        default="",
+        metavar="DIR",
+        help="write the manifests to DIR for review, and change nothing",
     )
+    reserve_output_options(parser, "--output")
     parser.add_argument("--replace", action="store_true", help="also put the old content back into objects that exist")
     parser.add_argument(
         "--allow-rerun", action="store_true", help="bring back named one-time work although it may run again"
@@ -194,6 +204,10 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
     }
     for message in (message for message, is_found in problems.items() if is_found):
         raise SpecError(message, code="usage", hint="for example: etcd-manager undelete namespace/shop")
+    if arguments.output and is_dry_run(arguments):
+        raise SpecError("--out writes files, so it cannot be combined with --dry-run", code="usage")
+    if arguments.output.lower() == "json":
+        log.warning("%s is the directory for the manifests; for JSON output, use -o json", arguments.output)
     if arguments.output:
         _validate_output(
             Path(arguments.output), changes_cluster=arguments.yes or arguments.finish_deletion or arguments.replace
@@ -216,11 +230,11 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
 
 def _validate_output(directory: Path, *, changes_cluster: bool) -> None:
     if changes_cluster:
-        msg = "--output only writes files, so it cannot be combined with --yes, --replace or --finish-deletion"
+        msg = "--out only writes files, so it cannot be combined with --yes, --replace or --finish-deletion"
         raise SpecError(msg, code="usage")
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise SpecError(
-            f"--output {directory} is not an empty directory",
+            f"--out {directory} is not an empty directory",
             code="usage",
             hint="choose a new directory, so that the manifests are not mixed with other files",
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 
+from agents.cli._conventions import refuse_dry_run
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.diagnostics.diagnosis import Unknown, try_observe
@@ -32,6 +33,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="skip the store permission test, which writes and deletes a test object",
     )
+    refuse_dry_run(parser, hint="to list the problems and their fixes without writing, use --read-only without --fix")
     add_cluster_arguments(parser)
 
 

@@ -119,7 +119,7 @@ class RecordedHistory:
                 f"the kubeconfig selects {client.server}, which is not the cluster that {self.url} records: their "
                 "kube-system namespaces have different UIDs",
                 code="another-cluster",
-                hint="select the right cluster with --context or --kubeconfig, or write manifests with --output DIR",
+                hint="select the right cluster with --context or --kubeconfig, or write manifests with --out DIR",
             )
 
     @contextmanager
