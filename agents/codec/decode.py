@@ -36,6 +36,7 @@ from agents.codec.documents import as_base64, as_bool, as_int, as_int64, as_list
 from agents.codec.fields import get_document_fields
 from agents.errors import InvariantError, SpecError
 from agents.secret import Secret
+from agents.values._counts import count_of
 from agents.values.durations import parse_go_duration
 from agents.values.timestamps import parse_timestamp
 
@@ -68,7 +69,7 @@ def decode(kind: type[T], document: object, *, where: str, proto3: bool = False)
         case [problem]:
             raise SpecError(f"{where}: {problem}", code="decode")
         case problems:
-            raise SpecError("\n  ".join((f"{where}: {len(problems)} problems", *problems)), code="decode")
+            raise SpecError("\n  ".join((f"{where}: {count_of(len(problems), 'problem')}", *problems)), code="decode")
 
 
 #: Sentinel for a value that failed to decode. Callers never see it, because `decode` raises SpecError if any value is

@@ -16,6 +16,7 @@ from typing import Any
 
 from agents.codec.limits import MAX_DOCUMENT_BYTES, MAX_NESTING_DEPTH, TOO_DEEP_MESSAGE
 from agents.errors import InvariantError, SpecError, none_on_error
+from agents.values._counts import count_of
 
 #: Matches a 64-bit integer as Go's protobuf library writes it in a JSON string.
 _INT64 = re.compile(r"[+-]?[0-9]{1,20}")
@@ -254,9 +255,9 @@ def describe_value(document: object) -> str:
         case str():
             description = f"the string {document[:40]!r}{'…' if len(document) > 40 else ''}"
         case Mapping():
-            description = f"a mapping of {len(document)} keys"
+            description = f"a mapping of {count_of(len(document), 'key')}"
         case list() | tuple():
-            description = f"a list of {len(document)} items"
+            description = f"a list of {count_of(len(document), 'item')}"
         case _:
             description = f"a {type(document).__name__}"
     return description

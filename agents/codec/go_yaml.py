@@ -25,6 +25,7 @@ from decimal import Decimal
 import yaml
 
 from agents.codec.limits import MAX_DOCUMENT_VALUES, MAX_NESTING_DEPTH, MAX_TAG_DIRECTIVES, TOO_DEEP_MESSAGE
+from agents.values._counts import count_of
 
 log = logging.getLogger(__name__)
 
@@ -240,7 +241,8 @@ class GoLoader(yaml.CSafeLoader):
         self._duplicate_count = 0
         document = super().construct_document(node)
         if self._duplicate_count > MAX_DUPLICATE_KEYS_LOGGED:
-            log.warning("the document has %d more duplicate keys", self._duplicate_count - MAX_DUPLICATE_KEYS_LOGGED)
+            unlogged = self._duplicate_count - MAX_DUPLICATE_KEYS_LOGGED
+            log.warning("the document has %s", count_of(unlogged, "more duplicate key"))
         return document
 
     def construct_go_scalar(self, node: yaml.ScalarNode) -> Scalar:

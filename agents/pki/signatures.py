@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from agents.errors import SpecError, VerificationError
 from agents.host.os_errors import translate_os_errors
+from agents.values._counts import count_of
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -112,7 +113,7 @@ def read_public_key(path: str) -> PublicKey:
             "if you trust the certificate, export its key with: openssl x509 -in FILE -pubkey -noout",
         )
     if len(labels) > 1:
-        raise _key_error(f"{path} contains {len(labels)} PEM blocks, expected one public key", "")
+        raise _key_error(f"{path} contains {count_of(len(labels), 'PEM block')}, expected one public key", "")
     try:
         key = load_pem_public_key(content) if labels else load_der_public_key(content)
     except (ValueError, UnsupportedAlgorithm) as error:

@@ -10,6 +10,7 @@ from agents.errors import TransientError
 from agents.stores.protocol import (
     StoreEntry,
 )
+from agents.values._counts import count_of
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -33,7 +34,8 @@ def deduplicate_pages(pages: Iterable[Sequence[ObjectMeta]], url: str) -> Iterab
         objects |= {meta["path"]: meta for meta in page}
         if listed - len(objects) > MAX_DUPLICATE_ENTRIES:
             raise TransientError(
-                f"{url}: cannot finish listing objects: the service keeps returning the same {len(objects)} objects",
+                f"{url}: cannot finish listing objects: "
+                f"the service keeps returning the same {count_of(len(objects), 'object')}",
                 code="store-transient",
             )
     return objects.values()

@@ -10,6 +10,7 @@ from datetime import timedelta
 
 from agents.errors import DeadlineError, NotFoundError, RefusedError, SpecError
 from agents.host.protocol import FileKind, FileStat, Host
+from agents.values._counts import count_of
 from nodeup.resources._follow_up import FollowUpError
 from nodeup.resources._kernel_parameters import LOAD_SYSCTLS, save_and_restore_parameters
 from nodeup.resources.content import ActualContent, Content, FromAsset, FromResource, LiteralContent, SecretLiteral
@@ -96,7 +97,7 @@ class File:
         interrupted.
         """
         if self.on_change:
-            context.begin(self.id, f"{len(self.on_change)} command(s) after a change of {self.path}")
+            context.begin(self.id, f"{count_of(len(self.on_change), 'command')} after a change of {self.path}")
         if actual is None or actual.content != self.content:
             self._write(host, context)
         else:
@@ -163,7 +164,7 @@ class Directory:
         """Create the directory and its parents, or fix its attributes, then run the `on_change` commands."""
         path = self.path.rstrip("/") or "/"
         if self.on_change:
-            context.begin(self.id, f"{len(self.on_change)} command(s) after a change of {path}")
+            context.begin(self.id, f"{count_of(len(self.on_change), 'command')} after a change of {path}")
         if actual is None:
             mode = DEFAULT_DIRECTORY_MODE if self.mode is None else self.mode
             host.make_directory(path, mode=mode, owner=self.owner, group=self.group)

@@ -14,6 +14,7 @@ from datetime import timedelta
 from agents.errors import NotFoundError, TransientError, VerificationError, none_on_error
 from agents.host.protocol import FileKind, FileStat, Host
 from agents.host.reading import hash_file, list_names_if_exists
+from agents.values._counts import count_of
 from nodeup.paths import STATE_DIRECTORY
 from nodeup.resources.file import run_on_change
 from nodeup.resources.protocol import RunContext
@@ -97,7 +98,7 @@ class FileRevert:
         if self.takeover_check:
             self._run_takeover_check(host)
         if self._has_follow_up:
-            context.begin(self.id, f"{len(self.on_change)} command(s) after a change of {self.path}")
+            context.begin(self.id, f"{count_of(len(self.on_change), 'command')} after a change of {self.path}")
         stat = host.stat(self.path)
         if self._describe_difference(stat, host, context):
             self._restore_or_remove(stat, host)

@@ -14,6 +14,7 @@ from functools import partial
 
 from agents.errors import TransientError
 from agents.host.protocol import Host
+from agents.values._counts import count_of
 from nodeup.resources._unit_jobs import read_job_queue
 from nodeup.resources._unit_records import (
     RAN_MARKER_DIRECTORY,
@@ -331,7 +332,7 @@ class Unit:
 
     def build_crash_loop_error(self, restarts: int, state: str, host: Host, *, invocation: str) -> TransientError:
         """Return the error for a unit that exits after starting, with the last log lines of `invocation`."""
-        restart_note = f"systemd restarted it {restarts} time{'' if restarts == 1 else 's'}" if restarts > 0 else ""
+        restart_note = f"systemd restarted it {count_of(restarts, 'time')}" if restarts > 0 else ""
         details = "; ".join(part for part in (restart_note, f"it {state}" if state else "") if part)
         log_suffix = format_log_suffix(read_last_log_lines(host, self.full_name, invocation=invocation))
         return TransientError(

@@ -17,6 +17,7 @@ from agents.errors import AgentError, SpecError
 from agents.host.protocol import Host
 from agents.service.daemon import Daemon
 from agents.service.status import WaitingEntry
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from protokube.balancer.forwarding import ConnectionForwarder
 from protokube.balancer.health_check import HealthCheckResult, HealthConnection
@@ -215,8 +216,8 @@ class ApiBalancer:
             self._any_server_ready.set()
         if closed := self._forwarder.close_connections_to(find_servers_to_disconnect(tuple(self._servers.values()))):
             log.info(
-                "closed %d connections to API servers that are not ready; clients will reconnect to %s",
-                closed,
+                "closed %s to API servers that are not ready; clients will reconnect to %s",
+                count_of(closed, "connection"),
                 self._preferred_addresses()[0],
             )
 

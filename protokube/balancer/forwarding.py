@@ -77,7 +77,7 @@ class ConnectionForwarder:
         if is_full and not self._was_full:
             log.warning(
                 (
-                    "limit of %d connections to API servers reached, refusing new ones; "
+                    "reached the limit for connections to API servers (%d), refusing new ones; "
                     "ss -tnp shows which processes hold them"
                 ),
                 MAX_CONNECTIONS,

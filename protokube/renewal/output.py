@@ -26,4 +26,4 @@ def format_renewal_lines(details: Mapping[str, object], now: datetime) -> Iterat
     if problem := fields.get("requestsNotAnswered"):
         yield f"  cannot renew the certificates of other nodes: {problem}"
     elif waiting := fields.get("requestsWaiting"):
-        yield f"  {waiting} renewal requests from other nodes are queued"
+        yield f"  queued renewal requests from other nodes: {waiting}"

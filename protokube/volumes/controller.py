@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from agents.clock import Clock
 from agents.errors import AgentError
 from agents.host.protocol import Host
+from agents.values._counts import count_of
 from agents.values.timestamps import format_timestamp
 from protokube.spec import DesiredVolume
 from protokube.volumes.cloud import CloudVolumeClient
@@ -142,7 +143,7 @@ class VolumeController:
         except AgentError as error:
             return self._record_failure(error)
         if self._repeated >= _MAX_REPEATS:
-            message = f"step {type(step).__name__} ran {self._repeated} times without any effect"
+            message = f"step {type(step).__name__} ran {count_of(self._repeated, 'time')} without any effect"
             self._last = replace(self._last, error=message)
             log.error("volume %s: %s", self._desired.etcd_cluster, message)
             return _ERROR_INTERVAL

@@ -31,6 +31,7 @@ from agents.errors import (
     TransientError,
 )
 from agents.host.protocol import Host
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, CREATED_KEY, META
 from protokube.marker import MARKER_FILE_NAME as MARKER_NAME
 from protokube.marker import VolumeMarker, dump_marker
@@ -260,7 +261,7 @@ class VolumeStepExecutor:
         except (TransientError, AccessError, DeadlineError, NotFoundError, SpecError) as error:
             return BackupStoreResponse(held=StoreHasData.UNKNOWN, detail=str(error), asked=now)
         if backups:
-            detail = f"{url} holds {len(backups)} backups, the newest {max(backups).rpartition('/')[0]}"
+            detail = f"{url} holds {count_of(len(backups), 'backup')}, the newest {max(backups).rpartition('/')[0]}"
             return BackupStoreResponse(held=StoreHasData.YES, detail=detail, asked=now)
         return BackupStoreResponse(held=StoreHasData.NO, detail="", asked=now)
 

@@ -124,13 +124,13 @@ def test_decode_reports_all_errors_at_once_with_their_paths() -> None:
         "  main.name: missing",
         "  material: expected base64, found an invalid value",
         "  timeout: expected a duration such as 1h30m0s, found 'soon'",
-        "  byName.x.name: expected a string, found a list of 1 items",
+        "  byName.x.name: expected a string, found a list of 1 item",
         "  clusterName: missing",
     ]
 
 
 def test_single_decode_error_is_reported_on_one_line() -> None:
-    with pytest.raises(SpecError, match=r"^test: the document: expected a mapping, found a list of 1 items$"):
+    with pytest.raises(SpecError, match=r"^test: the document: expected a mapping, found a list of 1 item$"):
         decode(Spec, ["a"], where="test")
 
 

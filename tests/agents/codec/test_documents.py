@@ -290,7 +290,7 @@ def test_as_str_and_as_int_coerce_scalars_like_go() -> None:
 @pytest.mark.parametrize(
     ("narrow", "document", "message"),
     [
-        (as_mapping, [1], "spec.x: expected a mapping, found a list of 1 items"),
+        (as_mapping, [1], "spec.x: expected a mapping, found a list of 1 item"),
         (as_list, "text", "spec.x: expected a list, found the string 'text'"),
         (as_str, None, "spec.x: expected a string, found nothing"),
         (as_int, 1.5, "spec.x: expected an integer, found the number 1.5"),
