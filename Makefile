@@ -90,9 +90,9 @@ test-etcd: $(VENV) $(ETCD)  ## run the tests that start real etcd processes on l
 fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on memory and time
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
-.PHONY: conformance test-root test-machines test-kubernetes test-aws test-control-planes test-certificates
+.PHONY: conformance test-root test-machines test-kubernetes test-aws test-certificates
 .PHONY: test-api-server test-cluster test-aws-trial test-restores test-rollout test-vm test-release
-.PHONY: test-tools test-upstream test-slow test-slow-machines crash-matrix simulate soak bench
+.PHONY: test-tools test-upstream test-slow test-slow-machines crash-matrix simulate soak bench release-check
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	@test -n "$(CORPUS)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
 	$(PYTEST) -n $(WORKERS) --suite=conformance
@@ -133,10 +133,7 @@ test-restores: require-root $(VENV) $(ETCD)  ## time restores on the mock region
 test-aws-trial: require-kops require-root $(VENV) $(ETCD)  ## run the script of aws-trial on the mock region (needs root, KOPS and KOPS_PROGRAMS)
 	$(PYTEST) -s --suite=aws-trial
 
-test-control-planes: require-root $(VENV) $(ETCD)  ## test machine loss, power loss and a restore on three control planes (needs root, 4 GiB)
-	$(PYTEST) -s --suite=control-planes
-
-test-rollout: require-root $(VENV) $(ETCD)  ## roll out settings, an upgrade and bad changes to five machines (needs root, 20 minutes)
+test-rollout: require-root $(VENV) $(ETCD)  ## upgrade five machines from the previous release, lose one, and roll out changes (needs root)
 	$(PYTEST) -s --suite=rollout
 
 test-certificates: require-root $(VENV) $(ETCD)  ## run a cluster with ten-minute certificates for MINUTES (default 10; needs root)
@@ -159,6 +156,9 @@ soak: $(VENV) $(ETCD)  ## inject random faults into three managers for MINUTES (
 
 bench: $(VENV) $(ETCD)  ## measure the figures in docs/benchmarks.md (needs root)
 	$(PYTHON) benchmarks/all.py
+
+release-check: require-upstream require-kops require-root $(VENV) $(ETCD)  ## run every suite; resumes after an interruption (needs root and upstream's programs)
+	$(PYTHON) -m tests.suites.release_check
 
 ##@ Build
 .PHONY: docs transcripts build release packages proto lock lock-parts outdated test-sbom clean

@@ -1,8 +1,8 @@
-"""`nodeup rollout` on three control plane machines and two workers. `make test-rollout` prints all timings.
+"""Rollouts and machine loss on three control plane machines and two workers. `make test-rollout` prints all timings.
 
-The cluster starts on the previous Kubernetes minor version. The operator works from a workstation that can reach only
-the API server and the state store, and a client on a worker writes throughout. Each test leaves the cluster healthy and
-up to date.
+The cluster starts with the previous release of the agents and the previous Kubernetes minor version. The operator works
+from a workstation that can reach only the API server and the state store, and a client on a worker writes throughout.
+Each test leaves the cluster healthy and up to date.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import re
 import shlex
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,12 +39,14 @@ from tests.kubernetes.steady_client import SteadyClient
 from tests.kubernetes.three_control_planes import ThreeNodeCluster
 from tests.kubernetes.workstation import Workstation
 from tests.kubernetes.write_state_store import sha256
+from tests.machines.conftest import build_release
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.network import GATEWAY
-from tests.machines.harness.shell import HarnessError, eventually, host
+from tests.machines.harness.shell import HarnessError, eventually
 from tests.machines.harness.site import CLUSTER, WEB_PORT
 from tests.machines.test_control_plane_boot import nodeup
+from tests.support.released import RELEASES
 
 pytestmark = [pytest.mark.machine, pytest.mark.rollout, pytest.mark.timeout(1800)]
 
@@ -71,9 +72,9 @@ WORKLOAD = (
 
 
 @pytest.fixture(scope="module")
-def cluster(executable: Path) -> Iterator[ThreeNodeCluster]:
+def cluster() -> Iterator[ThreeNodeCluster]:
     with Bed("rollout") as bed:
-        cluster = ThreeNodeCluster(bed, executable, workers=2, programs=older_kubernetes_programs())
+        cluster = ThreeNodeCluster(bed, build_release(RELEASES[-1]), workers=2, programs=older_kubernetes_programs())
         try:
             cluster.first_boot()
             items = json.dumps({"apiVersion": "v1", "kind": "List", "items": WORKLOAD})
@@ -125,10 +126,65 @@ def read_boot_id(machine: Machine) -> str:
     return machine.run("cat /proc/sys/kernel/random/boot_id").stdout
 
 
-def test_new_cluster_is_up_to_date(workstation: Workstation) -> None:
-    code, output = workstation.run_nodeup("rollout")
+def test_agents_of_previous_release_are_upgraded_in_place(
+    cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient, executable: Path
+) -> None:
+    release = cluster.bed.directory / "web/next/linux"
+    release.mkdir(parents=True)
+    (release / "amd64").symlink_to(executable)
+    # New machines get this release too.
+    cluster.site.serve(executable)
+    boot_ids = [read_boot_id(machine) for machine in cluster.machines]
 
+    roll_out(workstation, client, "--agents", f"http://{GATEWAY}:{WEB_PORT}/next", "--reboot")
+
+    for machine, boot_id in zip(cluster.machines, boot_ids, strict=True):
+        assert read_boot_id(machine) != boot_id
+        assert machine.run("sha256sum /opt/kops/bin/nodeup").stdout.split()[0] == sha256(executable / "nodeup")
+        nodeup(machine, "verify")
+    code, output = workstation.run_nodeup("rollout")
     assert (code, "up to date" in output) == (0, True), output
+
+
+def test_worker_clients_fail_over_when_api_server_machine_is_lost(
+    cluster: ThreeNodeCluster, client: SteadyClient
+) -> None:
+    index = cluster.find_worker_api_server()
+    lost, survivor = cluster.members[index], cluster.members[index - 1]
+
+    started = time.time()
+    lost.machine.power_cut()
+    survivor.wait_for_node_unknown(lost.machine)
+    print(
+        *(
+            f"longest time without a {what}: {client.longest_outage(what, started):.1f} s after the loss"
+            for what in ("write", "pod")
+        ),
+        sep="\n",
+    )
+
+    assert client.longest_outage("write", started) < 40, (
+        "failover must take less time than Kubernetes needs to mark a node as lost"
+    )
+    lost.start_clock()
+    lost.machine.start()
+    cluster.wait([lost])
+
+
+def test_control_plane_machine_can_be_replaced_with_blank_disks(
+    cluster: ThreeNodeCluster, client: SteadyClient
+) -> None:
+    cluster.members[0].kubectl("create configmap before")
+    replaced = cluster.members[1].machine.name
+    started = time.time()
+
+    cluster.replace(1)
+
+    cluster.wait([cluster.members[1]])
+    print(f"longest time without a write meanwhile: {client.longest_outage('write', started):.1f} s")
+    assert cluster.members[1].kubectl("get configmap before --output name").strip() == "configmap/before"
+    cluster.members[1].kubectl(f"delete node {replaced}")
+    cluster.route_pods()
 
 
 def test_kubelet_setting_restarts_only_the_kubelets(
@@ -288,29 +344,6 @@ def test_rollout_finishes_after_terminal_is_closed_and_all_machines_lose_power(
     for machine in cluster.machines:
         assert "--v=1" in read_arguments(machine, "kubelet")
         nodeup(machine, "verify")
-
-
-def test_new_agents_release_is_installed_and_survives_the_reboot(
-    cluster: ThreeNodeCluster, workstation: Workstation, executable: Path
-) -> None:
-    release = cluster.bed.directory / "web/next/linux/amd64"
-    release.mkdir(parents=True)
-    # xz allows padding after a stream, so this is a working executable with another digest.
-    shutil.copy(executable / "nodeup", release / "nodeup")
-    with (release / "nodeup").open("ab") as file:
-        file.write(bytes(4))
-    host("xz", "--keep", "-0", release / "nodeup")
-    digest = sha256(release / "nodeup")
-    (release / "nodeup.sha256").write_text(f"{digest}\n")
-    boot_ids = [read_boot_id(machine) for machine in cluster.machines]
-
-    code, output = workstation.run_nodeup(*APPROVE, "--agents", f"http://{GATEWAY}:{WEB_PORT}/next", "--reboot")
-
-    assert code == 0, output
-    assert_nothing_is_left_behind(workstation)
-    for machine, boot_id in zip(cluster.machines, boot_ids, strict=True):
-        assert read_boot_id(machine) != boot_id
-        assert machine.run("sha256sum /opt/kops/bin/nodeup").stdout.split()[0] == digest
 
 
 def test_restoring_the_backup_of_a_rehearsal_does_not_restart_its_rollout(
