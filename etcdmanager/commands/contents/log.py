@@ -9,9 +9,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict
 
+from agents.cli._table_layout import Column, TableLayout
 from agents.cli.colors import colorize
 from agents.cli.options import get_common_options
 from agents.cli.output import API_VERSION
+from agents.cli.tables import _get_terminal_width
 from agents.exit_codes import ExitCode
 from agents.values.timestamps import format_second, format_timestamp
 from etcdmanager.commands.contents._change_output import describe_gap, escape_controls
@@ -48,8 +50,14 @@ from etcdmanager.operations.backup_queries.checked_timeline import omits_known_c
 from etcdmanager.stored.backups.formats.keyspace import format_key
 
 #: The widths are fixed, because rows are printed before the later ones are read.
-_ROW = "{:<20}  {:>10}  {:<8}  {:<16}  {:<40}  {}"
-_HEADER = _ROW.format("TIME", "REVISION", "CHANGE", "NAMESPACE", "OBJECT", "WRITER")
+_COLUMNS = (
+    Column(header="TIME", width=20),
+    Column(header="REVISION", width=10, is_right_aligned=True),
+    Column(header="CHANGE", width=8),
+    Column(header="NAMESPACE", width=16),
+    Column(header="OBJECT", width=40),
+    Column(header="WRITER", width=16),
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -153,18 +161,20 @@ class _TextOutput:
 
     def __init__(self, *, color: bool) -> None:
         self._color = color
-        self._pending = [_HEADER]
+        self._layout = TableLayout(_COLUMNS, _get_terminal_width())
+        self._pending = [self._layout.format_header()]
 
     def write_change(self, change: TimedChange, name: ObjectKey | None, write: WriteDescription, diff: str) -> None:
-        row = _ROW.format(
+        cells = (
             format_second(change.time),
-            change.revision,
+            str(change.revision),
             write.action.value,
             name.namespace if name and name.namespace else "–",
             str(name or format_key(change.key)),
             write.writer or "–",
         )
-        text = "\n".join(map(escape_controls, [*self._pending, row, *(diff.split("\n") if diff else ())]))
+        lines = [*self._pending, *self._layout.format_row(cells), *(diff.split("\n") if diff else ())]
+        text = "\n".join(map(escape_controls, lines))
         sys.stdout.write(f"{colorize(text, shows_changes=True) if self._color else text}\n")
         self._pending = []
 
