@@ -13,6 +13,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.errors import AccessError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from nodeup.commands.options import add_plan_options, build_session_options
 
 if TYPE_CHECKING:
@@ -63,8 +64,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     content = pack_support_bundle(archive_parts, secrets, name=name, now=now)
     write_bundle(path, content)
     text = (
-        f"{path}: {len(archive_parts)} files, {len(content) >> 10} KiB, with known and suspected secrets redacted; "
-        "review it before sharing"
+        f"{path}: {count_of(len(archive_parts), 'file')}, {len(content) >> 10} KiB, "
+        "with known and suspected secrets redacted; review it before sharing"
     )
     print_result(
         get_common_options(arguments),

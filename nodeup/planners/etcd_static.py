@@ -23,6 +23,7 @@ from dataclasses import replace
 
 from agents.codec.documents import as_list, as_mapping, load_yaml
 from agents.errors import SpecError
+from agents.values._counts import count_of
 from nodeup.planners.context import PlanContext
 from nodeup.spec.etcd_manifest import EtcdManifest, StaticNode
 
@@ -48,7 +49,7 @@ def expand_static_nodes(context: PlanContext, manifest: EtcdManifest) -> EtcdMan
     store = as_mapping(cluster_spec.get("backups") or {}, where=f"etcd {manifest.cluster}: backups").get("backupStore")
     if not store:
         raise SpecError(
-            f"etcd {manifest.cluster} has {count} members on bare metal, but no shared backup store",
+            f"etcd {manifest.cluster} has {count_of(count, 'member')} on bare metal, but no shared backup store",
             hint="set etcdClusters[].backups.backupStore in the cluster specification",
         )
     nodes = tuple(

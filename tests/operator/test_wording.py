@@ -24,26 +24,6 @@ _FIXED_PLURAL = re.compile(
     r"|(?<![}0] of )\{(?:len|sum|format_count)\([^{}'\n]+\} (?:[A-Za-z]+ )?(?!bytes)[a-z]{3,}s\b"
     r"|\} [a-z ]+\(s\)"
 )
-#: Files that still have a fixed plural.
-_WITH_FIXED_PLURALS = {
-    "agents/codec/decode.py",
-    "agents/codec/documents.py",
-    "agents/pki/signatures.py",
-    "agents/stores/_object_listing.py",
-    "nodeup/cluster/preflight/restore_test.py",
-    "nodeup/cluster/rollout/client/_budgets.py",
-    "nodeup/cluster/rollout/node/_trial.py",
-    "nodeup/commands/support.py",
-    "nodeup/doctor/rules/logs.py",
-    "nodeup/planners/etcd_static.py",
-    "nodeup/resources/file.py",
-    "nodeup/resources/revert.py",
-    "protokube/balancer/component.py",
-    "protokube/balancer/forwarding.py",
-    "protokube/volumes/controller.py",
-    "protokube/volumes/execute.py",
-    "etcdmanager/operations/recovery/deleted_state/plan.py",
-}
 #: A relative path to a page. A URL has a slash before "docs".
 _DOCS_PATH = re.compile(r"(?<![\w/])docs/[\w/.-]*")
 
@@ -64,12 +44,7 @@ def iter_messages(source: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_no_count_is_followed_by_a_fixed_plural(package: str) -> None:
-    found = [
-        f"{path}: {text}"
-        for path, code in read_sources(package).items()
-        if path not in _WITH_FIXED_PLURALS
-        for text in _FIXED_PLURAL.findall(code)
-    ]
+    found = [f"{path}: {text}" for path, code in read_sources(package).items() for text in _FIXED_PLURAL.findall(code)]
 
     assert not found, "use agents.values._counts.count_of:\n" + "\n".join(found)
 

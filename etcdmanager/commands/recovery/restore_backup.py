@@ -46,7 +46,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Add the subcommand's arguments to the parser."""
     add_backup_argument(parser, optional=True)
     add_point_in_time_options(parser)
-    parser.add_argument("--dry-run", dest="plan", action="store_true", help="same as --plan")
     add_confirmation_options(parser, subject="whose data is replaced")
     parser.add_argument("--reason", default="", help="record a reason with the restore, for example INC-123")
     parser.add_argument(

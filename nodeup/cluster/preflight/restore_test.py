@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from agents.errors import AgentError, VerificationError
 from agents.exit_codes import ExitCode
+from agents.values._counts import count_of
 from nodeup.cluster.etcd_manager_cli import run_for_operator
 
 
@@ -34,8 +35,7 @@ class RestoreTest:
         (output,) = run_for_operator([command], environment=environment)
         result, error = output.result, output.error
         if output.exit_code == ExitCode.OK and result.get("ok"):
-            return (
-                f"restored {result.get('keys')} keys from {result.get('backup')} with etcd {result.get('etcdVersion')}"
-            )
+            keys = count_of(result.get("keys", 0), "key")
+            return f"restored {keys} from {result.get('backup')} with etcd {result.get('etcdVersion')}"
         kind = VerificationError if output.exit_code == ExitCode.VERIFICATION else AgentError
         raise kind(error.message, code=error.code or None, hint=error.hint)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from agents.diagnostics.diagnosis import DiagnosedProblem, Severity, Unknown
+from agents.values._counts import count_of
 from nodeup.doctor.rules import resolved
 from nodeup.doctor.view import JournalLine, NodeView
 
@@ -182,7 +183,8 @@ def make_log_check(known: LogPattern) -> Callable[[NodeView], Iterator[Diagnosed
         if matching_lines:
             last = matching_lines[-1]
             evidence = f"{last.unit}: {' '.join(last.text.split())[:MAX_EVIDENCE_LENGTH]}"
-            says = known.says if len(matching_lines) == 1 else f"{known.says} ({len(matching_lines)} times)"
+            times = count_of(len(matching_lines), "time")
+            says = known.says if len(matching_lines) == 1 else f"{known.says} ({times})"
             yield DiagnosedProblem(severity=known.severity, says=says, evidence=evidence, fix=known.fix)
 
     return check

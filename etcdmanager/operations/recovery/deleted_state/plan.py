@@ -9,6 +9,7 @@ from typing import Any
 
 from agents.errors import AgentError, NotFoundError, RefusedError
 from agents.stores.protocol import Store
+from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, CREATED_KEY, META, SNAPSHOT
 from agents.values.names import format_names
 from agents.values.object_versions import Availability, ObjectVersion
@@ -163,7 +164,8 @@ def _describe_backups_left(versions: Collection[ObjectVersion]) -> str:
     first = format_timestamp(min(version.ended_at or NEVER for version in versions))
     if len(versions) == 1:
         return f"1 file of a backup or delta was deleted separately, and comes back only with --at {first}"
-    return f"{len(versions)} files of backups or deltas were deleted separately, and come back only with --at {first}"
+    files = count_of(len(versions), "file")
+    return f"{files} of backups or deltas were deleted separately, and come back only with --at {first}"
 
 
 def _locate_deletion(

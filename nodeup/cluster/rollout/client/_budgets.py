@@ -141,8 +141,8 @@ def _check_budget(
 
     guarded = ready if spec.get("unhealthyPodEvictionPolicy") == "AlwaysAllow" else evicted
     if guarded and is_observed and not status.get("disruptionsAllowed"):
-        healthy = f"{status.get('currentHealthy', 0)} of {status.get('expectedPods', 0)}"
-        reason = f"it allows no eviction now, because only {healthy} pods are healthy"
+        healthy = f"{status.get('currentHealthy', 0)} of {status.get('expectedPods', 0)} pods"
+        reason = f"it allows no eviction now, because only {healthy} are healthy"
         return BudgetProblem(budget=name, reason=reason, is_permanent=False)
     return None
 

@@ -13,6 +13,7 @@ from agents.clock import Clock
 from agents.errors import AgentError, VerificationError, none_on_error
 from agents.host.protocol import Host
 from agents.kube.node_annotations import TaskPhase
+from agents.values._counts import count_of
 from agents.waiting import delays_within, poll
 from nodeup.bootstrap.approved import (
     APPROVED_FILE,
@@ -128,7 +129,7 @@ class Trial:
                 return self._commit(journal)
             case TrialStep.GIVE_UP:
                 return start_rollback(
-                    journal, f"the task was interrupted {journal.attempts} times by a crash or reboot"
+                    journal, f"the task was interrupted {count_of(journal.attempts, 'time')} by a crash or reboot"
                 )
             case TrialStep.ROLL_BACK:
                 return self._roll_back(journal)
