@@ -93,24 +93,3 @@ def _parse_control_request(arguments: argparse.Namespace) -> _ControlRequest:
         force=bool(given.get("force")),
         detach=bool(given.get("detach")),
     )
-
-
-def control_rollout(arguments: argparse.Namespace) -> ExitCode:
-    """Run status, pause, resume or abort. Raise NotFoundError if the cluster never had a rollout."""
-    return _control(_parse_control_request(arguments))
-
-
-def get_named_cluster(arguments: argparse.Namespace) -> str:
-    """Return the cluster that the user named, or "". Raise RefusedError if --name and --cluster differ."""
-    return parse_cluster_selection(arguments).get_named_cluster()
-
-
-def follow_to_end(arguments: argparse.Namespace, api: KubeApi, clock: Clock, stored: StoredRollout) -> ExitCode:
-    """Follow a rollout that was just started or resumed, unless --detach is given."""
-    monitor = RolloutMonitor(parse_cluster_selection(arguments), get_common_options(arguments), api, clock)
-    return monitor.await_end(stored, detach=arguments.detach)
-
-
-def print_status(arguments: argparse.Namespace, api: KubeApi, clock: Clock, rollout: Rollout) -> None:
-    """Print the status of a rollout."""
-    RolloutMonitor(parse_cluster_selection(arguments), get_common_options(arguments), api, clock).print_status(rollout)

@@ -325,33 +325,3 @@ def finalize_run_records(  # noqa: PLR0913 - the last argument is optional
         prune_history(host, manifest.restorable_digests, most_runs=KEPT_RUNS if complete else KEPT_UNFINISHED_RUNS)
     except AgentError as error:
         log.warning("failed to update the ownership manifest and run history: %s", error)
-
-
-def run_attempt(  # noqa: PLR0913 - the released signature
-    options: SessionOptions,
-    progress: ProgressReporter,
-    stopping: threading.Event,
-    recorder: ChangeRecorder,
-    choose: Callable[[NodeSession], StepGraph] | None = None,
-    missing: list[str] | None = None,
-    *,
-    on_complete: Callable[[NodeSession], None] = lambda _session: None,
-) -> ConvergeResult:
-    """Build the plan and apply it once. `missing` receives the ids of the failed and skipped steps.
-
-    Raises:
-        StopRequested: If a shutdown was requested and the attempt is incomplete. `missing` is still filled in.
-    """
-    request = _AttemptRequest(
-        options=options,
-        progress=progress,
-        stopping=stopping,
-        recorder=recorder,
-        select_steps=choose,
-        on_complete=on_complete,
-    )
-    result = _apply_once(request)
-    if missing is not None:
-        missing[:] = [outcome.id for outcome in list_unfinished(result)]
-    _raise_if_stopped(result, stopping)
-    return result
