@@ -13,7 +13,7 @@ from importlib import import_module
 from types import MappingProxyType
 
 from agents.cli._builtin_commands import BUILTIN_COMMANDS, add_builtin_commands
-from agents.cli._conventions import DRY_RUN, add_option_aliases, is_dry_run, move_json_output_last, refuse_dry_run
+from agents.cli._conventions import DRY_RUN, add_option_aliases, is_dry_run, move_json_output_last
 from agents.cli.options import add_common_options
 from agents.cli.parser import Parser, add_version_option, rewrite_help_command
 from agents.cli.runner import run_command
@@ -48,10 +48,6 @@ VERBS: Mapping[str, str] = MappingProxyType(
         ),
     }
 )
-_ROLLOUT_DRY_RUN_HINT = (
-    "use `nodeup rollout --plan`, which changes no machine, but writes temporary objects to the cluster to request "
-    "each group's preview"
-)
 
 
 def main() -> int:
@@ -84,8 +80,6 @@ def _configure_subcommand(parser: argparse.ArgumentParser, name: str) -> None:
     if name == "apply":
         parser.add_argument(DRY_RUN, action="store_true", help="run `nodeup plan` instead, which changes nothing")
         parser.set_defaults(run=lambda arguments: (_plan_apply if is_dry_run(arguments) else module.run)(arguments))
-    if name == "rollout":
-        refuse_dry_run(parser, hint=_ROLLOUT_DRY_RUN_HINT)
 
 
 def _plan_apply(arguments: argparse.Namespace) -> ExitCode:

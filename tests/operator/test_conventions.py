@@ -70,7 +70,6 @@ WITHOUT_DRY_RUN = {
     "nodeup install": "starts the unit that applies, whose effect `nodeup plan` shows",
     "nodeup bundle apply": "cannot plan until it has installed the bundle's files",
     "nodeup revive": "only ends a backoff that the kubelet would end by itself",
-    "nodeup rollout": "writes preview requests to the cluster even for --plan",
 }
 #: The spellings of `-o json` that mean something other than --json.
 WITH_OWN_OUTPUT_OPTION = {
@@ -209,7 +208,7 @@ def test_version_command_prints_the_same_as_the_option(run: Run, program: str) -
         ("etcd-manager run --dry-run", "unknown flag --dry-run"),
         ("nodeup --dry-run rollback --yes", "unrecognized arguments: --dry-run"),
         ("nodeup --install-systemd-unit --dry-run", "does not support --dry-run"),
-        ("nodeup rollout --dry-run abort", "use `nodeup rollout --plan`"),
+        ("nodeup rollout --dry-run abort", "--plan cannot be used with abort"),
         ("nodeup apply --dry-run --only files", "cannot show the effect of --only"),
     ],
 )
