@@ -13,8 +13,6 @@ from dataclasses import dataclass
 #: Latency histograms for WAL fsyncs and database commits, in seconds (see "Metrics" in the etcd documentation).
 FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 COMMIT = "etcd_disk_backend_commit_duration_seconds"
-#: Round-trip time between members. Its quantiles are computed over all peers together.
-ROUND_TRIP = "etcd_network_peer_round_trip_time_seconds"
 
 _SAMPLE = re.compile(r"([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{([^}]*)\})?\s+(\S+)")
 _BOUND = re.compile(r'(?:^|,)\s*le="([^"]+)"')

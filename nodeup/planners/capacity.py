@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal
 
-from agents.errors import SpecError
 from nodeup.planners.context import PlanContext
 from nodeup.spec.boot import CloudProvider
 from nodeup.spec.component_settings import try_parse_quantity, try_read_quantity
@@ -38,12 +37,6 @@ def find_capacity_problems(context: PlanContext, kubelet: Section) -> Iterator[s
         yield _format_capacity_problem(
             reservation, _format_mebibytes(memory), "reserve less in instance groups with small machines"
         )
-
-
-def check_capacity(context: PlanContext, kubelet: Section) -> None:
-    """Raise SpecError if `find_capacity_problems` reports a problem."""
-    if problem := next(find_capacity_problems(context, kubelet), ""):
-        raise SpecError(problem, code="spec-nodeup-config", hint="reduce the reservations in spec.kubelet")
 
 
 def find_swap_problems(context: PlanContext) -> Iterator[str]:

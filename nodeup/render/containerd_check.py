@@ -74,12 +74,6 @@ def check_override(text: str, newest_format: int | None) -> None:
         raise SpecError("; ".join(problems))
 
 
-def check_document(document: Mapping[str, object], field: str) -> None:
-    """Raise SpecError if a setting would prevent containerd from loading the plugins that kubelet needs."""
-    if problems := tuple(find_document_problems(document, field)):
-        raise SpecError("; ".join(problems))
-
-
 def uses_cgroupfs_driver(text: str) -> bool:
     """Return True if the configuration makes runc create cgroups directly instead of through systemd.
 

@@ -196,8 +196,8 @@ def _describe_backup_problems(listing: _Listing) -> Iterator[str]:
         verb = choose_form(len(errors), "is", "are")
         yield f"{len(errors)} of {total} {verb} partly or completely unreadable: {format_error_with_hint(errors[0])}"
     for row in rows:
-        if row.corruption:
-            yield f"{row.listed.text} is corrupt: {row.corruption}; after a repair, run verify-backup on it"
+        if row._corruption:  # noqa: SLF001
+            yield f"{row.listed.text} is corrupt: {row._corruption}; after a repair, run verify-backup on it"  # noqa: SLF001
     if refusals := [row.refusal for row in rows if row.refusal is not None]:
         yield f"{len(refusals)} of {total} cannot be restored: {format_error_with_hint(refusals[0])}"
 
@@ -269,8 +269,8 @@ def _build_document(row: BackupDetails) -> dict[str, object]:
     }
     if (error := row.error or row.refusal) is not None:
         document |= {"code": error.code, "error": str(error)}
-    if row.corruption:
-        document["corruption"] = row.corruption
+    if row._corruption:  # noqa: SLF001
+        document["corruption"] = row._corruption  # noqa: SLF001
     if manifest is not None:
         document |= {
             **encode_attributes(manifest, "revision", "keys", "leases", "db_size_bytes"),

@@ -16,9 +16,8 @@ from agents.stores.protocol import REQUEST_TIMEOUT
 from etcdmanager.config.spec import ManagerConfig
 from etcdmanager.operations.target.lookup import find_target, select_in_state_store
 from etcdmanager.operations.target.node_settings import manager_config_path
-from etcdmanager.operations.target.node_target import find_node_target, require_local_cluster
+from etcdmanager.operations.target.node_target import find_node_target
 from etcdmanager.operations.target.selection import KEY_FILE_VARIABLE, STORE_VARIABLE, ClusterSelection
-from etcdmanager.operations.target.store_urls import infer_kops_cluster
 from etcdmanager.operations.target.store_variable import read_store_variable
 from etcdmanager.operations.target.target import STATUS_REQUEST_TIMEOUT, Target
 from etcdmanager.stored.backups.storage._corruption import CorruptionLog
@@ -158,17 +157,6 @@ def resolve_node_target(
 ) -> Target:
     """Return the target of this node's manager, unless the command line selects another (see `find_node_target`)."""
     return find_node_target(parse_selection(arguments), etcd, config, environment=environment)
-
-
-def require_config_matches_options(arguments: argparse.Namespace, etcd: str, config: ManagerConfig) -> None:
-    """Raise RefusedError if the options select a cluster other than this manager's. The environment is ignored."""
-    require_local_cluster(
-        parse_selection(arguments),
-        etcd,
-        config.backup_store,
-        infer_kops_cluster(config.backup_store, config.dns_suffix),
-        {},
-    )
 
 
 def get_option(arguments: argparse.Namespace, name: str) -> str:

@@ -35,7 +35,7 @@ def find_point_by_time(backups: BackupStore, at: datetime, report: WriterReport 
     listed = _list_backups(backups)
     earlier = [backup for backup in listed if backup.taken_at <= at]
     better = [backup for backup in reversed(earlier) if point is None or backup.taken_at > point.time]
-    full = backups.find_first_intact(better)
+    full = backups._find_first_intact(better)  # noqa: SLF001
     if full is None and point is None and better:
         full = better[0]  # Reading it reports the corruption.
     end = found.end if found else BackupPosition(revision=0)
@@ -145,7 +145,7 @@ def _find_backup_with_revision(backups: BackupStore, revision: int, chain: Delta
         if manifest is None or not manifest.has_statistics or (chain and manifest.cluster_id != chain.cluster_id):
             continue
         has_revision = max(1, manifest.compacted_revision) <= revision <= manifest.revision
-        if has_revision and not backups.describe_corruption(backup, manifest):
+        if has_revision and not backups._describe_corruption(backup, manifest):  # noqa: SLF001
             gap = HistoryGap(
                 kind=GapKind.UNDATED,
                 reason=f"revision {revision} is read from the later full backup {backup.text}",

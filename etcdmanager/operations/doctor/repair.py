@@ -10,13 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 
-from agents.diagnostics.diagnosis import Diagnosis, Observed, Unknown
+from agents.diagnostics.diagnosis import Diagnosis, Unknown
 from agents.errors import ConflictError
 from agents.host.protocol import Host
 from agents.stores.protocol import Store
 from agents.values._counts import count_of
 from agents.values.backup_layout import CONTROL, SPEC_KEY
-from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.advice import CONFIGURE_CLUSTER_COMMAND
 from etcdmanager.operations.doctor.view import CreatedMarkerState, DoctorView
 from etcdmanager.stored.control.protojson import render_protojson
@@ -52,14 +51,6 @@ def apply_repairs(
     if _PERMISSIONS_RULE in rules and not isinstance(view.node.data_dir, Unknown):
         host.set_attributes(view.node.data_dir, mode=0o700)
         yield AppliedRepair(f"removed other users' access to {view.node.data_dir}")
-
-
-def derive_live_spec(view: DoctorView) -> Observed[ClusterSpec]:
-    """Return the cluster spec derived from the running cluster.
-
-    This wrapper around `DoctorView.live_spec` is kept because it is public API.
-    """
-    return view.live_spec
 
 
 def _repair_control_files(view: DoctorView, store: Store, now: datetime) -> Iterator[AppliedRepair | SkippedRepair]:

@@ -74,7 +74,7 @@ def find_backup_before(backups: BackupStore, at: str) -> str:
             code="backup-not-found",
             hint="to see the available backups, run: etcd-manager list-backups",
         )
-    return (backups.find_first_intact(chain([newest], matching)) or newest).text
+    return (backups._find_first_intact(chain([newest], matching)) or newest).text  # noqa: SLF001
 
 
 def _iter_up_to_revision(

@@ -205,7 +205,7 @@ class RestoreWatcher:
         error = error_from_restore_failure(failure)
         if not isinstance(error, VerificationError) or error.code == "restore-differs":
             return error
-        corruption = none_on_error(AgentError, lambda: self._target.backups.read_corruption(self._command.backup))
+        corruption = none_on_error(AgentError, lambda: self._target.backups._read_corruption(self._command.backup))  # noqa: SLF001
         return CorruptBackupError(self._command.backup, error) if corruption else error
 
     def _report_stall(self, *, stalled_for: float) -> None:

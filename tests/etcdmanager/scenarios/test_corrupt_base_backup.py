@@ -46,7 +46,7 @@ def test_restore_falls_back_after_a_member_finds_the_backup_corrupt(tmp_path: Pa
             assert result.returncode == 0, result.stderr
             assert f"backup {newest} is corrupt" in result.stderr
             assert list(store_path(group, "control").glob("*/_failed.json"))
-            assert backups.read_corruption(newest)
+            assert backups._read_corruption(newest)
             assert await read_value(group, "etcd-a") == b"last"
 
         asyncio.run(scenario())

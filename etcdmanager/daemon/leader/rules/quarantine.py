@@ -52,11 +52,6 @@ def _may_serve_soon(view: Running, peer: ObservedPeer) -> bool:
     return since is None or view.seen.now - since < STRAGGLER_TIMEOUT
 
 
-def select_next_to_release(peers: tuple[ObservedPeer, ...], *, voters: int, patient: bool = True) -> str | None:
-    """Return the ID of the next member to release from quarantine, or None if none can be released."""
-    return next(iter(select_members_to_release(peers, voters=voters, patient=patient)), None)
-
-
 def select_members_to_release(peers: tuple[ObservedPeer, ...], *, voters: int, patient: bool) -> tuple[str, ...]:
     """Return the IDs of the members to release from quarantine, in order, or () if a release is unsafe.
 

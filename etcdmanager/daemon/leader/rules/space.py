@@ -33,8 +33,6 @@ from etcdmanager.etcd._disk_space import (
 )
 from etcdmanager.etcd.responses import Alarm
 
-#: The total of `need_restore_reserve`, as a multiple of the live database's size.
-RESTORE_SPACE_FACTOR = 2.5
 #: Lower bound for the free space that a restore needs. Even a small cluster needs 200 MB for its log, regardless of the
 #: database's size.
 _MIN_RESTORE_SPACE_BYTES = 256 << 20

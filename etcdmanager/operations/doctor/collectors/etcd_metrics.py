@@ -18,8 +18,6 @@ from agents.net.tls import create_client_context, load_client_certificate
 from etcdmanager.config.identity import ManagerIdentity
 from etcdmanager.config.spec import ManagerConfig, format_endpoint
 from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
-from etcdmanager.etcd.metrics_parser import COMMIT, FSYNC, parse_histograms
-from etcdmanager.operations.doctor.view import DiskLatency
 
 _REQUEST_TIMEOUT = timedelta(seconds=3)
 _MAX_RESPONSE_BYTES = 8 << 20
@@ -46,12 +44,6 @@ def fetch_metrics(config: ManagerConfig, identity: ManagerIdentity, now: datetim
     raise TransientError(
         f"cannot fetch etcd metrics: {'; '.join(problems) or 'etcd has no listener'}", code="no-metrics"
     )
-
-
-def parse_disk_latency(exposition: str) -> DiskLatency:
-    """Extract the p99 fsync and commit latencies since etcd started from its metrics text."""
-    by_name = parse_histograms(exposition, FSYNC, COMMIT)
-    return DiskLatency(fsync_p99=by_name[FSYNC].quantile(0.99), commit_p99=by_name[COMMIT].quantile(0.99))
 
 
 def _local_urls(urls: Iterable[str], identity: ManagerIdentity) -> Iterator[str]:

@@ -94,7 +94,7 @@ class BackupManifest:
         return bool(self.checks) and not any(last.problem for last in (self.checks[-1], *booted[-1:]))
 
     @property
-    def corruption(self) -> str:
+    def _corruption(self) -> str:
         """The reason that the last attempt to read the backup from the store failed, or "" if it did not fail."""
         return self.checks[-1].problem if self.checks and self.checks[-1].kind == "light" else ""
 

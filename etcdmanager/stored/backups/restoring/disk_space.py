@@ -29,11 +29,6 @@ _DATA_SHARE, _USABLE_SHARE = 0.98, 0.93
 _PUNCH_HOLE = 0x01 | 0x02
 
 
-def compute_restore_space(db_size_bytes: int, *, can_free_blocks: bool = True) -> int:
-    """Return the free bytes that restoring a database of this size needs. No I/O."""
-    return _need_to_restore(db_size_bytes, can_free_blocks=can_free_blocks).total_bytes
-
-
 def compute_salvage_space(data_bytes: int) -> int:
     """Return the free bytes that backing up a copy of a data directory needs. No I/O.
 

@@ -65,7 +65,7 @@ def copy_backup(
         VerificationError: If the source is corrupt. The target store keeps its previous content.
         TransientError: If the data that was read back differs from the data that was written.
     """
-    return source.read_or_record_corruption(
+    return source._read_or_record_corruption(  # noqa: SLF001
         name, lambda: _copy(source, target, name, keep_going=keep_going, read_back=read_back, report=report)
     )
 

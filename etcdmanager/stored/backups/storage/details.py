@@ -42,14 +42,14 @@ class BackupDetails:
         )
 
     @property
-    def corruption(self) -> str:
+    def _corruption(self) -> str:
         """The corruption that is recorded in the manifest, or "" if there is none."""
-        return self.manifest.corruption if self.manifest is not None else ""
+        return self.manifest._corruption if self.manifest is not None else ""  # noqa: SLF001
 
     @property
     def is_restorable(self) -> bool:
         """Whether the backup is complete, readable and not corrupt, and the cluster has an etcd that opens it."""
-        return self.is_complete and not self.corruption and self.data_error is None and self.refusal is None
+        return self.is_complete and not self._corruption and self.data_error is None and self.refusal is None
 
     @property
     def state(self) -> str:
@@ -83,7 +83,7 @@ def _classify(backup: BackupDetails) -> _State:
         _State.UNREADABLE: backup.data_error is not None,
         _State.UNREADABLE_MANIFEST: backup.error is not None,
         _State.WRONG_SIZE: not backup.is_complete,
-        _State.CORRUPT: bool(backup.corruption),
+        _State.CORRUPT: bool(backup._corruption),  # noqa: SLF001
         _State.NOT_RESTORABLE: backup.refusal is not None,
         _State.UNVERIFIED: backup.manifest is None or not backup.manifest.is_verified,
     }

@@ -62,7 +62,7 @@ def _describe_damage(backup: ListedBackup, manifest: BackupManifest | None) -> s
         return ""
     if manifest.gz_size_bytes != backup.size_bytes:
         return f"its snapshot has {backup.size_bytes} bytes, but its manifest records {manifest.gz_size_bytes}"
-    return manifest.corruption
+    return manifest._corruption  # noqa: SLF001
 
 
 def correct_timestamp(told: datetime, *, stored: datetime) -> datetime:

@@ -203,7 +203,7 @@ class BackupReader:
             NotFoundError: If the backup does not exist.
             VerificationError: If the metadata is invalid.
         """
-        return self.read_or_record_corruption(name, lambda: self._read_meta(name))
+        return self._read_or_record_corruption(name, lambda: self._read_meta(name))
 
     def _read_meta(self, name: str) -> BackupMeta:
         key = f"{require_valid_name(name)}/{META}"
@@ -216,7 +216,7 @@ class BackupReader:
                 f"the metadata of backup {name} is corrupt: {error}", code="backup-meta-damaged", hint=hint
             ) from error
 
-    def read_or_record_corruption(self, name: str, read: Callable[[], _Result]) -> _Result:
+    def _read_or_record_corruption(self, name: str, read: Callable[[], _Result]) -> _Result:
         """Call a function that reads and checks a backup, and record the backup as corrupt if it fails twice.
 
         One failure is not proof, because the data may have been damaged on its way from the store.
@@ -229,7 +229,7 @@ class BackupReader:
         except VerificationError as error:
             if isinstance(error, CorruptBackupError) or error.code == NOT_ENCRYPTED:
                 raise
-            if self.read_corruption(name):
+            if self._read_corruption(name):
                 raise CorruptBackupError(name, error) from error
             log.info("reading backup %s again to confirm that it is corrupt: %s", name, error)
         try:
@@ -255,20 +255,20 @@ class BackupReader:
                 "cannot record that backup %s is corrupt, so later commands will read it again: %s", name, failure
             )
 
-    def read_corruption(self, name: str) -> str:
+    def _read_corruption(self, name: str) -> str:
         """Return the corruption that an earlier read of a backup found, or "" if there is none."""
         manifest = self.read_manifest(name)
-        return self.corruption.get(name) or (manifest.corruption if manifest else "")
+        return self.corruption.get(name) or (manifest._corruption if manifest else "")  # noqa: SLF001
 
-    def describe_corruption(self, backup: ListedBackup, manifest: BackupManifest | None) -> str:
-        """Like `read_corruption`, but without I/O, and including a snapshot that is missing or has the wrong size."""
+    def _describe_corruption(self, backup: ListedBackup, manifest: BackupManifest | None) -> str:
+        """Like `_read_corruption`, but without I/O, and including a snapshot that is missing or has the wrong size."""
         return self.corruption.get(backup.text) or _describe_damage(backup, manifest)
 
-    def find_first_intact(self, candidates: Iterable[ListedBackup]) -> ListedBackup | None:
+    def _find_first_intact(self, candidates: Iterable[ListedBackup]) -> ListedBackup | None:
         """Return the first backup that no read has found corrupt, and warn about those before it."""
         skipped: dict[str, str] = {}
         for backup in candidates:
-            if problem := self.read_corruption(backup.text):
+            if problem := self._read_corruption(backup.text):
                 skipped[backup.text] = problem
                 continue
             for name, reason in skipped.items():
@@ -441,7 +441,7 @@ class BackupReader:
         name = clean_backup_name(wanted, store_url=self.url)
         if name.lower() not in LATEST_ALIASES:
             return match_backup_name(name, listed, where=self.url)
-        return self.find_first_intact(self._iter_latest_first(listed)) or self.find_latest(listed)
+        return self._find_first_intact(self._iter_latest_first(listed)) or self.find_latest(listed)
 
     def _iter_latest_first(self, listed: Sequence[ListedBackup]) -> Iterator[ListedBackup]:
         """Yield the backups that `latest` can refer to, starting with the newest data."""

@@ -246,7 +246,7 @@ class BackupStore(BackupReader):
     def _is_intact(self, backup: ListedBackup) -> bool:
         """Return whether a backup has a snapshot, and its manifest, if it has one, shows no sign of damage."""
         manifest = self.read_manifest(backup.text) if backup.has_manifest and backup.size_bytes else None
-        if self.describe_corruption(backup, manifest):
+        if self._describe_corruption(backup, manifest):
             return False
         return manifest is None or manifest.is_verified or not manifest.checks
 

@@ -159,7 +159,7 @@ def download_and_verify(
             into.truncate()
         return _download(backups, name, meta, into, room=room, report=report, reopen=reopen)
 
-    verified = backups.read_or_record_corruption(name, download)
+    verified = backups._read_or_record_corruption(name, download)  # noqa: SLF001
     backups.corruption.discard(name)
     return verified
 

@@ -44,7 +44,7 @@ def change_byte(store: LocalStore, name: str, offset: int = -20) -> None:
 
 
 def is_recorded(store: LocalStore, name: str = NEWEST) -> bool:
-    return bool(BackupStore(store).read_corruption(name))
+    return bool(BackupStore(store)._read_corruption(name))
 
 
 def with_key(store: LocalStore, file: Path, byte: bytes) -> BackupStore:
