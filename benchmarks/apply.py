@@ -28,9 +28,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from agents.cli.tables import format_table
 from benchmarks.rounds import alternate, summarize, summarize_ratios
 from benchmarks.single_file import build_executable, package_nodeup
+from tests.machines.control_plane_node import ControlPlaneNode
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.test_control_plane_boot import ControlPlaneNode
 
 UNIT = "kops-configuration.service"
 

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from agents.values import backup_layout as layout
-from tests.architecture.test_imports import PACKAGES, ROOT
+from tests.architecture.packages import PACKAGES, ROOT
 
 _EXEMPT = ("agents/compat/", "agents/values/backup_layout.py")
 _FILES = {*layout._ROLES, layout.SNAPSHOT, layout.META, layout.COPY_OF, layout.KOPS_STORES}

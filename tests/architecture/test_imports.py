@@ -16,14 +16,11 @@ import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
-from pathlib import Path
 
 import pytest
 
+from tests.architecture.packages import PACKAGES, ROOT
 from tests.support.syntax import child_statements, walk_statements
-
-ROOT = Path(__file__).parents[2]
-PACKAGES = ("agents", "nodeup", "protokube", "etcdmanager")
 
 #: The project packages that each package may import, besides itself.
 ALLOWED = {"agents": set(), "nodeup": {"agents"}, "protokube": {"agents"}, "etcdmanager": {"agents"}}

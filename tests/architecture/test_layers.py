@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.test_imports import PACKAGES, ROOT
+from tests.architecture.packages import PACKAGES, ROOT
 from tests.support.syntax import walk_statements
 
 ORDER = {

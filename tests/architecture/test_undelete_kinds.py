@@ -12,7 +12,7 @@ import pytest
 
 from etcdmanager.object_history.undelete._handler import ANY_CUSTOM, Handler
 from etcdmanager.object_history.undelete._kinds import load_handlers
-from tests.architecture.test_imports import ROOT
+from tests.architecture.packages import ROOT
 
 #: `model` defines how namespaces and CRDs contain objects. `_endangered` is the rescue of volumes before the search.
 EXEMPT = {"model.py", "_endangered.py"}

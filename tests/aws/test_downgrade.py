@@ -19,7 +19,7 @@ from tests.aws.cluster import running_cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.pending_reboot import assert_only_pending_node_reboots_within_window
-from tests.aws.test_rollouts import assert_healthy, assert_up_to_date, list_kubelet_versions
+from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_kubelet_versions
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
 from tests.support.etcd_binaries import etcd_binaries

@@ -39,9 +39,9 @@ from tests.kubernetes.rollout_checks import (
     read_arguments,
 )
 from tests.kubernetes.secret_leaks import assert_machines_keep_secrets
+from tests.machines.control_plane_node import nodeup
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
-from tests.machines.test_control_plane_boot import nodeup
 from tests.support.transcripts import check_transcript
 
 pytestmark = [

@@ -17,7 +17,7 @@ from agents.kube.node_annotations import parse_applied_configuration
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, CONTROL_PLANE_GROUP, ZONES
 from tests.aws.kops_installation import KOPS, KopsInstallation
-from tests.aws.kubernetes_api import is_ready
+from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_kubelet_versions, list_nodes
 from tests.machines.harness.shell import eventually
 
 pytestmark = [
@@ -156,20 +156,6 @@ def roll_out(cluster: Cluster, *options: str, expected: ExitCode = ExitCode.OK) 
     return result.stdout + result.stderr
 
 
-def assert_healthy(cluster: Cluster) -> None:
-    nodes = list_nodes(cluster)
-    assert [node["metadata"]["name"] for node in nodes if node["spec"].get("unschedulable") or not is_ready(node)] == []
-    cluster.installation.validate()
-    cluster.check.assert_works()
-    assert cluster.writer.find_lost_writes() == {}
-    assert cluster.region.account.denied == []
-
-
-def assert_up_to_date(cluster: Cluster) -> None:
-    result = cluster.nodeup("rollout")
-    assert (result.returncode, "All nodes are up to date" in result.stdout) == (0, True)
-
-
 def assert_kubelets_reach_the_api(cluster: Cluster) -> None:
     """Wait until every kubelet has renewed its Lease. A Node stays Ready for a while after its kubelet is cut off."""
 
@@ -179,15 +165,6 @@ def assert_kubelets_reach_the_api(cluster: Cluster) -> None:
 
     before = list_renewals()
     eventually(lambda: list_renewals().isdisjoint(before), within=60, what="all kubelets to renew their Lease", every=2)
-
-
-def list_nodes(cluster: Cluster, group_prefix: str = "") -> list[dict[str, Any]]:
-    """Return the Nodes of the instance groups whose name starts with the prefix, control plane first."""
-    return [cluster.api.request("GET", f"/api/v1/nodes/{instance.id}") for instance in cluster.instances(group_prefix)]
-
-
-def list_kubelet_versions(cluster: Cluster) -> list[str]:
-    return [node["status"]["nodeInfo"]["kubeletVersion"] for node in list_nodes(cluster)]
 
 
 def list_revisions(cluster: Cluster) -> list[str]:

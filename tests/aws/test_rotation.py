@@ -22,8 +22,8 @@ from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.region.account import REGION
+from tests.aws.rollout_checks import assert_healthy
 from tests.aws.secret_leaks import assert_no_secret_leaks
-from tests.aws.test_rollouts import assert_healthy
 from tests.aws.traffic import WRITE_PAUSE_SECONDS, assert_clients_undisturbed, start_traffic
 from tests.aws.transcripts import check_rotation_transcript
 from tests.aws.workstation import Workstation

@@ -10,7 +10,7 @@ import pytest
 from check_aliases import is_current_module
 
 from agents.compat.aliases import MODULES, NAMES, find_replacements
-from tests.architecture.test_imports import PACKAGES, ROOT
+from tests.architecture.packages import PACKAGES, ROOT
 from tests.support.syntax import walk_statements
 
 

@@ -4,11 +4,11 @@ import subprocess
 import sys
 
 from nodeup.cluster.rotation.steps import choose_rotation
-from tests.nodeup.cluster.rotation.test_steps import NEW, NOW, parse, take_step
+from tests.nodeup.cluster.rotation.encryption_steps import NEW, NOW, parse, take_step
 from tests.support.released import RELEASES, unpack_released
 
 START_ROTATION = """
-from tests.nodeup.cluster.rotation.test_steps import *
+from tests.nodeup.cluster.rotation.encryption_steps import *
 stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
 print(take_step(stored, choose_rotation(stored, is_applied=True, key="", now=NOW)).content.reveal().decode(), end="")
 """

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
-import shlex
 import shutil
 import signal
 import stat
@@ -33,6 +32,7 @@ from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore
+from tests.etcdmanager.snapshot_tools import restore, run_tool
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.etcd_server import raise_alarm, running_etcd
 from tests.support.recorded_cluster import recorded_etcd, wait_until
@@ -89,21 +89,6 @@ def export(capsys: Capture, store: Path, *words: object) -> dict[str, Any]:
     output = capsys.readouterr()
     document: dict[str, Any] = json.loads(output.err[output.err.index("{") :] if code else output.out)
     return document
-
-
-def run_tool(version: str, command: str, directory: Path) -> str:
-    tool, *words = shlex.split(command)
-    done = subprocess.run(
-        [etcd_binaries(version) / tool, *words], cwd=directory, capture_output=True, text=True, timeout=60, check=False
-    )
-    return done.stdout if done.returncode == 0 else f"FAILED: {done.stderr}"
-
-
-def restore(result: dict[str, Any], directory: Path, version: str = "default") -> None:
-    """Run the printed command, and put its result where `running_etcd` expects the data."""
-    (command,) = result["restoreCommands"]
-    assert "FAILED" not in (output := run_tool(version, command, directory)), output
-    (directory / "etcd-restored").rename(directory / "data")
 
 
 def test_printed_command_restores_keys_revisions_and_leases_of_the_requested_time(

@@ -15,20 +15,11 @@ from agents.errors import RefusedError
 from agents.exit_codes import ExitCode
 from etcdmanager.cli import run_command_line
 from etcdmanager.etcd.client import EtcdClient
-from tests.etcdmanager.test_cluster import queue_restore, take_backup, wait_for_restore
+from tests.etcdmanager.backup_requests import queue_restore, take_backup, wait_for_restore
+from tests.etcdmanager.maintenance_setup import FAST_MAINTENANCE_ENV, QUOTA, corrupt_value
 from tests.support.managers import ManagerGroup, manager_group
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
-
-QUOTA = 24 << 20
-#: By default, the leader waits two minutes before defragmenting and ten before compacting. These settings reduce the
-#: delays to seconds.
-FAST_MAINTENANCE_ENV = {
-    "ETCD_QUOTA_BACKEND_BYTES": str(QUOTA),
-    "ETCD_MANAGER_DEFRAGMENT_AFTER": "1s",
-    "ETCD_MANAGER_COMPACT_OLDER_THAN": "5s",
-    "ETCD_MANAGER_HASH_COMPARISON_INTERVAL": "3s",
-}
 
 
 def read_manager_logs(group: ManagerGroup) -> str:
@@ -93,22 +84,6 @@ def test_backup_taken_at_quota_is_restored_and_cluster_becomes_writable(tmp_path
             await group.until_written("etcd-a", b"after", b"it writes again", within=120)
 
         asyncio.run(scenario())
-
-
-def corrupt_value(group: ManagerGroup, name: str, before: bytes, after: bytes) -> None:
-    """Change a value in a running member's database file.
-
-    etcd serves the changed value, because the file is memory-mapped and its pages have no checksums.
-    """
-    (path,) = (group.managers[name].data_dir / "data").glob("*/member/snap/db")
-    content = path.read_bytes()
-    assert before in content
-    with path.open("r+b") as file:
-        at = content.find(before)
-        while at >= 0:
-            file.seek(at)
-            file.write(after)
-            at = content.find(before, at + 1)
 
 
 @pytest.mark.parametrize("version", ["3.4.23", "3.5.30", "3.7.1"])

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
-import sys
 import urllib.request
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -16,40 +14,12 @@ from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.audit_log import AuditLog
 from etcdmanager.stored.control.pause import LeaderPause, PauseFile
+from tests.etcdmanager.manager_commands import run_etcd_manager, write_manager_config
 from tests.support.etcd_binaries import CACHE, VERSION
-from tests.support.managers import CLUSTER, ManagerGroup, manager_group
+from tests.support.managers import ManagerGroup, manager_group
 from tests.support.ports import free_ports
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
-
-
-def write_manager_config(group: ManagerGroup, name: str, metrics_port: int) -> Path:
-    """Write a manager's configuration as nodeup would."""
-    address = group.address(name)
-    flags = {
-        "cluster-name": CLUSTER,
-        "backup-store": group.store_url,
-        "data-dir": f"{group.directory}/data/{name}",
-        "id": name,
-        "address": address,
-        "pki-dir": f"{group.directory}/pki-{name}",
-        "client-urls": f"https://__address__:{group.client_port}",
-        "peer-urls": f"https://__address__:{group.peer_port}",
-        "quarantine-client-urls": f"https://__address__:{group.quarantine_port}",
-        "etcd-manager-metrics-port": metrics_port,
-        "binaries": [str(CACHE)],
-        "status-file": f"{group.directory}/{name}.status.json",
-    }
-    path = group.directory / f"{name}.yaml"
-    path.write_text(json.dumps({"apiVersion": "node-agents/v1", "kind": "EtcdManagerConfig", "flags": flags}))
-    return path
-
-
-async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.CompletedProcess[str]:
-    argv = [sys.executable, "-m", "etcdmanager.cli", *words]
-    if words[0] != "certs":
-        argv += ["--backup-store", group.store_url]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
 
 
 async def fetch_metrics(port: int) -> str:

@@ -27,8 +27,8 @@ from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_cl
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
-from tests.etcdmanager.test_export_snapshot import restore
-from tests.etcdmanager.test_upstream_binary import GO, queue_restore, read_value, single_member_cluster, start_cluster
+from tests.etcdmanager.snapshot_tools import restore
+from tests.etcdmanager.upstream_clusters import GO, queue_restore, read_value, single_member_cluster, start_cluster
 from tests.support.etcd_binaries import ROOT, etcd_binaries
 from tests.support.etcd_server import running_etcd
 from tests.support.go_program import CTL, MixedGroup, require_upstream_binary

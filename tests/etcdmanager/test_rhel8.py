@@ -13,7 +13,7 @@ import pytest
 
 from agents.host.child import run_child
 from etcdmanager.daemon.member.runtime.procfs import read_start_ticks
-from tests.etcdmanager.test_shutdown import SHUTDOWN_JOB, systemd_group, terminate
+from tests.etcdmanager.shutdowns import SHUTDOWN_JOB, systemd_group, terminate
 from tests.support.etcd_binaries import CACHE
 from tests.support.managers import ROOT, ManagerGroup
 from tests.support.rhel8_filter import rhel8_prefix

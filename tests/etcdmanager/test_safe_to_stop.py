@@ -20,7 +20,7 @@ from etcdmanager.operations.target.etcd_clients import (
     query_live_members,
     read_etcd_pod_hosts,
 )
-from tests.etcdmanager.test_observability import run_etcd_manager, write_manager_config
+from tests.etcdmanager.manager_commands import run_etcd_manager, write_manager_config
 from tests.support.managers import ManagerGroup, manager_group
 from tests.support.ports import free_ports
 

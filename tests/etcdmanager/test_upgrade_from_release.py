@@ -13,7 +13,7 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import kops_cluster_from_url
-from tests.etcdmanager.test_observability import run_etcd_manager
+from tests.etcdmanager.manager_commands import run_etcd_manager
 from tests.support.managers import ManagerGroup, manager_group
 from tests.support.released import RELEASES, unpack_released
 from tests.support.write_load import MAX_WRITE_GAP_SECONDS, find_missing_writes, run_write_load, until_written

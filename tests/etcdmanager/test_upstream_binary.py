@@ -14,8 +14,6 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -25,9 +23,19 @@ from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.test_observability import run_etcd_manager, write_manager_config
+from tests.etcdmanager.manager_commands import run_etcd_manager, write_manager_config
+from tests.etcdmanager.upstream_clusters import (
+    GO,
+    OURS,
+    find_backup_after,
+    queue_restore,
+    read_value,
+    single_member_cluster,
+    start_cluster,
+    upstream_member_names,
+)
 from tests.support.etcd_binaries import ROOT
-from tests.support.go_program import CTL, MixedGroup, mixed_group, require_upstream_binary
+from tests.support.go_program import CTL, mixed_group, require_upstream_binary
 from tests.support.managers import ManagerGroup
 from tests.support.snapshot import sample_backups
 from tests.support.write_load import find_missing_writes, run_write_load, until_written
@@ -38,7 +46,6 @@ ALL = ("etcd-a", "etcd-b", "etcd-c")
 GO_LEADS = frozenset({"etcd-a"})
 #: A Python manager has the lowest ID, and the two upstream managers form a quorum without it.
 OURS_LEAD = frozenset({"etcd-b", "etcd-c"})
-OURS, GO = "ours", "go"
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
 QUEUED = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 QUEUED_NANOSECONDS = 1767323045000000000
@@ -274,16 +281,6 @@ def test_output_and_store_changes_of_etcd_manager_ctl_match_upstream(tmp_path: P
 # Helpers
 
 
-async def start_cluster(mixed: MixedGroup) -> None:
-    """Start all managers and wait for the cluster to form.
-
-    Upstream's first election waits for its peers, and its loop runs every ten seconds.
-    """
-    mixed.start()
-    await mixed.group.until_healthy(within=240)
-    await mixed.group.until(mixed.group.control.is_created, within=30)
-
-
 async def is_safe_to_stop(group: ManagerGroup, name: str) -> bool:
     """Return whether `members --safe-to-stop` succeeds when run on another member's node.
 
@@ -314,25 +311,8 @@ async def wait_until_safe_to_stop(group: ManagerGroup, name: str) -> None:
         await asyncio.sleep(1)
 
 
-def upstream_member_names(kind: str) -> frozenset[str]:
-    return frozenset({"etcd-a"} if kind == GO else ())
-
-
 def other_implementation(kind: str) -> str:
     return OURS if kind == GO else GO
-
-
-@contextmanager
-def single_member_cluster(directory: Path, kind: str, *, store_url: str = "") -> Iterator[MixedGroup]:
-    """Create a single-member cluster whose manager is the given implementation."""
-    with mixed_group(directory, 1, go=upstream_member_names(kind), store_url=store_url) as mixed:
-        yield mixed
-
-
-def find_backup_after(group: ManagerGroup, moment: datetime) -> str:
-    """Return the name of the newest backup if it was taken after `moment`, otherwise ""."""
-    listed = group.backups.list()
-    return listed[-1].text if listed and listed[-1].taken_at > moment else ""
 
 
 async def write_and_wait_for_backup(group: ManagerGroup, key: bytes, wanted: bytes) -> str:
@@ -344,28 +324,8 @@ async def write_and_wait_for_backup(group: ManagerGroup, key: bytes, wanted: byt
     return find_backup_after(group, written)
 
 
-async def read_value(group: ManagerGroup, name: str, key: bytes) -> bytes | None:
-    async with group.client(name) as client:
-        found = await client.get(key, deadline=timedelta(seconds=5))
-        return None if found is None else found.value
-
-
 def ctl_argv(tool: str) -> tuple[str, ...]:
     return OUR_CTL if tool == OURS else (require_upstream_binary(CTL),)
-
-
-def queue_restore(group: ManagerGroup, ctl: tuple[str, ...], backup: str) -> None:
-    done = subprocess.run(
-        [*ctl, f"-backup-store={group.store_url}", "restore-backup", backup],
-        cwd=ROOT,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert [queued.command.backup for queued in group.control.observe().open_commands] == [backup]
 
 
 def run_ctl(ctl: tuple[str, ...], store: Path, words: tuple[str, ...]) -> tuple[int, str, str, list[str]]:

@@ -33,7 +33,7 @@ from agents.stores.protocol import Store
 from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
 from etcdmanager.stored.backups.storage.store import BackupStore
 from tests.etcdmanager.object_history.undelete import samples
-from tests.etcdmanager.test_upstream_binary import find_backup_after, start_cluster
+from tests.etcdmanager.upstream_clusters import find_backup_after, start_cluster
 from tests.fakes.read_only_bucket import ReadOnlyBucket, read_only_bucket
 from tests.support.etcd_binaries import CACHE, ROOT
 from tests.support.go_program import MANAGER, MixedGroup, mixed_group, require_upstream_binary

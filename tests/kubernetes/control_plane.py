@@ -10,12 +10,12 @@ from pathlib import Path
 from tests.kubernetes import private_registry
 from tests.kubernetes.assets import kubernetes_version, make_assets
 from tests.kubernetes.write_state_store import ADMINISTRATOR
+from tests.machines.control_plane_node import ControlPlaneNode
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import eventually, host
 from tests.machines.harness.site import BUCKET, CLUSTER, WEB_PORT, Site
-from tests.machines.test_control_plane_boot import ControlPlaneNode
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 
 ADDRESS = "10.222.0.11"

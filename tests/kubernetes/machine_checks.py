@@ -7,9 +7,9 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.kubernetes import addons
+from tests.machines.control_plane_node import certificates
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
-from tests.machines.test_control_plane_boot import certificates
 
 #: Doctor findings that are expected on the test bed: no time server, a shared kernel, and slow, nearly full disks.
 EXPECTED_FINDINGS = {"EM013", "EM073", "ND002", "ND003", "ND011", "ND056"}

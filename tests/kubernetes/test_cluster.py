@@ -45,10 +45,10 @@ from tests.kubernetes.rollout_checks import (
     set_kubelet,
 )
 from tests.kubernetes.workstation import Workstation
+from tests.machines.control_plane_node import nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.machines.harness.site import S3_ENVIRONMENT
-from tests.machines.test_control_plane_boot import nodeup
 
 pytestmark = [pytest.mark.machine, pytest.mark.cluster, pytest.mark.timeout(1800)]
 

@@ -23,10 +23,10 @@ from tests.kubernetes.control_plane import collect_diagnostics
 from tests.kubernetes.kops_site import CLUSTER, KopsSite
 from tests.kubernetes.programs import kops_programs
 from tests.kubernetes.rollout_checks import read_arguments
+from tests.machines.control_plane_node import nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
-from tests.machines.test_control_plane_boot import nodeup
 from tests.nodeup.cluster.rollout.client.recorded_metal import write_recording
 
 KOPS = os.environ.get("KOPS", "")

@@ -40,12 +40,12 @@ from tests.kubernetes.three_control_planes import ThreeNodeCluster
 from tests.kubernetes.workstation import Workstation
 from tests.kubernetes.write_state_store import sha256
 from tests.machines.conftest import build_release
+from tests.machines.control_plane_node import nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import HarnessError, eventually
 from tests.machines.harness.site import CLUSTER, WEB_PORT
-from tests.machines.test_control_plane_boot import nodeup
 from tests.support.released import RELEASES
 
 pytestmark = [pytest.mark.machine, pytest.mark.rollout, pytest.mark.timeout(1800)]

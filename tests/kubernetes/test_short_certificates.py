@@ -17,10 +17,10 @@ import pytest
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.control_plane import collect_diagnostics
 from tests.kubernetes.steady_client import SteadyClient
+from tests.machines.control_plane_node import WITH_CREDENTIALS
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import HarnessError, eventually
-from tests.machines.test_control_plane_boot import WITH_CREDENTIALS
 
 #: The shortest lifetime that nodeup allows.
 LIFETIME = timedelta(minutes=10)

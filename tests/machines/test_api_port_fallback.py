@@ -4,45 +4,19 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from nodeup.planners.native_agents import plan_native_agents
-from nodeup.resources.content import LiteralContent, SecretLiteral
-from nodeup.resources.file import File
-from nodeup.resources.unit import Unit
 from tests.fakes.api_server import ApiServers
-from tests.fakes.plan_context import plan_context
+from tests.machines.api_port import REQUEST_COMMAND, SERVERS, plan_worker_files
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.network import PREFIX
 from tests.machines.harness.shell import eventually
 
 pytestmark = pytest.mark.machine
 
 ROOT = Path(__file__).resolve().parents[2]
-#: The first server is the one that kops' API host name resolves to.
-SERVERS = (f"{PREFIX}.31", f"{PREFIX}.32")
-UNITS = "/etc/systemd/system"
-REQUEST_COMMAND = "curl --silent --show-error --max-time 60 --cacert /etc/ca.crt https://127.0.0.1:7445/who"
-
-
-def plan_worker_files() -> dict[str, str]:
-    """Return the files that nodeup writes for protokube and its API port on a bare-metal worker."""
-    context = plan_context(cloud="metal")
-    boot = replace(context.spec.boot, api_server_addresses=SERVERS)
-    written: dict[str, str] = {}
-    for resource in plan_native_agents(replace(context, spec=replace(context.spec, boot=boot))):
-        match resource:
-            case Unit(name=name, definition=str(text)):
-                written[f"{UNITS}/{name}"] = text
-            case File(path=path, content=LiteralContent(content=content)):
-                written[path] = content.decode()
-            case File(path=path, content=SecretLiteral(content=secret)):
-                written[path] = secret.reveal().decode()
-    return written
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ import yaml
 
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.worker_site import GROUP
-from tests.machines.test_worker import Worker, digests
+from tests.machines.worker_node import Worker, digests
 
 pytestmark = pytest.mark.machine
 

@@ -7,7 +7,6 @@ import hashlib
 import io
 import json
 import platform
-import sys
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,15 +15,14 @@ import pytest
 
 from nodeup.assets.oci_archive import save_image
 from tests.fakes.registry import digest
+from tests.machines.containerd_packages import ROOT, download_containerd_packages
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.rootfs import CACHE
 from tests.machines.harness.shell import eventually
 from tests.support.http import FakeResponse, Request, http_server
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 
-ROOT = Path(__file__).resolve().parents[2]
 IMAGE = "registry.example.com/library/hello:1.0"
 
 #: A script that applies one step with nodeup's engine and prints the outcome.
@@ -91,22 +89,6 @@ def fetch_image_archive(directory: Path) -> Path:
         mirrors = (("registry.example.com", server.url),)
         save_image(IMAGE, architecture="amd64", mirrors=mirrors, directory=directory, out=directory / "hello.tar")
     return directory / "hello.tar"
-
-
-def download_containerd_packages() -> list[Path]:
-    """Return Debian's containerd and runc packages, downloading them on first use."""
-    sys.path.insert(0, str(ROOT / "packaging"))
-    try:
-        from private_apt import UnavailableError, download
-    finally:
-        sys.path.remove(str(ROOT / "packaging"))
-    directory = CACHE / "containerd-bookworm"
-    if len(list(directory.glob("*.deb"))) < 2:
-        try:
-            download(["containerd", "runc"], suite="bookworm", into=directory)
-        except UnavailableError as error:
-            pytest.skip(f"cannot download containerd: {error}")
-    return sorted(directory.glob("*.deb"))
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.worker_site import GROUP
-from tests.machines.test_worker import NODEUP, Worker
+from tests.machines.worker_node import NODEUP, Worker
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 

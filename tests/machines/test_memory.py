@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from agents.stores.protocol import PROBE_PREFIX
+from tests.machines.control_plane_node import UNITS, ControlPlaneNode
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
-from tests.machines.test_control_plane_boot import UNITS, ControlPlaneNode
 
 #: A leader first deletes old versions five minutes after it starts.
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]

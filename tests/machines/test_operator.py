@@ -17,10 +17,10 @@ import pytest
 from agents.pki.issue import CertificateRequest, CertificateUsage, issue_certificate
 from agents.pki.keypair import Keypair
 from agents.secret import Secret
+from tests.machines.control_plane_node import ControlPlaneNode
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.site import CLUSTER, S3_ENVIRONMENT
-from tests.machines.test_control_plane_boot import ControlPlaneNode
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 

@@ -11,7 +11,7 @@ import pytest
 from nodeup.bootstrap.tokens import MACHINE_KEY
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.worker_site import CLUSTER
-from tests.machines.test_worker import CONF, NODEUP, UNITS, Worker
+from tests.machines.worker_node import CONF, NODEUP, UNITS, Worker
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 

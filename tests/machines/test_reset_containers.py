@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.machines.containerd_packages import download_containerd_packages
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
-from tests.machines.test_containerd import download_containerd_packages
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from examples.state_store.stand_ins import CONTAINERD_RESPONDER, DAEMON_TEMPLATE, TOOL_TEMPLATE
+from tests.machines.control_plane_node import ControlPlaneNode, list_complete_backups
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import HARDWARE_SCRIPT, PLAIN_DIRECTORIES, Machine
 from tests.machines.harness.shell import eventually
-from tests.machines.test_control_plane_boot import ControlPlaneNode, list_complete_backups
 from tests.support.file_system_layouts import LAYOUTS, Layout
 
 pytestmark = [pytest.mark.machine, pytest.mark.timeout(600)]

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.machines.control_plane_node import UNITS, WITH_CREDENTIALS, ControlPlaneNode, etcdctl, nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.test_control_plane_boot import UNITS, WITH_CREDENTIALS, ControlPlaneNode, etcdctl, nodeup
 
 pytestmark = pytest.mark.machine
 

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.machines.control_plane_node import UNITS, ControlPlaneNode, certificates, etcdctl, nodeup
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.doc_commands import commands
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
 from tests.machines.harness.site import CLUSTER
-from tests.machines.test_control_plane_boot import UNITS, ControlPlaneNode, certificates, etcdctl, nodeup
-from tests.machines.test_takeover import list_test_keys, read_etcd_ids
-from tests.machines.test_worker import Worker, digests
+from tests.machines.takeover import list_test_keys, read_etcd_ids
+from tests.machines.worker_node import Worker, digests
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1800)]
 

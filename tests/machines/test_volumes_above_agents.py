@@ -16,7 +16,7 @@ from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import eventually, host
 from tests.machines.harness.volume import Volume
 from tests.machines.harness.worker_site import CLUSTER, CONTROLLER, GROUP
-from tests.machines.test_worker import Worker
+from tests.machines.worker_node import Worker
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1200)]
 

@@ -19,11 +19,11 @@ from nodeup.bootstrap.state import compute_config_hash, save_config_copy
 from nodeup.load import load_group_config, load_node_config
 from nodeup.spec.boot import BootConfig
 from nodeup.spec.node import NodeSpec
-from tests.agents.stores.test_s3 import enable_versioning
+from tests.agents.stores.s3_buckets import enable_versioning
 from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
 from tests.fakes.run_context import keyset
-from tests.nodeup.test_load import CONFIG, boot
+from tests.nodeup.boot_configs import CONFIG, boot
 from tests.support.s3 import S3Server, s3_server
 
 CONFIG_KEY = "igconfig/control-plane/cp/nodeupconfig.yaml"

@@ -12,18 +12,10 @@ import yaml
 from agents.errors import AgentError, NotFoundError, SpecError, TransientError
 from agents.stores.url import open_store
 from nodeup.load import decode_secret, load_boot_config, load_node_spec, verify_config_hash
-from nodeup.spec.boot import BootConfig, decode_boot_config
 from tests.fakes.run_context import keyset
+from tests.nodeup.boot_configs import CONFIG, boot
 
 BASE = "/clusters/demo.example.com"
-CONFIG = """\
-ClusterName: demo.example.com
-KubernetesVersion: 1.34.0
-KeypairIDs: {service-account: "1", kubernetes-ca: "1", absent-ca: "1"}
-CAs: {}
-configStore: {keypairs: "%(base)s/pki", secrets: "%(base)s/secrets"}
-etcdManifests: ["%(base)s/manifests/etcd/main.yaml", "%(base)s/manifests/etcd/absent.yaml"]
-"""
 CONTENT = b"a: b\n"
 DIGEST = base64.b64encode(hashlib.sha256(CONTENT).digest()).decode()
 
@@ -39,16 +31,6 @@ def base(tmp_path: Path) -> str:
     store.write("secrets/kubelet", json.dumps({"Data": base64.b64encode(b"token").decode()}).encode())
     store.write("manifests/etcd/main.yaml", b"kind: Pod\n")
     return url
-
-
-def boot(base: str, **fields: object) -> BootConfig:
-    document = {
-        "CloudProvider": "metal",
-        "ConfigBase": base,
-        "InstanceGroupName": "cp",
-        "InstanceGroupRole": "ControlPlane",
-    }
-    return decode_boot_config({**document, **fields}, where="test")
 
 
 def test_referenced_keysets_secrets_and_manifests_are_loaded_if_present(base: str) -> None:

@@ -30,7 +30,7 @@ from nodeup.commands._stored_config import accept_stored_config
 from nodeup.session.inputs import open_config_source
 from tests.fakes.clock import FakeClock
 from tests.fakes.kops_controller import KopsController
-from tests.nodeup.test_approval import WORKERS, Machine, keysets, machine, report_revision  # noqa: F401 - fixtures
+from tests.nodeup.approving_machine import WORKERS, Machine, keysets, machine, report_revision  # noqa: F401 - fixtures
 
 IGNORED = "state store was NOT applied"
 TASK = Task(id="t", kind=TaskKind.APPLY, node="cp-a", cluster="demo", instance_group="cp", revision="r")

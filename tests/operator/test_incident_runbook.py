@@ -31,8 +31,8 @@ from etcdmanager.daemon.status.read import read_report
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.responses import Alarm
 from etcdmanager.stored.control.store import ControlStore
+from tests.etcdmanager.maintenance_setup import FAST_MAINTENANCE_ENV, corrupt_value
 from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, store_path, take_backup
-from tests.etcdmanager.test_maintenance import FAST_MAINTENANCE_ENV, corrupt_value
 from tests.operator.runbook import PAGE, Command, Operator, find_printed_command, read_commands, require_all_run
 from tests.support.command_lines import PROGRAMS, find_parse_error
 from tests.support.etcd_binaries import etcd_binaries

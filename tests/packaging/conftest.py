@@ -10,7 +10,7 @@ import pytest
 from kops_files import list_release_files
 from parts import ARCHITECTURES
 
-from tests.packaging.test_kops_files import write_with_checksum
+from tests.packaging.file_server import write_with_checksum
 from tests.support.signing import KeyFiles, write_keys
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -6,20 +6,14 @@ import hashlib
 import threading
 from collections.abc import Iterator
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 from kops_files import KopsReleaseError, copy_release_files, resolve_base_url
 
+from tests.packaging.file_server import QuietFileHandler, write_with_checksum
 from tests.support.http import FakeResponse, Request, http_server
-
-
-class QuietFileHandler(SimpleHTTPRequestHandler):
-    """An HTTP handler that serves files without logging."""
-
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the base class uses this parameter name
-        pass
 
 
 @pytest.fixture
@@ -38,12 +32,6 @@ def url(kops: Path) -> Iterator[str]:
     yield f"http://127.0.0.1:{server.server_port}"
     server.shutdown()
     server.server_close()
-
-
-def write_with_checksum(path: Path, content: bytes) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(content)
-    path.with_name(path.name + ".sha256").write_text(hashlib.sha256(content).hexdigest() + "\n")
 
 
 def test_images_are_copied_with_their_checksums(url: str, kops: Path, tmp_path: Path) -> None:

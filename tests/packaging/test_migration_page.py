@@ -9,19 +9,19 @@ from pathlib import Path
 import pytest
 
 from tests.machines.conftest import executable  # noqa: F401 - imported as a fixture
+from tests.machines.control_plane_node import ControlPlaneNode, etcdctl
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.doc_commands import commands
 from tests.machines.harness.machine import Machine
 from tests.machines.harness.shell import eventually
 from tests.machines.harness.site import CLUSTER
-from tests.machines.test_control_plane_boot import ControlPlaneNode, etcdctl
-from tests.machines.test_takeover import (
+from tests.machines.takeover import (
     hand_over_to_upstream_pod,
     list_main_etcd_processes,
     list_test_keys,
     read_etcd_ids,
 )
-from tests.machines.test_worker import Worker
+from tests.machines.worker_node import Worker
 
 MEMBER = f"{CLUSTER}--main--0"
 pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(1800)]

@@ -20,7 +20,7 @@ from parts import ARCHITECTURES, LOCK, parse_lock
 from runtime import extract_trusted
 
 from agents.host.elf import HEAD_BYTES, parse_elf_architecture
-from tests.packaging.test_kops_files import QuietFileHandler
+from tests.packaging.file_server import QuietFileHandler
 
 ROOT = Path(__file__).resolve().parents[2]
 pytestmark = [pytest.mark.release, pytest.mark.timeout(3600)]

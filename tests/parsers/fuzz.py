@@ -18,8 +18,8 @@ import traceback
 from types import FrameType
 
 from tests.parsers.mutation import mutate
+from tests.parsers.parsing import try_parse
 from tests.parsers.table import PARSERS
-from tests.parsers.test_parsers import try_parse
 
 #: Memory limit of the whole process. All parsers together need a quarter of it.
 MAX_MEMORY_BYTES = 2 << 30

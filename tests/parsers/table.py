@@ -65,9 +65,9 @@ from protokube.addons.channel import parse_channel
 from protokube.addons.objects import parse_manifest
 from protokube.marker import parse_marker
 from protokube.spec import parse_config
-from tests.etcdmanager.control.test_documents import DOCUMENTS
+from tests.etcdmanager.control.document_cases import DOCUMENTS
 from tests.fakes.host import FakeHost
-from tests.nodeup.bundle.test_manifest import MANIFEST as BUNDLE
+from tests.nodeup.bundle.manifests import MANIFEST as BUNDLE
 from tests.support.node_directory import OS_RELEASE
 from tests.support.snapshot import bolt_database
 

@@ -8,9 +8,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from agents.errors import AgentError, InvariantError, SpecError
+from agents.errors import SpecError
 from agents.host.hosts_file import KOPS_BEGIN, KOPS_END
 from tests.parsers.mutation import extract_repeatable_units, mutate
+from tests.parsers.parsing import try_parse
 from tests.parsers.table import MESSAGES, PARSERS, ParserCase, fill_message
 from tests.support.examples import examples
 
@@ -27,17 +28,6 @@ WORST_CASE_UNITS: Mapping[str, tuple[bytes, ...]] = {
     "delta's changes": (b"\x80", b"\0"),
     "yaml": (b"%TAG ! x\n", b"? ", b"&a ", b"!a ", b"a: ", b"'", b"\\"),
 }
-
-
-def try_parse(parser: ParserCase, content: bytes) -> None:
-    """Parse `content`, tolerating only an `AgentError` that has a message and is not an `InvariantError`."""
-    try:
-        parser.read(content)
-    except InvariantError:
-        raise
-    except AgentError as error:
-        if not str(error).strip():
-            raise AssertionError("the error has an empty message") from error
 
 
 @pytest.mark.parametrize("name", PARSERS)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from nodeup.install import render_nodeup_unit
-from tests.protokube.test_units import ROOT, planned_units
+from tests.protokube.planned_units import ROOT, planned_units
 
 #: Scores as computed by systemd 252. Each unit file explains why it is not restricted further.
 EXPECTED_SCORES = {

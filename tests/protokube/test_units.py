@@ -6,7 +6,6 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,25 +13,7 @@ import pytest
 from agents.errors import RefusedError, SpecError
 from agents.exit_codes import get_exit_code
 from nodeup.install import render_nodeup_unit
-from nodeup.planners import plan
-from nodeup.planners.context import Profile
-from nodeup.resources.unit import Unit
-from tests.fakes.plan_context import plan_context
-from tests.nodeup.planners.control_plane import control_plane
-
-ROOT = Path(__file__).resolve().parents[2]
-
-
-ASSETS = [
-    f"{'0' * 64}@https://example.com/{name}"
-    for name in (
-        "kubelet",
-        "kubectl",
-        "runc.amd64",
-        "ecr-credential-provider-linux-amd64",
-        "containerd-2.3.4-linux-amd64.tar.gz",
-    )
-]
+from tests.protokube.planned_units import ROOT, planned_units
 
 
 def parse_directives(text: str) -> dict[str, str]:
@@ -41,20 +22,6 @@ def parse_directives(text: str) -> dict[str, str]:
 
 def read_directives(unit: str) -> dict[str, str]:
     return parse_directives((ROOT / "systemd" / unit).read_text())
-
-
-def planned_units() -> Iterator[tuple[str, str]]:
-    for context in (
-        plan_context(),
-        plan_context(distribution="flatcar"),
-        control_plane(config={"Assets": {"amd64": ASSETS}}),
-    ):
-        for profile in Profile:
-            yield from (
-                (one.id, one.definition)
-                for one in plan(context.spec, context.facts, profile)
-                if isinstance(one, Unit) and one.definition
-            )
 
 
 def test_no_oneshot_unit_sets_restart_which_systemd_239_rejects() -> None:

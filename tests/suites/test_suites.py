@@ -128,3 +128,9 @@ def test_stages_continue_after_a_failure(tmp_path: Path) -> None:
     stages = [line.split() for line in (tmp_path / "stages").read_text().splitlines()]
     assert result.returncode == 1
     assert [(stage[1], stage[-1]) for stage in stages] == [("no-such-target", "FAILED"), ("help", "ok")]
+
+
+def test_no_file_imports_a_test_file() -> None:
+    pattern = r"^\s*from tests[a-z0-9_.]*(\.test_\w+ import| import (.*, )?test_)"
+
+    assert run("git", "grep", "-nE", pattern, "*.py").stdout == ""

@@ -10,8 +10,7 @@ import pytest
 
 from agents.clouds.select import create_metadata_client
 from agents.errors import AccessError, SpecError, TransientError
-from agents.host.protocol import CommandResult
-from tests.fakes.host import FakeHost
+from tests.agents.clouds.config_drive import make_host_with_config_drive
 from tests.support.closed_port import closed_port_url
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.non_http_server import serve_non_http
@@ -133,26 +132,6 @@ def test_metadata_client_ignores_proxy_environment_variable(monkeypatch: pytest.
     with http_server(make_handler({"/metadata/v1/id": "42"})) as server, closed_port_url() as proxy:
         monkeypatch.setenv("http_proxy", proxy)
         assert create_metadata_client("digitalocean", {ENDPOINT: server.url}).get("id") == "42"
-
-
-def make_host_with_config_drive(document: str | None, *, mount_exit: int = 0) -> FakeHost:
-    """Return a host with an OpenStack config drive whose content appears when it is mounted."""
-    host = FakeHost({"/dev/disk/by-label/config-2": b""})
-    mounted = set()
-
-    def mount(argv: tuple[str, ...]) -> CommandResult | None:
-        mount_point = argv[-1]
-        if mount_exit or mount_point in mounted:
-            stderr = "wrong fs type" if mount_exit else f"already mounted on {mount_point}"
-            return CommandResult(argv=argv, exit_code=32, stdout="", stderr=stderr)
-        mounted.add(mount_point)
-        if document is not None:
-            host.write(f"{mount_point}/openstack/latest/meta_data.json", document.encode())
-        return None
-
-    host.answer(("mount",), effect=mount)
-    host.answer(("umount",), effect=lambda argv: mounted.remove(argv[-1]))
-    return host
 
 
 def test_openstack_config_drive_is_preferred_over_service_and_unmounted_afterwards() -> None:

@@ -16,7 +16,8 @@ from etcdmanager.daemon.leader.version_sweeper import is_manager_document, is_su
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import DeltaSegment
 from etcdmanager.stored.deltas.store import DeltaStore
-from tests.agents.stores.test_s3 import enable_versioning, error_document, list_version_keys, open_s3_store
+from tests.agents.stores.listings import format_listing
+from tests.agents.stores.s3_buckets import enable_versioning, error_document, list_version_keys, open_s3_store
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.s3 import s3_server
 
@@ -25,15 +26,6 @@ def wait_for_pruner() -> None:
     for thread in threading.enumerate():
         if thread.name == "version-pruner":
             thread.join(60)
-
-
-def format_listing(*entries: tuple[str, str, str, bool], following: str = "") -> FakeResponse:
-    body = "".join(
-        f"<{kind}><Key>prefix/{key}</Key><VersionId>{id_}</VersionId><IsLatest>{str(latest).lower()}</IsLatest></{kind}>"
-        for kind, key, id_, latest in entries
-    )
-    more = f"<IsTruncated>true</IsTruncated><NextKeyMarker>{following}</NextKeyMarker>" if following else ""
-    return FakeResponse(body=f"<ListVersionsResult>{more}{body}</ListVersionsResult>".encode())
 
 
 def test_overwriting_deletes_previous_version_of_manager_documents_only() -> None:

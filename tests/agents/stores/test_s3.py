@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,21 +17,13 @@ from agents.stores.protocol import Store
 from agents.stores.s3_regions import build_s3_endpoint, fetch_bucket_region
 from agents.stores.s3_settings import S3Settings
 from agents.stores.url import open_store
+from tests.agents.stores.s3_buckets import KEYS, enable_versioning, error_document, list_version_keys, open_s3_store
 from tests.support.closed_port import closed_port_url
 from tests.support.http import FakeResponse, HttpServer, Request, http_server
-from tests.support.s3 import S3Server, s3_server
+from tests.support.s3 import s3_server
 
 OBJECT_RESPONSE = FakeResponse(body=b"1", headers={"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"})
-KEYS = {"S3_ACCESS_KEY_ID": "AKIDEXAMPLE", "S3_SECRET_ACCESS_KEY": "secret"}
 ROOT = Path(__file__).resolve().parents[3]
-
-
-def open_s3_store(server: HttpServer, **more: str) -> Store:
-    return open_store("s3://bucket/prefix", environment={"S3_ENDPOINT": server.url, **KEYS, **more})
-
-
-def error_document(code: str, message: str = "said so") -> bytes:
-    return f"<?xml version='1.0'?><Error><Code>{code}</Code><Message>{message}</Message></Error>".encode()
 
 
 def test_conditional_writes_send_if_none_match_and_if_match_headers() -> None:
@@ -295,16 +286,6 @@ def test_list_skips_and_logs_objects_with_invalid_keys(
     assert caplog.text.count("skipping object 'a b/backups//x'") == 1
     assert "bc//d" not in caplog.text
     assert "shown" not in caplog.text
-
-
-def enable_versioning(server: S3Server) -> None:
-    body = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
-    assert requests.put(f"{server.endpoint}/{server.bucket}?versioning", data=body, timeout=10).ok
-
-
-def list_version_keys(server: S3Server) -> list[str]:
-    listing = requests.get(f"{server.endpoint}/{server.bucket}?versions", timeout=10).text
-    return sorted(re.findall("<Key>([^<]*)</Key>", listing))
 
 
 def test_error_keywords_in_store_url_do_not_affect_error_type() -> None:

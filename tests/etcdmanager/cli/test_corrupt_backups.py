@@ -19,7 +19,8 @@ from etcdmanager.cli import run_command_line
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.deltas.test_point_in_time import (
+from tests.etcdmanager.cli.corruption import change_byte
+from tests.etcdmanager.deltas.delta_harness import (
     SPEC,
     running_collector,
     running_harness,
@@ -76,12 +77,6 @@ def run(recorded: Recorded, tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
         return code, "".join(capsys.readouterr())
 
     return run_line
-
-
-def change_byte(backup: Path) -> None:
-    content = bytearray((backup / SNAPSHOT).read_bytes())
-    content[len(content) // 2] ^= 0x55
-    (backup / SNAPSHOT).write_bytes(content)
 
 
 def change_manifest(backup: Path, field: str, change: int) -> None:

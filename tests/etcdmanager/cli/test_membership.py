@@ -12,7 +12,6 @@ import pytest
 from agents.errors import NotFoundError, TransientError
 from agents.exit_codes import ExitCode
 from agents.stores.local import LocalStore
-from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.model import MemberStatus
@@ -32,49 +31,15 @@ from etcdmanager.stored.control.member_requests import (
     MemberResponse,
 )
 from etcdmanager.stored.control.store import ControlStore
+from tests.etcdmanager.cli.status_documents import HEALTHY_MEMBERS, NOW, build_status_document, make_member_row
 
-NOW = datetime.now(UTC)
 Run = Callable[..., tuple[int, str, str]]
-
-
-def make_member_row(name: str, **changes: object) -> dict[str, object]:
-    return {
-        "name": name,
-        "answers": True,
-        "serves": True,
-        "role": "voter",
-        "quarantined": False,
-        "raftIndex": 7,
-        "revision": 50,
-        **changes,
-    }
-
-
-def build_status_document(*rows: Mapping[str, object], told_at: datetime = NOW, **cluster: object) -> bytes:
-    serving = sum(1 for r in rows if r["serves"] and r["role"] == "voter")
-    cluster_status = {
-        "phase": "Running",
-        "wanted": {"members": 3, "version": "3.5.16"},
-        "raftLeader": "etcd-a",
-        "hasQuorum": serving >= 2,
-        "voters": 3,
-        "healthyVoters": serving,
-        "members": list(rows),
-        **cluster,
-    }
-    details = {"cluster": cluster_status, "member": {"id": "etcd-a"}}
-    return json.dumps(
-        {"updated": format_timestamp(told_at), "message": "leads", "waiting": [], "details": details}
-    ).encode()
 
 
 def build_cluster_report(*rows: Mapping[str, object], told_at: datetime = NOW, **cluster: object) -> ClusterReport:
     return parse_report(
         build_status_document(*rows, told_at=told_at, **cluster), where="x", etcd="main", created=True, leader="etcd-a"
     )
-
-
-HEALTHY_MEMBERS = (make_member_row("etcd-a"), make_member_row("etcd-b", raftIndex=9), make_member_row("etcd-c"))
 
 
 def test_member_lookup_ignores_case_and_trailing_whitespace() -> None:

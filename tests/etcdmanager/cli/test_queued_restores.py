@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import shutil
@@ -37,10 +36,10 @@ from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore
+from tests.etcdmanager.cli.slow_terminal import CLUSTER, SlowTerminal
 from tests.fakes.leader import run_fake_leader
 from tests.support.snapshot import SampleBackups, sample_backups
 
-CLUSTER = "prod.example.com"
 STORE = f"{CLUSTER}/backups/etcd/main"
 YES = ("--yes", "--cluster", CLUSTER)
 EARLIER = datetime(2026, 1, 5, tzinfo=UTC)
@@ -793,21 +792,6 @@ def test_restore_with_no_wait_expires_after_its_timeout(run: Run, control: Contr
 def test_cancel_restore_reports_nonexistent_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command_line(["cancel-restore", "--backup-store", str(tmp_path / "mistyped")]) == ExitCode.NOT_FOUND
     assert "no etcd cluster found" in capsys.readouterr().err
-
-
-class SlowTerminal(io.StringIO):
-    """A fake terminal that calls `meanwhile` while the operator reads the plan, and then enters the cluster name."""
-
-    def __init__(self, meanwhile: Callable[[], object]) -> None:
-        super().__init__(f"{CLUSTER}\n")
-        self._meanwhile = meanwhile
-
-    def isatty(self) -> bool:
-        return True
-
-    def readline(self, size: int = -1, /) -> str:
-        self._meanwhile()
-        return super().readline(size)
 
 
 @pytest.mark.parametrize(

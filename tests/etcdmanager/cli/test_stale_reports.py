@@ -18,7 +18,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.election.lock_record import TTL
 from etcdmanager.daemon.status import liveness
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.cli.test_membership import HEALTHY_MEMBERS, build_status_document, make_member_row
+from tests.etcdmanager.cli.status_documents import HEALTHY_MEMBERS, build_status_document, make_member_row
 
 
 class ReportingCluster:

@@ -17,7 +17,7 @@ from etcdmanager.cli import run_command_line
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.audit_log import AuditLog
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.cli.test_queued_restores import SlowTerminal
+from tests.etcdmanager.cli.slow_terminal import SlowTerminal
 from tests.support.leader_status import (
     CLUSTER,
     THREE_MEMBERS,

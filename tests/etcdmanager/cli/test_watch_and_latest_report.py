@@ -17,7 +17,7 @@ from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.operations.target.latest_report import read_latest_report
 from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.doctor.test_rules import make_cluster_status
+from tests.etcdmanager.doctor.statuses import make_cluster_status
 from tests.fakes.store_faults import Fault, FaultyStore
 from tests.support.non_http_server import serve_non_http
 

@@ -23,7 +23,7 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from etcdmanager.etcd.binaries import PLATFORM
-from tests.etcdmanager.object_history.apiserver.test_encryption import as_kops_secret
+from tests.etcdmanager.object_history.apiserver.kops_secrets import as_kops_secret
 from tests.support.etcd_binaries import ROOT, VERSION, etcd_binaries
 from tests.support.http import http_server
 from tests.support.kube_api_server import PROGRAM, require_program, write_encryption_config

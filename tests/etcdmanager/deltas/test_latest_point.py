@@ -12,7 +12,7 @@ from etcdmanager.cli import run_command_line
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas.store import DeltaStore
-from tests.etcdmanager.deltas.test_point_in_time import (
+from tests.etcdmanager.deltas.delta_harness import (
     SPEC,
     running_collector,
     running_harness,

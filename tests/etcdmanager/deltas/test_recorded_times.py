@@ -13,7 +13,7 @@ from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.deltas.collect import DeltaCollector
 from etcdmanager.stored.deltas.point_in_time import RestorePointFinder
 from etcdmanager.stored.deltas.store import DeltaStore
-from tests.etcdmanager.deltas.test_point_in_time import (
+from tests.etcdmanager.deltas.delta_harness import (
     running_collector,
     running_harness,
     wait_until,

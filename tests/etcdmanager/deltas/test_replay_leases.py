@@ -9,7 +9,7 @@ import pytest
 
 from etcdmanager.stored.deltas._replay_leases import ReplayLeases
 from etcdmanager.stored.deltas.segment import Change
-from tests.etcdmanager.deltas.test_point_in_time import running_harness, wait_until
+from tests.etcdmanager.deltas.delta_harness import running_harness, wait_until
 
 pytestmark = pytest.mark.etcd
 SHORTEST_TTL = 2

@@ -18,8 +18,7 @@ from agents.stores.memory import MemoryStore
 from agents.stores.protocol import STORE_READ_ONLY
 from agents.values.timestamps import format_timestamp
 from etcdmanager.cli import run_command_line
-from etcdmanager.config.flags import load_manager_config
-from etcdmanager.config.spec import ClusterSpec, ManagerConfig
+from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.operations.doctor.checkup import run_checkup
 from etcdmanager.operations.doctor.collectors.node import collect_node_view, describe_stale_names
 from etcdmanager.operations.doctor.collectors.store import collect_store_view
@@ -37,7 +36,8 @@ from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.audit_log import AuditLog
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.doctor.test_rules import make_cluster_status, make_member_row
+from tests.etcdmanager.doctor.configs import load_test_config
+from tests.etcdmanager.doctor.statuses import make_cluster_status, make_member_row
 from tests.fakes.store_faults import Fault, FaultPlan, FaultyStore
 from tests.support.members import write_cas
 from tests.support.snapshot import sample_backups
@@ -208,17 +208,6 @@ def test_doctor_detects_empty_cluster_created_marker(store: LocalStore) -> None:
 
 
 # --- Node checks
-
-
-def load_test_config(tmp_path: Path, *more: str) -> ManagerConfig:
-    flags = [
-        "--cluster-name=etcd",
-        f"--backup-store={tmp_path}/store",
-        f"--pki-dir={tmp_path}/pki",
-        "--address=127.0.0.1",
-        *more,
-    ]
-    return load_manager_config(flags, environment={}, read_text=lambda _: "")
 
 
 def test_doctor_reports_unmounted_volume_and_creates_no_files(tmp_path: Path) -> None:

@@ -52,46 +52,15 @@ from etcdmanager.stored.control.drills import DrillResult
 from etcdmanager.stored.control.pause import LeaderPause
 from etcdmanager.stored.control.restore_command import RestoreCommand
 from etcdmanager.stored.control.store import ControlStoreView, InvalidControlObject, QueuedCommand
+from tests.etcdmanager.doctor.statuses import GIB, make_cluster_status, make_member_row
 
 NOW = datetime(2026, 11, 20, 12, tzinfo=UTC)
 SPEC = ClusterSpec(member_count=3, etcd_version="3.5.16")
 DOCS = Path(__file__).resolve().parents[3] / "docs/reference/codes.md"
-GIB = 1 << 30
 
 
 def ago(**duration: float) -> datetime:
     return NOW - timedelta(**duration)
-
-
-def make_member_row(name: str, **changes: object) -> dict[str, object]:
-    return {
-        "name": name,
-        "answers": True,
-        "serves": True,
-        "role": "voter",
-        "quarantined": False,
-        "version": "3.5.16",
-        "raftIndex": 500,
-        "dbSizeBytes": GIB,
-        "dbInUseBytes": GIB // 2,
-        "quotaBytes": 8 * GIB,
-        "problem": "",
-        **changes,
-    }
-
-
-def make_cluster_status(*rows: dict[str, object], **changes: object) -> dict[str, object]:
-    return {
-        "phase": "Running",
-        "hasQuorum": True,
-        "raftLeader": "a",
-        "voters": 3,
-        "wanted": {"members": 3, "version": "3.5.16"},
-        "members": list(rows or (make_member_row("a"), make_member_row("b"), make_member_row("c"))),
-        "alarms": [],
-        "hashes": {"odd": []},
-        **changes,
-    }
 
 
 def make_report(told: Mapping[str, object] | None = None, **changes: object) -> ClusterReport:

@@ -14,15 +14,13 @@ from agents.errors import AccessError, AgentError, NotFoundError, RefusedError, 
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import STORE_FULL
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader.authority import LeadershipAuthority
-from etcdmanager.daemon.leader.execution.member_calls import ActionContext, MemberCalls
-from etcdmanager.daemon.leader.state.memory import LeaderMemory
+from etcdmanager.daemon.leader.execution.member_calls import MemberCalls
 from etcdmanager.peering import messages as m
 from etcdmanager.peering.client import PeerClient
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.replaced_data import ReplacedData
+from tests.etcdmanager.leader.action_contexts import make_action_context
 from tests.fakes.isolated_leader import NoManagers, make_isolated_dependencies
-from tests.simulator.world import running_world
 
 
 class FakeBackupPeer:
@@ -52,13 +50,6 @@ class FailingFirstPeerGroup(NoManagers):
 
 def make_member_calls(group: NoManagers) -> MemberCalls:
     return MemberCalls(replace(make_isolated_dependencies(BackupStore(MemoryStore())), group=group))
-
-
-def make_action_context() -> ActionContext:
-    authority = LeadershipAuthority(
-        m.RequestHeader(leadership_token="t", cluster_name="etcd"), lambda: timedelta(seconds=9)
-    )
-    return ActionContext(action=a.Rest(), view=running_world().view(), authority=authority, memory=LeaderMemory())
 
 
 def take_scheduled_backup(group: NoManagers) -> str:

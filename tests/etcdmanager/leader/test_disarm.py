@@ -11,7 +11,7 @@ from etcdmanager.daemon.leader.execution.maintenance import MaintenanceExecutor
 from etcdmanager.daemon.leader.execution.member_calls import MemberCalls
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.responses import Alarm, RaisedAlarm
-from tests.etcdmanager.leader.test_backup_source import make_action_context
+from tests.etcdmanager.leader.action_contexts import make_action_context
 
 
 @pytest.mark.parametrize(("cleared", "remembered"), [(Alarm.CORRUPT, set()), (Alarm.NOSPACE, {7})])

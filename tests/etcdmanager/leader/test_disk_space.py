@@ -16,8 +16,8 @@ from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.view import Running
 from etcdmanager.etcd._disk_space import find_shortage, need_to_defragment
 from etcdmanager.stored.control.member_requests import MemberOperation
-from tests.etcdmanager.leader.test_member_requests import queue_member_request
-from tests.etcdmanager.leader.test_simulated_maintenance import MIB, fill_to_quota, find_notice, run_for_minutes
+from tests.etcdmanager.leader.full_databases import MIB, fill_to_quota, find_notice, run_for_minutes
+from tests.etcdmanager.leader.member_requests import queue_member_request
 from tests.simulator.world import ClusterModel, PeerModel, running_world
 
 

@@ -7,21 +7,14 @@ from datetime import timedelta
 
 import pytest
 
-from agents.errors import TransientError
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.decide import decide_next_action
 from etcdmanager.daemon.leader.state.observe import peer_from_description
 from etcdmanager.daemon.leader.state.view import ClusterView, DataDirState, MemberProbe, RepeatedFailure
 from etcdmanager.peering import messages as m
-from tests.etcdmanager.leader.test_observe import SERVING
+from tests.etcdmanager.leader.failing_actions import fail_actions
+from tests.etcdmanager.leader.observations import SERVING
 from tests.simulator.world import ClusterModel, PeerModel, fresh_world, queue_restore, running_world
-
-
-def fail_actions(world: ClusterModel, peer: str, *actions: type[a.Action]) -> None:
-    """Make a peer return an error for each of the given action types."""
-    world.refuse = lambda target, action: (
-        TransientError("its disk is read-only") if target == peer and isinstance(action, actions) else None
-    )
 
 
 def run_restore_until(world: ClusterModel, until: str) -> ClusterView:

@@ -12,8 +12,9 @@ from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.rules.membership import remove_lost_member
 from etcdmanager.daemon.leader.rules.requests import carry_out_member_request
 from etcdmanager.daemon.leader.state.view import Running
-from etcdmanager.stored.control.member_requests import MemberOperation, MemberRequest
-from tests.etcdmanager.leader.test_failing_members import fail_actions
+from etcdmanager.stored.control.member_requests import MemberOperation
+from tests.etcdmanager.leader.failing_actions import fail_actions
+from tests.etcdmanager.leader.member_requests import queue_member_request
 from tests.simulator.world import ClusterModel, Effect, PeerModel, running_world
 
 
@@ -24,16 +25,6 @@ class RemovalTrackingWorld(ClusterModel):
         yield from super().effects(action)
         if isinstance(action, a.RemoveMember) and action.request:
             self.maintenance = replace(self.maintenance, removed_for=self.maintenance.removed_for | {action.request})
-
-
-def queue_member_request(
-    world: ClusterModel, verb: MemberOperation, member: str, *, within: timedelta | None = None
-) -> None:
-    name, limit = f"r{len(world.member_requests) + 1}", world.now + within if within is not None else None
-    request = MemberRequest(
-        id=name, verb=verb, member=member, requested_by="me", requested_at=world.now, not_after=limit
-    )
-    world.member_requests.append(request)
 
 
 def test_request_blocked_by_dead_member_does_not_block_its_replacement() -> None:

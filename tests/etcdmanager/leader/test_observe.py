@@ -12,7 +12,7 @@ from agents.errors import AccessError, SpecError
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store, VersionedBlob
 from agents.values.versions import Version
-from etcdmanager.config.spec import ClusterSpec, EtcdNode
+from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader.decide import decide_next_action
 from etcdmanager.daemon.leader.state.memory import LeaderMemory
 from etcdmanager.daemon.leader.state.observe import ClusterObserver, peer_from_description, peer_from_info
@@ -23,42 +23,10 @@ from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.pause import MAX_PAUSE
 from etcdmanager.stored.control.store import ControlStore
+from tests.etcdmanager.leader.observations import BLANK, SERVING
 from tests.fakes.isolated_leader import make_isolated_dependencies
 from tests.fakes.store_faults import Fault, FaultyStore
 from tests.simulator.world import running_world
-
-NODE = EtcdNode(
-    name="etcd-a",
-    peer_urls=("https://a:2380",),
-    client_urls=("https://a:4001",),
-    quarantined_client_urls=("https://a:3994",),
-)
-STATE = m.EtcdState(cluster=m.EtcdCluster(token="T1", nodes=(NODE,)), etcd_version="3.5.16")
-LIVE = m.LiveStatus(
-    member_id=1,
-    cluster_id=7,
-    leader_id=1,
-    raft_index=9,
-    raft_applied_index=9,
-    raft_term=2,
-    revision=5,
-    db_size_bytes=4096,
-    version="3.5.16",
-)
-BLANK = m.MemberDescription(
-    peer_id="etcd-a", info=m.MemberInfo(cluster_name="etcd", node=NODE, state=None, disk_empty=True)
-)
-SERVING = replace(
-    BLANK,
-    info=replace(BLANK.info, state=STATE, disk_empty=False),
-    disk=m.DiskReport(has_state=True, data_tokens=("T1",)),
-    process=m.ProcessReport(running=True, cluster_token="T1", quarantined=False),
-    etcd=LIVE,
-    binaries=(
-        m.BinariesReport(version="3.5.16", directory="/opt"),
-        m.BinariesReport(version="unreadable", directory="/x"),
-    ),
-)
 
 
 def observe_store(store: Store) -> ClusterView:

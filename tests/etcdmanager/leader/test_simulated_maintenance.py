@@ -13,37 +13,14 @@ from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
 from etcdmanager.daemon.leader.state.maintenance import HASH_TIMED_OUT
 from etcdmanager.stored.control.member_requests import MemberOperation, MemberRequest
+from tests.etcdmanager.leader.full_databases import MIB, NOSPACE, fill_to_quota, find_notice, run_for_minutes
 from tests.simulator.world import ClusterModel, PeerModel, running_world
 
 pytestmark = pytest.mark.extended
 
-MIB = 1 << 20
-NOSPACE = "memberID:1 alarm:NOSPACE "
-
-
-def fill_to_quota(world: ClusterModel, *, in_use: int) -> ClusterModel:
-    """Fill every member's database to its quota of 100 MiB."""
-    world.quota_bytes = 100 * MIB
-    for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 100 * MIB, in_use
-    world.alarms = [NOSPACE]
-    return world
-
-
-def run_for_minutes(world: ClusterModel, minutes: int) -> LeaderDecision:
-    until = world.now + timedelta(minutes=minutes)
-    decision = world.run_round()
-    while world.now < until:
-        decision = world.run_round()
-    return decision
-
 
 def notice_codes(decision: LeaderDecision) -> set[str]:
     return {notice.code for notice in decision.remarks}
-
-
-def find_notice(decision: LeaderDecision, code: str) -> a.Notice:
-    return next(notice for notice in decision.remarks if notice.code == code)
 
 
 def test_hashes_are_compared_hourly_and_soon_after_leader_change() -> None:

@@ -21,7 +21,7 @@ from etcdmanager.daemon.leader.state.observe import ClusterObserver
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import DeltaSegment, RevisionTime
-from tests.etcdmanager.leader.test_member_map import SinglePeerGroup
+from tests.etcdmanager.leader.peer_groups import SinglePeerGroup
 from tests.fakes.isolated_leader import make_isolated_dependencies
 from tests.fakes.store_faults import Fault, FaultyStore
 from tests.simulator.virtual_time import START, VirtualLoop

@@ -39,8 +39,8 @@ from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.compaction import compact_deltas
 from etcdmanager.stored.deltas.segment import DeltaSegment
 from etcdmanager.stored.deltas.store import DeltaStore
-from tests.agents.stores.test_s3 import enable_versioning
-from tests.etcdmanager.leader.test_observe import LIVE, NODE, SERVING, STATE
+from tests.agents.stores.s3_buckets import enable_versioning
+from tests.etcdmanager.leader.observations import LIVE, NODE, SERVING, STATE
 from tests.fakes.isolated_leader import NoManagers, make_isolated_dependencies
 from tests.fakes.leader import make_upstream_meta
 from tests.support.s3 import S3Server, s3_server

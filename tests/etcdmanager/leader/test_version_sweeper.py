@@ -12,8 +12,8 @@ import pytest
 from agents.stores.memory import MemoryStore
 from agents.stores.protocol import Store
 from etcdmanager.daemon.leader.version_sweeper import sweep_old_versions
-from tests.agents.stores.test_old_versions import format_listing
-from tests.agents.stores.test_s3 import open_s3_store
+from tests.agents.stores.listings import format_listing
+from tests.agents.stores.s3_buckets import open_s3_store
 from tests.simulator.virtual_time import VirtualLoop
 from tests.support.http import FakeResponse, Request, http_server
 

@@ -11,10 +11,10 @@ from agents.stores.local import LocalStore
 from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.base_backups import find_newest_base
 from etcdmanager.stored.deltas.store import DeltaStore
-from tests.etcdmanager.cli.test_corrupt_backups import change_byte
-from tests.etcdmanager.deltas.test_point_in_time import wait_until
+from tests.etcdmanager.cli.corruption import change_byte
+from tests.etcdmanager.deltas.delta_harness import wait_until
+from tests.etcdmanager.scenarios.commands import CLUSTER, run_etcd_manager
 from tests.etcdmanager.scenarios.helpers import read_value, store_path, take_backup
-from tests.etcdmanager.scenarios.test_disaster_recovery import CLUSTER, run_etcd_manager
 from tests.support.etcd_binaries import VERSION, etcd_binaries
 from tests.support.managers import manager_group
 

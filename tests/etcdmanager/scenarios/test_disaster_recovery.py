@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
-import subprocess
-import sys
 import time
 from datetime import timedelta
 from pathlib import Path
@@ -16,18 +14,12 @@ import pytest
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
 from etcdmanager.daemon.status.read import read_report
+from tests.etcdmanager.scenarios.commands import CLUSTER, run_etcd_manager
 from tests.etcdmanager.scenarios.helpers import queue_restore, read_value, take_backup
 from tests.support.managers import ManagerGroup, manager_group
 
 pytestmark = pytest.mark.etcd
-#: The cluster name that follows from the store URL of `manager_group`.
-CLUSTER = "store"
 YES = ("--yes", "--cluster", CLUSTER)
-
-
-async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.CompletedProcess[str]:
-    argv = [sys.executable, "-m", "etcdmanager.cli", *words, "--backup-store", group.store_url, "--name", CLUSTER]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
 
 
 async def wait_for_recommended_source(group: ManagerGroup, source: str) -> None:

@@ -10,8 +10,8 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import kops_cluster_from_url
+from tests.etcdmanager.manager_commands import run_etcd_manager
 from tests.etcdmanager.scenarios.helpers import read_cluster_id, read_value, set_member_count, take_backup
-from tests.etcdmanager.test_observability import run_etcd_manager
 from tests.support.etcd_binaries import VERSION
 from tests.support.isolated_group import DNS_SUFFIX, IsolatedGroup, in_own_network, isolated_group
 from tests.support.released import unpack_released

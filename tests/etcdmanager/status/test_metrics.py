@@ -12,18 +12,17 @@ from agents.service.metrics import Metrics
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader.decide import decide_next_action
-from etcdmanager.daemon.leader.loop import LeaderLoopStatus
 from etcdmanager.daemon.leader.state.backup_stats import BackupStats, LatestBackups
 from etcdmanager.daemon.member.setup import EtcdRestarted, HealthChecked
 from etcdmanager.daemon.status.counters import ManagerCounters, MeasurementRelay, restore_outcome_labels
 from etcdmanager.daemon.status.gauges import all_metric_names, register_free_space_gauge, register_gauges
-from etcdmanager.daemon.status.observed_state import ObservedState
 from etcdmanager.peering.client import CompletedRpc
 from etcdmanager.stored.backups.taking.take import SnapshotRead, SnapshotStored
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.restore_command import RestoreCommand
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
+from tests.etcdmanager.status.observed_states import make_observed_state
 from tests.simulator.world import START, queue_restore, running_world
 
 DOCS = Path(__file__).resolve().parents[3] / "docs/reference/metrics.md"
@@ -41,24 +40,6 @@ RESTORE_OUTCOMES: list[tuple[a.Action, tuple[str, str] | None]] = [
     ),
     (a.Rest(), None),
 ]
-
-
-def make_observed_state(*, leads: bool) -> ObservedState:
-    world = running_world(3)
-    world.settle()
-    view = world.view()
-    loop_status = LeaderLoopStatus(leading=leads, epoch=3, view=view, decision=decide_next_action(view))
-    return ObservedState(
-        agent="etcd-manager@main",
-        now=view.now,
-        member=None,
-        sights=(),
-        lock=None,
-        leads=leads,
-        news=loop_status,
-        backup_interval=timedelta(minutes=15),
-        deltas=DeltaCollectorStatus(),
-    )
 
 
 def scrape(metrics: Metrics) -> dict[str, float]:

@@ -20,52 +20,17 @@ from agents.host.local import LocalHost
 from agents.stores.local import LocalStore
 from agents.stores.protocol import VersionedBlob
 from etcdmanager.config.spec import ManagerConfig
-from etcdmanager.daemon.election.controller import LockAccessStatus
 from etcdmanager.daemon.election.lock import encode_lock_record
-from etcdmanager.daemon.election.lock_record import LONG_TTL, LockRecord
+from etcdmanager.daemon.election.lock_record import LONG_TTL
 from etcdmanager.daemon.leader.loop import LeaderLoopStatus
 from etcdmanager.daemon.status.liveness import read_live_report
 from etcdmanager.daemon.status.observe import StatusSources
 from etcdmanager.daemon.status.publish import MIN_PUBLISH_INTERVAL, STATUS_FILE_INTERVAL, StatusPublisher
 from etcdmanager.daemon.status.report import build_manager_status_document, build_status
 from etcdmanager.stored.control.store import ControlStore
-from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
-from etcdmanager.stored.replication.secondary_store import SecondaryStoreStatus
-from etcdmanager.stored.replication.spool import SpoolStatus
+from tests.etcdmanager.status.idle_follower import LOCK, IdleFollower
 from tests.etcdmanager.status.views import leading
 from tests.simulator.virtual_time import START, VirtualClock, VirtualLoop
-
-LOCK = LockRecord(holder="etcd-b", epoch=1, renewed_at=START, expires_at=START, acquired_at=START)
-
-
-class IdleFollower:
-    """Fake status sources of an idle manager that is not the leader."""
-
-    described = None
-
-    async def describe(self) -> None:
-        """Return no member description."""
-
-    def sources(self) -> StatusSources:
-        return cast(
-            "StatusSources",
-            SimpleNamespace(
-                handlers=self,
-                gossip=SimpleNamespace(list_peer_health=tuple, find_upstream_leader=str),
-                lock=SimpleNamespace(
-                    is_held=True,
-                    last_seen_record=LOCK,
-                    lease=None,
-                    orphaned_epoch=None,
-                    get_takeover_delay=lambda: None,
-                    count_missing_voters=lambda: 0,
-                ),
-                lock_keeper=SimpleNamespace(news=LockAccessStatus()),
-                leader=SimpleNamespace(news=LeaderLoopStatus(leading=False)),
-                deltas=SimpleNamespace(collector_status=DeltaCollectorStatus()),
-                safekeeping=SimpleNamespace(secondary_store_status=SecondaryStoreStatus(), spool_status=SpoolStatus()),
-            ),
-        )
 
 
 def test_status_is_still_published_on_schedule_if_clock_is_set_back(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from etcdmanager.daemon.status.report import build_leader_report, build_status, 
 from etcdmanager.stored.control.store import ControlStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.collect import DeltaCollectorStatus
-from tests.etcdmanager.status.test_metrics import make_observed_state
+from tests.etcdmanager.status.observed_states import make_observed_state
 from tests.etcdmanager.status.views import leading
 from tests.fakes.clock import FakeClock
 from tests.fakes.store_faults import Fault, FaultyStore

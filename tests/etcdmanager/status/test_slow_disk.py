@@ -24,7 +24,7 @@ from etcdmanager.operations.doctor.view import DoctorView
 from etcdmanager.peering._latency import WAL_FSYNC, RecentLatency
 from etcdmanager.peering.wire import description_from_wire, description_to_wire
 from etcdmanager.stored.control.store import ControlStore
-from tests.etcdmanager.doctor.test_examine import load_test_config
+from tests.etcdmanager.doctor.configs import load_test_config
 from tests.etcdmanager.status.views import following, leading
 
 SLOW = RecentLatency(operation=WAL_FSYNC, median_microseconds=96_000, p99_microseconds=127_000, is_slow=True)

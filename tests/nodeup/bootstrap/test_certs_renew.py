@@ -26,7 +26,7 @@ from nodeup.certificates.pem import extract_certificate
 from protokube.renewal.signer import process_renewal_requests
 from tests.fakes.host import FakeHost
 from tests.fakes.renewal_cluster import RenewalCluster
-from tests.nodeup.bootstrap.test_joining import CLUSTER, KUBECONFIG, Worker, example, worker
+from tests.nodeup.bootstrap.joining_worker import CLUSTER, KUBECONFIG, Worker, example, worker
 from tests.support.http import http_server
 
 pytestmark = pytest.mark.extended

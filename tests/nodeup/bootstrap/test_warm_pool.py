@@ -15,7 +15,7 @@ from nodeup.resources.certificate import BootstrapCertificates
 from nodeup.resources.protocol import RunContext
 from protokube.renewal.registration import NodeRegistration, is_issued_for_registration
 from tests.fakes.plan_context import plan_context
-from tests.nodeup.bootstrap.test_worker import Node, node
+from tests.nodeup.bootstrap.worker_node import Node, node
 
 __all__ = ["node"]
 

@@ -9,33 +9,12 @@ from hypothesis import strategies as st
 
 from agents.errors import SpecError, VerificationError
 from nodeup.bundle.manifest import (
-    BundledImage,
-    BundleEntry,
-    BundleManifest,
     decode_manifest,
     encode_manifest,
     state_path,
     validate_entry_path,
 )
-
-MANIFEST = BundleManifest(
-    cluster_name="demo.example.com",
-    instance_group="control-plane-main",
-    role="ControlPlane",
-    kubernetes_version="1.34.0",
-    architectures=("amd64",),
-    with_secrets=True,
-    packages=("iptables",),
-    images=(
-        BundledImage(
-            reference="registry.k8s.io/pause:3.10.1", architecture="amd64", path="images/pause.tar", is_run=True
-        ),
-    ),
-    entries=(
-        BundleEntry(path="assets/sha256:00_kubelet", sha256="00" * 32, size_bytes=7),
-        BundleEntry(path="boot/kube_env.yaml", sha256="", size_bytes=0),
-    ),
-)
+from tests.nodeup.bundle.manifests import MANIFEST
 
 
 def test_manifest_round_trips() -> None:

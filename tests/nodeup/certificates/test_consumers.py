@@ -9,7 +9,7 @@ from nodeup.certificates.inventory import find_certificate_locations
 from nodeup.planners import plan
 from nodeup.planners.context import PlanContext, Profile
 from nodeup.resources.certificate import Certificate
-from tests.nodeup.explain.test_measure import ASSETS
+from tests.nodeup.explain.assets import ASSETS
 from tests.nodeup.planners.control_plane import AUTHORITIES, control_plane
 
 #: Certificates that no pod uses, only systemd units, commands and operators.

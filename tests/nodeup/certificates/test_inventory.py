@@ -20,7 +20,7 @@ from nodeup.resources.container_restart import CONTAINER_RESTARTS_ID
 from tests.fakes.clock import FakeClock
 from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import keypair, keyset
-from tests.nodeup.explain.test_measure import ASSETS
+from tests.nodeup.explain.assets import ASSETS
 from tests.nodeup.planners.control_plane import control_plane
 
 NOW = FakeClock().now()

@@ -14,25 +14,8 @@ from agents.errors import VerificationError
 from agents.host.rooted import RootedHost
 from nodeup.status.progress import ProgressReporter
 from tests.fakes.clock import FakeClock
+from tests.nodeup.cli.assets_command import ROOT, run_assets_command
 from tests.support.http import FakeResponse, Request, http_server
-
-ROOT = Path(__file__).resolve().parents[3]
-
-
-def run_assets_command(store: Path, root: Path, *words: str) -> tuple[int, str]:
-    argv = [
-        sys.executable,
-        "-m",
-        "nodeup.cli",
-        "assets",
-        "--conf",
-        str(store / "boot/control-plane-main/kube_env.yaml"),
-        *words,
-    ]
-    done = subprocess.run(
-        [*argv, "--root", str(root)], cwd=ROOT, capture_output=True, text=True, check=False, timeout=120
-    )
-    return done.returncode, done.stdout or done.stderr
 
 
 def create_example_store(directory: Path, assets_base: str) -> Path:

@@ -11,10 +11,8 @@ from nodeup.cluster.preflight.check import Preflight
 from nodeup.cluster.preflight.report import Severity
 from nodeup.cluster.rollout.client._kops_warnings import find_kops_warnings
 from nodeup.cluster.rollout.client._state_store import read_groups
+from tests.nodeup.cluster.base_url import CONFIG, GROUP, apply_base_url
 from tests.nodeup.cluster.preflight.stores import CLUSTER, NOW, edit, write_cluster
-
-GROUP = "control-plane-us-east-1a"
-CONFIG = f"igconfig/control-plane/{GROUP}/nodeupconfig.yaml"
 
 
 def read_warnings(cluster: Path, **environment: str) -> str:
@@ -24,13 +22,6 @@ def read_warnings(cluster: Path, **environment: str) -> str:
     assert bool(findings) == bool(plan)
     assert all(finding.severity is Severity.WARNING and finding.message in plan for finding in findings), findings
     return plan
-
-
-def apply_base_url(cluster: Path, release: str, *, recorded: str) -> None:
-    """Source: kops pkg/nodemodel/nodeupconfigbuilder.go."""
-    source = f"https://assets.example.com/{release}/images/kops-controller-amd64.tar.gz"
-    edit(cluster / CONFIG, images={"amd64": [{"sources": [source], "hash": "a" * 64}]})
-    (cluster / "kops-version.txt").write_text(recorded)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from nodeup.resources.file import File
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.revert import REGISTRY_CONFIG_DIRECTORY
 from tests.fakes.plan_context import plan_context
-from tests.nodeup.engine.test_rollback import rollback
+from tests.nodeup.engine.rollbacks import rollback
 from tests.support.simulated_machine import Machine, PowerCutError, make_file_resource
 
 SWAPPINESS = "/proc/sys/vm/swappiness"

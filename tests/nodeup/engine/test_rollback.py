@@ -1,25 +1,22 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import timedelta
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agents.errors import NotFoundError, TransientError, VerificationError
-from nodeup.engine.converge import ConvergeResult
-from nodeup.engine.recorder import ChangeRecorder
 from nodeup.engine.rollback_graph import select_rollback_target
-from nodeup.engine.undo_records import RecordedRun, generate_run_id, read_last_run_id, read_runs
+from nodeup.engine.undo_records import read_last_run_id, read_runs
 from nodeup.resources.container_restart import ContainerRestarts, ReadOnceContainer
 from nodeup.resources.file import Symlink
 from nodeup.resources.kinds import AnyResource
 from nodeup.resources.revert import SAVED_VERSIONS_DIRECTORY
 from nodeup.resources.unit import Unit
-from nodeup.run.rollback import execute_rollback, plan_rollback
-from tests.fakes.run_context import run_context
+from nodeup.run.rollback import plan_rollback
 from tests.fakes.systemd import FakeUnit
+from tests.nodeup.engine.rollbacks import rollback
 from tests.support.examples import examples
 from tests.support.simulated_machine import UNITS, Machine, PowerCutError, make_file_resource, make_unit_resource
 
@@ -27,21 +24,6 @@ API_SERVER = b"""
 metadata: {name: kube-apiserver}
 spec: {containers: [{name: kube-apiserver, args: [--audit-policy-file=/etc/a, --oidc-ca-file=/etc/operators]}]}
 """
-
-
-def rollback(machine: Machine, before: str = "") -> ConvergeResult:
-    machine.began += timedelta(hours=1)
-    runs = read_runs(machine.host)
-    graph = plan_rollback(machine.host, runs, select_rollback_target(runs, before))
-    recorder = ChangeRecorder(
-        machine.host,
-        RecordedRun(
-            id=generate_run_id(machine.began, after=read_last_run_id(machine.host)),
-            began=machine.began,
-            verb="rollback",
-        ),
-    )
-    return execute_rollback(graph, machine.host, run_context(machine.host), recorder)
 
 
 def active_units(machine: Machine) -> dict[str, bool]:

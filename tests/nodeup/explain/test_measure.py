@@ -15,15 +15,11 @@ from nodeup.explain.target import (
 )
 from nodeup.explain.variations import InputSource, InputVariation, format_input_value, iter_variations
 from nodeup.planners.context import PlanContext
-from tests.fakes.plan_context import CNI, CONTAINERD, plan_context
+from tests.fakes.plan_context import plan_context
+from tests.nodeup.explain.assets import ASSETS
 from tests.nodeup.planners.control_plane import control_plane, etcd_pod
 
 pytestmark = pytest.mark.extended
-
-NAMES = ("kubelet", "kubectl", "runc.amd64", "nerdctl-2.0.0-linux-amd64.tar.gz", "crictl-v1.34.0-linux-amd64.tar.gz")
-ASSETS = {
-    "amd64": [f"{'0' * 64}@{url}" for url in (*(f"https://example.com/{name}" for name in NAMES), CNI, CONTAINERD)]
-}
 
 
 def influences_by_path(target: ExplainTarget, context: PlanContext) -> dict[str, InputInfluence[str | None]]:

@@ -14,7 +14,7 @@ from agents.errors import TransientError
 from nodeup.facts.document import parse_facts
 from nodeup.facts.facts import AzureFacts, CloudFacts, OtherCloudFacts
 from nodeup.facts.observe import fetch_network_facts, read_cached_network_facts
-from tests.agents.clouds.test_metadata import make_host_with_config_drive
+from tests.agents.clouds.config_drive import make_host_with_config_drive
 from tests.fakes.host import FakeHost
 from tests.support.closed_port import closed_port_url
 from tests.support.http import FakeResponse, http_server

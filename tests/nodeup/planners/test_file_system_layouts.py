@@ -26,7 +26,7 @@ from nodeup.resources.mount import BindMount
 from nodeup.resources.unit import Unit
 from tests.fakes.plan_context import by_id, file_text, plan_context
 from tests.nodeup.planners.control_plane import control_plane, etcd_pod
-from tests.nodeup.planners.test_matrix import ASSETS, IPV4, iter_nodes
+from tests.nodeup.planners.node_matrix import ASSETS, IPV4, iter_nodes
 from tests.support.file_system_layouts import LAYOUTS, Layout, Mount
 
 ETCD_ARCHIVE = "etcd-v3.6.12-linux-amd64.tar.gz"

@@ -20,7 +20,7 @@ from nodeup.resources.kinds import AnyResource
 from nodeup.resources.mount import FormattedVolume
 from tests.fakes.plan_context import by_id, file_text, plan_context
 from tests.nodeup.planners.control_plane import control_plane
-from tests.nodeup.planners.test_matrix import ASSETS
+from tests.nodeup.planners.node_matrix import ASSETS
 from tests.support.simulated_machine import Machine, make_file_resource
 
 _ALIASES = {

@@ -16,7 +16,7 @@ from nodeup.resources.unit import Unit
 from nodeup.run.stability_check import check_stability
 from tests.fakes.run_context import run_context
 from tests.fakes.systemd import FakeUnit
-from tests.nodeup.run.test_stability_check import KUBELET, UnitSimulation
+from tests.nodeup.run.unit_simulation import KUBELET, UnitSimulation
 
 MANAGER = Unit(
     name="etcd-manager@main.service",

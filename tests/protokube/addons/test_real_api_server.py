@@ -23,8 +23,8 @@ from protokube.addons.controller import KUBECONFIG, RECONCILE_INTERVAL, AddonCon
 from protokube.addons.output import collect_addon_reports, find_addon_source
 from protokube.addons.record import parse_install_records
 from protokube.spec import AddonsSettings, ProtokubeConfig
-from tests.examples.test_real_stores import load_real_store
 from tests.support.kube_api_server import require_program, running_api_server
+from tests.support.state_stores import load_real_store
 
 pytestmark = pytest.mark.slow
 

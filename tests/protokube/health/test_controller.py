@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 
 import pytest
 from hypothesis import given
@@ -22,34 +21,13 @@ from protokube.health.conditions import (
     make_publishable,
     select_changes,
 )
-from protokube.health.controller import HealthController
-from protokube.health.output import format_health_lines
 from protokube.watch.node import LocalNode
 from tests.fakes.clock import FakeClock
-from tests.protokube.node_machine import DOCTOR, FULL_DISK, NODEUP, NodeMachine
+from tests.protokube.health.fake_machine import MINUTE, Machine
+from tests.protokube.node_machine import DOCTOR, FULL_DISK, NODEUP
 
 NODE = LocalNode(name="node-0", uid="uid", resource_version="1")
 FINDING = Finding(rule="ND002", area="disk", severity="critical", message="/var is full", fix="du -xh /var")
-MINUTE = timedelta(minutes=1)
-
-
-class Machine(NodeMachine):
-    """A machine with a health controller and a virtual clock, whose Node is not registered."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.clock = FakeClock()
-        environment = {"S3_SECRET_ACCESS_KEY": "hunter2hunter2"}
-        self.controller = HealthController(
-            self.host, self.clock, environment, interval=10 * MINUTE, get_node=lambda: None
-        )
-
-    def run_for(self, duration: timedelta) -> list[str]:
-        """Run the controller, and return its lines in `protokube status`."""
-        end = self.clock.now() + duration
-        while self.clock.now() < end:
-            self.clock.advance(self.controller.reconcile())
-        return [line.strip() for line in format_health_lines({"health": self.controller.component_status.details})]
 
 
 def test_healthy_node_is_checked_after_two_minutes_and_then_every_ten() -> None:

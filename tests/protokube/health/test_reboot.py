@@ -18,7 +18,7 @@ from agents.host.rooted import RootedHost
 from agents.kube.node_annotations import TASK_JOURNAL_FILE
 from protokube.health._reboot import check_reboot
 from tests.fakes.host import FakeHost
-from tests.protokube.health.test_controller import Machine
+from tests.protokube.health.fake_machine import Machine
 
 HOUR = timedelta(hours=1)
 #: A machine that booted ten minutes ago.

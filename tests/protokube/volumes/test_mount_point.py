@@ -8,6 +8,7 @@ import pytest
 
 from protokube.volumes.mount_point import effective_mount_point
 from protokube.volumes.view import MountTableEntry
+from tests.protokube.volumes.mount_names import UPSTREAM_MOUNT_NAMES
 from tests.protokube.volumes.views import IN_PLACE, PLACE, WANTED
 from tests.support.clouds import CLOUDS
 
@@ -38,19 +39,6 @@ MOUNT_POINT_CASES: dict[str, tuple[tuple[MountTableEntry, ...], str, str]] = {
 def test_mount_point_is_default_unless_upstream_mount_can_be_reused(name: str) -> None:
     mounts, configured, expected = MOUNT_POINT_CASES[name]
     assert effective_mount_point(replace(WANTED, mount_point=configured), PLACE, mounts) == expected
-
-
-#: The directory name that upstream etcd-manager uses on each cloud. Source: MountName in its pkg/volumes/*/volumes.go.
-UPSTREAM_MOUNT_NAMES = {
-    "aws": "master-vol-0123456789abcdef0",
-    "azure": "master-a.etcd-main.demo.example.com",
-    "digitalocean": "master-506f78a4-e098-11e5-ad9f-000f53306ae1",
-    "gce": "master-us-east4-a-a-etcd-main-demo-example-com",
-    "hetzner": "hcloud-100200",
-    "linode": "linode-100200",
-    "openstack": "master-a.etcd-main.demo.example.com",
-    "scaleway": "scw-506f78a4-e098-11e5-ad9f-000f53306ae1",
-}
 
 
 @pytest.mark.parametrize("parent", ["/mnt", "/mnt/disks"])

@@ -18,8 +18,8 @@ import yaml
 
 from agents.clouds.select import create_volumes_client
 from tests.protokube.sandbox import Sandbox
-from tests.protokube.volumes.test_mount_point import UPSTREAM_MOUNT_NAMES
-from tests.protokube.volumes.test_on_loop_devices import format_with_files
+from tests.protokube.volumes.file_systems import format_with_files
+from tests.protokube.volumes.mount_names import UPSTREAM_MOUNT_NAMES
 from tests.support.clouds import CLOUDS, Cloud
 from tests.support.disks import fill_with_noise
 

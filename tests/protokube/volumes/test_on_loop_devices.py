@@ -24,6 +24,7 @@ from protokube.volumes.steps import Check, Refuse
 from protokube.volumes.view import BlockDevice, DeviceFilesystem, FsckResult
 from tests.fakes.clock import FakeClock
 from tests.protokube.sandbox import CLUSTER, Sandbox, run_checked
+from tests.protokube.volumes.file_systems import format_with_files
 from tests.protokube.volumes.views import NOW
 from tests.support.disks import atari_lookalike, fill_with_noise, noise, write
 
@@ -65,17 +66,6 @@ def settle(sandbox: Sandbox, config: Path) -> dict[str, object]:
 
 def hash_device(device: str) -> str:
     return sha256(Path(device).read_bytes()).hexdigest()
-
-
-def format_with_files(device: str, *files: tuple[str, bytes], directory: Path) -> None:
-    """Create an ext4 file system that contains the given files."""
-    tree = directory / "tree"
-    for name, content in files:
-        path = tree / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content)
-    tree.mkdir(exist_ok=True)
-    run_checked("mkfs.ext4", "-q", "-F", "-E", "nodiscard", "-d", tree, device)
 
 
 def test_blank_device_is_formatted_mounted_given_identity_file_and_made_available_to_etcd_manager(

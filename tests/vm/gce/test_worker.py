@@ -25,10 +25,10 @@ from tests.fakes.gce_compute import PROJECT
 from tests.fakes.issued_certificates import CLUSTER_CA
 from tests.fakes.kops_controller import KopsController
 from tests.fakes.node_tokens import Identity, InvalidTokenError, Inventory
+from tests.machines.api_port import REQUEST_COMMAND, SERVERS, plan_worker_files
 from tests.machines.harness.controller import PORT
 from tests.machines.harness.network import GATEWAY
 from tests.machines.harness.shell import eventually
-from tests.machines.test_api_port_fallback import REQUEST_COMMAND, SERVERS, plan_worker_files
 from tests.support.swtpm import public_key, store_template, swtpm
 from tests.vm.gce.cloud import HOSTS, ZONE, Cloud
 from tests.vm.gce.cluster import CLUSTER, WORKERS, Cluster

@@ -2,23 +2,15 @@ from __future__ import annotations
 
 import random
 import struct
-import tempfile
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agents.errors import VerificationError
-from etcdmanager.stored.backups.formats.bolt import DatabaseContents, read_contents
+from tests.etcdmanager.backups.formats.databases import read_database
 from tests.support.examples import examples
 from tests.support.snapshot import bolt_database
-
-
-def read_database(database: bytes, *, size_bytes: int | None = None) -> DatabaseContents:
-    with tempfile.TemporaryFile() as file:
-        file.write(database)
-        file.flush()
-        return read_contents(file, size_bytes=size_bytes)
 
 
 @given(st.integers(0, 60))

@@ -30,8 +30,8 @@ from etcdmanager.stored.backups.formats.encryption import MAGIC, decrypt_stream,
 from etcdmanager.stored.backups.formats.encryption_keys import BackupKeys, parse_keys
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.control.backup_request import BackupRequest
+from tests.etcdmanager.manager_commands import run_etcd_manager
 from tests.etcdmanager.scenarios.helpers import read_value, store_path, take_backup
-from tests.etcdmanager.test_observability import run_etcd_manager
 from tests.support.http import FakeResponse, Request, http_server
 from tests.support.managers import manager_group
 from tests.support.s3 import S3Server, s3_server

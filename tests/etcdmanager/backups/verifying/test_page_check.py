@@ -17,7 +17,7 @@ from agents.errors import VerificationError, none_on_error
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.stored.backups.formats.bolt import DatabaseContents
 from etcdmanager.stored.backups.verifying.page_check import PageCheck, PageReducer
-from tests.etcdmanager.backups.formats.test_bolt import read_database
+from tests.etcdmanager.backups.formats.databases import read_database
 from tests.support.etcd_binaries import VERSION
 from tests.support.etcd_server import running_etcd
 from tests.support.examples import examples

@@ -17,6 +17,7 @@ from etcdmanager.object_history.apiserver._encryption import omit_unreachable_km
 from etcdmanager.object_history.apiserver.decoder import open_decoder
 from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
+from tests.etcdmanager.object_history.apiserver.kops_secrets import as_kops_secret
 from tests.support.etcd_binaries import etcd_binaries
 from tests.support.http import FakeResponse, http_server
 from tests.support.kube_api_server import PROGRAM, require_program
@@ -46,11 +47,6 @@ ENCRYPTED = StoredValue(
 def write_secret(directory: Path, content: bytes) -> None:
     directory.mkdir()
     (directory / "encryptionconfig").write_bytes(content)
-
-
-def as_kops_secret(config: str) -> bytes:
-    """Encode a secret as createSecret in kops' upup/pkg/fi/secrets/vfs_secretstore.go does."""
-    return json.dumps({"Data": base64.b64encode(config.encode()).decode()}).encode()
 
 
 @pytest.mark.parametrize("field", ["secretStore: {}", "configStore: {{secrets: '{}'}}"])

@@ -35,6 +35,7 @@ from etcdmanager.object_history.apiserver.locate import ApiServerSetup
 from etcdmanager.object_history.objects.names import parse_object_key
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
+from tests.etcdmanager.object_history.apiserver.real_kubectl import kubectl, kubectl_program
 from tests.support.kube_api_server import PROGRAM, require_program, write_encryption_config
 from tests.support.recorded_cluster import RecordedCluster, recorded_cluster, wait_until
 
@@ -55,17 +56,6 @@ class History:
     shown: Objects
     #: The address at which the cluster's only node claims that its kubelet listens.
     kubelet: socket.socket
-
-
-def kubectl_program() -> str:
-    return str(Path(require_program(PROGRAM, "Kubernetes' API server")).with_name("kubectl"))
-
-
-def kubectl(kubeconfig: Path, *arguments: str, stdin: object = None, check: bool = True) -> subprocess.CompletedProcess:
-    command = [kubectl_program(), f"--kubeconfig={kubeconfig}", f"--cache-dir={kubeconfig.parent}/cache", *arguments]
-    result = subprocess.run(command, input=json.dumps(stdin), capture_output=True, text=True, check=False, timeout=120)
-    assert not check or result.returncode == 0, result.stderr
-    return result
 
 
 def by_name(documents: list[dict]) -> Objects:

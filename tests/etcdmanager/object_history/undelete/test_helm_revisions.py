@@ -17,7 +17,7 @@ from etcdmanager.object_history.undelete._helm_revisions import (
 )
 from etcdmanager.object_history.undelete.model import Candidate, Role
 from tests.etcdmanager.object_history.undelete import samples
-from tests.etcdmanager.object_history.undelete.test_plan import SHOP, named, plan_for, recreated
+from tests.etcdmanager.object_history.undelete.plans import SHOP, named, plan_for, recreated
 
 MANAGED = {"annotations": {"meta.helm.sh/release-name": "books", "meta.helm.sh/release-namespace": "shop"}}
 CONFIG = named("ConfigMap", "theme", metadata=MANAGED, data={"color": "good"})

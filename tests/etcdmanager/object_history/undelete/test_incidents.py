@@ -13,14 +13,14 @@ from agents.codec.documents import load_yaml
 from agents.kube.selectors import matches_selector
 from etcdmanager.cli import run_command_line
 from etcdmanager.object_history.undelete.scope import parse_label_selector
+from tests.etcdmanager.object_history.undelete.exports import export
+from tests.etcdmanager.object_history.undelete.releases import RELEASE
 from tests.etcdmanager.object_history.undelete.samples import job, manifest, owned_by, plural, workload
-from tests.etcdmanager.object_history.undelete.test_search import export
 from tests.support.recorded_cluster import RecordedCluster, recorded_etcd
 
 pytestmark = pytest.mark.etcd
 
 RECORD = "sh.helm.release.v1.books.v1"
-RELEASE = {"annotations": {"meta.helm.sh/release-name": "books", "meta.helm.sh/release-namespace": "shop"}}
 PRUNED = {"labels": {"app": "blog"}}
 
 

@@ -17,9 +17,9 @@ from etcdmanager.object_history.undelete._verdict import find_collateral_removal
 from etcdmanager.object_history.undelete.model import Candidate, LiveObjects, Plan, Role, SkipReason
 from etcdmanager.object_history.undelete.scope import Scope
 from tests.etcdmanager.object_history.undelete import samples
+from tests.etcdmanager.object_history.undelete.plans import SHOP, deleted, named, names, plan_for, step_for
+from tests.etcdmanager.object_history.undelete.rule_cases import custom, later, plan_over
 from tests.etcdmanager.object_history.undelete.samples import Document, manifest
-from tests.etcdmanager.object_history.undelete.test_plan import SHOP, deleted, named, names, plan_for, step_for
-from tests.etcdmanager.object_history.undelete.test_rules import custom, later, plan_over
 
 
 def plan_beside(candidate: Candidate, *pods: Document) -> Plan:

@@ -24,10 +24,10 @@ import pytest
 from agents.kube.api import PatchType
 from etcdmanager.object_history.objects.formatting import format_yaml
 from etcdmanager.object_history.undelete.client import FIELD_MANAGER
-from tests.etcdmanager.object_history.apiserver.test_real_api_server import kubectl_program
+from tests.etcdmanager.object_history.apiserver.real_kubectl import kubectl_program
 from tests.etcdmanager.object_history.undelete import samples
+from tests.etcdmanager.object_history.undelete.real_cluster import CONFIRM, HELD, Cluster, cluster  # noqa: F401
 from tests.etcdmanager.object_history.undelete.samples import Document, manifest
-from tests.etcdmanager.object_history.undelete.test_real_cluster import CONFIRM, HELD, Cluster, cluster  # noqa: F401
 from tests.kubernetes.programs import helm_program
 from tests.support.recorded_cluster import wait_until
 

@@ -21,8 +21,8 @@ from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.segment import Change, DeltaSegment, RevisionTime
 from etcdmanager.stored.deltas.store import DeltaStore
+from tests.etcdmanager.object_history.undelete.releases import RELEASE
 from tests.etcdmanager.object_history.undelete.samples import manifest, owned_by, plural
-from tests.etcdmanager.object_history.undelete.test_incidents import RELEASE
 from tests.support.recorded_cluster import recorded_etcd
 
 pytestmark = pytest.mark.etcd

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any
 
 import pytest
 from hypothesis import given, seed
@@ -29,46 +28,20 @@ from etcdmanager.object_history.undelete.model import (
     Plan,
     Role,
     SkipReason,
-    Step,
     container_keys,
 )
 from tests.etcdmanager.object_history.undelete import samples
-from tests.etcdmanager.object_history.undelete.samples import Document, manifest, owned_by
-
-
-def deleted(document: Document, *owners: Candidate, **fields: Any) -> Candidate:
-    metadata, group = document["metadata"], document["apiVersion"].rpartition("/")[0]
-    key = ObjectKey(samples.plural(document["kind"]), group, metadata.get("namespace", ""), metadata["name"])
-    references = owned_by(*(owner.document for owner in owners)) if owners else {}
-    metadata = {**metadata, **references, "uid": f"old {key}", "resourceVersion": "7"}
-    return Candidate(key=key, document={**document, "metadata": metadata}, **fields)
-
-
-def named(kind: str, name: str, *owners: Candidate, **fields: Any) -> Candidate:
-    return deleted(manifest(kind, name, "shop", **fields), *owners)
-
-
-def recreated(document: Document) -> Document:
-    return {**document, "metadata": {**document["metadata"], "uid": f"new {document['metadata']['name']}"}}
-
-
-SHOP = deleted(manifest("Namespace", "shop"), role=Role.NAMED)
-WIDGETS = deleted(samples.definition("Widget"), role=Role.PREREQUISITE)
-
-
-def plan_for(*candidates: Candidate, live: dict[ObjectKey, Document] | None = None) -> Plan:
-    return build_plan(
-        [SHOP, WIDGETS, *candidates], LiveObjects(objects={WIDGETS.key: WIDGETS.document, **(live or {})})
-    )
-
-
-def step_for(candidate: Candidate, *others: Candidate) -> Step:
-    plan = plan_for(candidate, live={each.key: each.document for each in others})
-    return next(step for step in plan.steps if step.key == candidate.key)
-
-
-def names(plan: Plan, reason: SkipReason) -> set[str]:
-    return {each.key.name for each in plan.skipped if each.reason is reason}
+from tests.etcdmanager.object_history.undelete.plans import (
+    SHOP,
+    WIDGETS,
+    deleted,
+    named,
+    names,
+    plan_for,
+    recreated,
+    step_for,
+)
+from tests.etcdmanager.object_history.undelete.samples import Document, manifest
 
 
 def test_objects_of_built_in_controllers_are_skipped_but_those_of_operators_come_back() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -13,10 +12,9 @@ from etcdmanager.object_history.undelete._kinds._custom_resource import list_dro
 from etcdmanager.object_history.undelete._report_existing import format_diff
 from etcdmanager.object_history.undelete._selection import hold_possible_owners
 from etcdmanager.object_history.undelete._verdict import require_same_objects
-from etcdmanager.object_history.undelete.model import Action, Candidate, Plan, Role, SkipReason
+from etcdmanager.object_history.undelete.model import Action, Candidate, Role, SkipReason
 from tests.etcdmanager.object_history.undelete import samples
-from tests.etcdmanager.object_history.undelete.samples import Document
-from tests.etcdmanager.object_history.undelete.test_plan import (
+from tests.etcdmanager.object_history.undelete.plans import (
     SHOP,
     deleted,
     named,
@@ -25,26 +23,12 @@ from tests.etcdmanager.object_history.undelete.test_plan import (
     recreated,
     step_for,
 )
+from tests.etcdmanager.object_history.undelete.rule_cases import custom, later, plan_over
+from tests.etcdmanager.object_history.undelete.samples import Document
 
 JOB = samples.job("once", "shop")
 COMPLETE = {"conditions": [{"type": "Complete", "status": "True"}]}
 RECONCILED = {"conditions": [{"type": "Running", "status": "True"}, {"type": "Successful", "status": "True"}]}
-
-
-def custom(kind: str, *, has_subresource: bool = True, **fields: Any) -> tuple[Candidate, Candidate]:
-    """Return a custom resource and its CRD."""
-    document = {**samples.manifest(kind, "it", "shop", **fields), "apiVersion": "example.com/v1"}
-    return deleted(document), deleted(samples.definition(kind, has_status=has_subresource), role=Role.PREREQUISITE)
-
-
-def later(candidate: Candidate, **fields: Any) -> Candidate:
-    return replace(candidate, later=({**candidate.document, **fields},))
-
-
-def plan_over(candidate: Candidate, *others: Candidate, **fields: Any) -> Plan:
-    """Return the plan if the object was recreated with other fields."""
-    live = {each.key: each.document for each in (SHOP, *others)}
-    return plan_for(candidate, live={**live, candidate.key: {**recreated(candidate.document), **fields}})
 
 
 def test_job_that_finished_after_the_chosen_time_stays_deleted() -> None:

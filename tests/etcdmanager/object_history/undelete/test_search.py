@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from etcdmanager.cli import run_command_line
 from etcdmanager.object_history.objects.names import resolve_selector
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.object_history.undelete._search import HistorySearch
+from tests.etcdmanager.object_history.undelete.exports import export
 from tests.etcdmanager.object_history.undelete.samples import manifest, plural
 from tests.support.recorded_cluster import RecordedCluster, recorded_etcd
 
@@ -62,11 +62,6 @@ def test_search_goes_further_back_if_the_deletion_began_before_the_last_hour(
 
     assert {key.name for key in found.candidates} == expected
     assert not any("deletionTimestamp" in each.document["metadata"] for each in found.candidates.values())
-
-
-def export(cluster: RecordedCluster, directory: Path, *words: str) -> int:
-    options = ("--backup-store", cluster.store_url, "--kubeconfig", str(directory / "missing"))
-    return run_command_line(["undelete", *words, "--output", str(directory / "out"), *options])
 
 
 def test_manifests_are_written_without_a_cluster_and_never_mixed_with_other_files(

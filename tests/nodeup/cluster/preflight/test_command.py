@@ -13,8 +13,8 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from nodeup.cli import main
+from tests.nodeup.cluster.base_url import apply_base_url
 from tests.nodeup.cluster.preflight.stores import CLUSTER, edit, run_bucket, write_cluster
-from tests.nodeup.cluster.test_newer_kops import apply_base_url
 from tests.support.etcd_binaries import etcd_binaries
 from tests.support.snapshot import sample_backups
 from tests.support.transcripts import check_transcript, elide

@@ -18,7 +18,7 @@ from nodeup.cluster.rollout.objects.record import Downgrade, RolloutPhase, Upgra
 from nodeup.cluster.rollout.objects.task import DataFindings, Preview, TaskKind
 from tests.fakes.memory_kube_api import NODES
 from tests.fakes.rollout_simulation import Simulation
-from tests.nodeup.cluster.rollout.client.test_operator_plan import make_group, make_node, make_plan, with_applied
+from tests.nodeup.cluster.rollout.client.plans import make_group, make_node, make_plan, with_applied
 
 UPGRADE = Upgrade(previous_version="1.33.4", rollout="earlier")
 LOSS = "field Pod.spec.hostnameOverride"

@@ -6,11 +6,8 @@ kops' pkg/nodemodel/nodeupconfigbuilder.go does. Like kops, it gives a worker no
 
 from __future__ import annotations
 
-import json
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
-from functools import cache
+from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 from hypothesis import given
@@ -20,19 +17,11 @@ from agents.codec.versioned_json import dump_versioned_json
 from agents.kube.node_annotations import (
     APPLIED_CONFIGURATION_FILE,
     APPLIED_CONFIGURATION_KIND,
-    AppliedConfiguration,
     KeyUse,
     NodeKeys,
     format_annotation,
 )
-from agents.pki.keypair import export_public_key_pem
-from agents.pki.keyset import Keyset
-from agents.secret import Secret
-from agents.values.versions import Version
-from examples.state_store.keysets import make_keysets
-from nodeup.bootstrap.messages import NodeConfig
 from nodeup.cluster.rollout.client._keys import find_key_violations, find_unfinished_key_changes
-from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.cluster.rollout.client.plan import build_plan
 from nodeup.cluster.rollout.client.plan_model import CohortPreview, RolloutPlan
 from nodeup.cluster.rollout.client.plan_text import format_plan
@@ -40,110 +29,11 @@ from nodeup.cluster.rollout.keys._signer import date_token_signer
 from nodeup.cluster.rollout.keys.conflicts import find_key_changes
 from nodeup.cluster.rollout.keys.fingerprints import describe_keys
 from nodeup.cluster.rollout.node.applied import read_applied_configuration, record_reverted_signer
-from nodeup.cluster.rollout.objects.nodes import ClusterNode
-from nodeup.cluster.rollout.objects.record import GroupTarget, Rollout
+from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.task import Preview, SettingChange
-from nodeup.spec.boot import Role
-from nodeup.spec.section import Section
 from tests.fakes.host import FakeHost
-from tests.nodeup.cluster.rollout.test_preview_encryption import IDENTITY, aescbc, config
-
-CA, SERVICE_ACCOUNT = "kubernetes-ca", "service-account"
-SERVERS = ("cp-a", "cp-b")
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-@cache
-def generate_keysets(_generation: int) -> dict[str, Keyset]:
-    return make_keysets(NOW)
-
-
-@dataclass
-class Store:
-    keysets: dict[str, Keyset] = field(default_factory=lambda: dict(generate_keysets(0)))
-    encryption: bytes = b""
-    document: dict[str, object] = field(default_factory=dict)
-
-    def stage(self, name: str) -> Store:
-        self.keysets[name] = replace(
-            self.keysets[name], items=(*self.keysets[name].items, generate_keysets(1)[name].primary)
-        )
-        return self
-
-    def promote(self, name: str, index: int = 1) -> Store:
-        self.keysets[name] = replace(self.keysets[name], primary_id=self.keysets[name].items[index].id)
-        return self
-
-    def distrust(self, name: str) -> Store:
-        keyset = self.keysets[name]
-        items = (item if item is keyset.primary else replace(item, distrusted_at=NOW) for item in keyset.items)
-        self.keysets[name] = replace(keyset, items=tuple(items))
-        return self
-
-    def encrypt(self, *providers: object, resources: str = "secrets") -> Store:
-        self.encryption = config(*providers, resources=resources)
-        return self
-
-    def update(self) -> Store:
-        accounts = [item.key for item in self.keysets[SERVICE_ACCOUNT].items if item.key and not item.distrusted_at]
-        public_keys = b"".join(map(export_public_key_pem, accounts)).decode().replace("PUBLIC", "RSA PUBLIC")
-        self.document = {
-            "CAs": {k: v.build_trust_bundle().decode() for k, v in self.keysets.items() if k != SERVICE_ACCOUNT},
-            "KeypairIDs": {name: keyset.primary.id for name, keyset in self.keysets.items()},
-            "APIServerConfig": {
-                "ServiceAccountPublicKeys": public_keys,
-                "EncryptionConfigSecretHash": "hash" if self.encryption else "",
-            },
-        }
-        return self
-
-    @property
-    def server_config(self) -> NodeConfig:
-        return NodeConfig(
-            content=json.dumps(self.document).encode(),
-            secrets={"encryptionconfig": Secret(self.encryption)},
-            public_keysets={name: keyset.dump() for name, keyset in self.keysets.items()},
-        )
-
-    @property
-    def worker_config(self) -> NodeConfig:
-        return NodeConfig(content=json.dumps({"CAs": {}, "KeypairIDs": {CA: self.keysets[CA].primary.id}}).encode())
-
-    @property
-    def groups(self) -> dict[str, StoredGroup]:
-        return {
-            name: StoredGroup(
-                target=GroupTarget(name=name, role=role, revision="new", max_unavailable="1"),
-                config=self.server_config if role is Role.CONTROL_PLANE else self.worker_config,
-                kubernetes_version=Version.parse("1.34.0"),
-                spec=Section("spec", {}),
-            )
-            for name, role in (("cp", Role.CONTROL_PLANE), ("workers", Role.NODE))
-        }
-
-    def boot_server(self, name: str) -> ClusterNode:
-        return make_node(name, describe_keys(self.server_config))
-
-    def boot_worker(self) -> ClusterNode:
-        # A CA's own certificate has the same issuer as the certificates that it signs.
-        ca = self.keysets[CA]
-        issued = [ca.primary.certificate_pem]
-        keys = describe_keys(self.worker_config, bundles={CA: ca.build_trust_bundle()}, certificates=issued)
-        return make_node("worker", keys)
-
-    def boot_all(self) -> list[ClusterNode]:
-        return [*map(self.boot_server, SERVERS), self.boot_worker()]
-
-    def check(self, nodes: Sequence[ClusterNode], updated: Collection[str] = SERVERS) -> tuple[str, ...]:
-        return find_key_violations(self.groups, nodes, updated)
-
-
-def make_node(name: str, keys: NodeKeys | None) -> ClusterNode:
-    group = "cp" if name in SERVERS else "workers"
-    applied = AppliedConfiguration(
-        cluster="demo", instance_group=group, revision="old", config_hash="", agents_version="", keys=keys
-    )
-    return ClusterNode(name=name, uid=name, group=group, is_control_plane=name in SERVERS, applied=applied)
+from tests.nodeup.cluster.rollout.encryption_configs import IDENTITY, aescbc
+from tests.nodeup.cluster.rollout.key_store import CA, NOW, SERVERS, SERVICE_ACCOUNT, Store, make_node
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from agents.values.etcd_quota import QUOTA_VARIABLE, find_quota_problem
-from tests.nodeup.cluster.rollout.test_preview_rules import Settings, build_change, classify, config
+from tests.nodeup.cluster.rollout.changes import Settings, build_change, classify, config
 
 OLD, NEW = "https://api.internal.example.com", "https://bucket.s3.amazonaws.com"
 

@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from itertools import pairwise
 
 import pytest
 
 from nodeup.cluster.rollout.node._preview_encryption import compare_encryption
+from tests.nodeup.cluster.rollout.encryption_configs import IDENTITY, aescbc, config
 
-IDENTITY = {"identity": {}}
 KMS = {"kms": {"apiVersion": "v2", "name": "aws", "endpoint": "unix:///kms.sock"}}
-
-
-def aescbc(*names: str, material: str = "c2VjcmV0") -> dict[str, object]:
-    return {"aescbc": {"keys": [{"name": name, "secret": material} for name in names]}}
-
-
-def config(*providers: object, resources: str = "secrets") -> bytes:
-    return json.dumps({"resources": [{"resources": resources.split(), "providers": providers}]}).encode()
 
 
 @pytest.mark.parametrize(

@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from nodeup.cluster.rollout.node._preview_rules import (
-    NodeChange,
     find_drain_reasons,
-    find_notes,
-    find_reboot_reasons,
-    find_replace_reasons,
 )
 from nodeup.facts.facts import InstanceType
-from tests.fakes.plan_context import plan_context
+from tests.nodeup.cluster.rollout.changes import Settings, build_change, classify, config
 
-Settings = Mapping[str, Any]
 VOLUME = {"device": "/dev/xvdd", "path": "/data"}
 CRI = 'plugins."io.containerd.grpc.v1.cri".containerd'
 
 
 def kubelet(**fields: object) -> Settings:
     return {"kubelet": fields}
-
-
-def config(**fields: object) -> Settings:
-    return {"config": fields}
 
 
 def containerd(**fields: object) -> Settings:
@@ -62,22 +51,6 @@ def gpu(package: str, *, present: bool = True) -> Settings:
     section = {"enabled": True, "package": package}
     machine = InstanceType(has_gpu=present, interfaces=2, addresses_per_interface=6)
     return {"instance_type": machine, **config(NvidiaGPU=section, containerdConfig={"nvidiaGPU": section})}
-
-
-def build_change(old: Settings, new: Settings, **state: Any) -> NodeChange:
-    return NodeChange(current=plan_context(**old), candidate=plan_context(**new), **{"pods": 30, **state})
-
-
-def classify(change: NodeChange) -> dict[str, str]:
-    drain, reboot = find_drain_reasons(change), find_reboot_reasons(change)
-    assert set(reboot) <= set(drain), "a coordinator that ignores reboot reasons must still drain"
-    found = {
-        "reboot": reboot,
-        "drain": [reason for reason in drain if reason not in reboot],
-        "replace": find_replace_reasons(change),
-        "note": find_notes(change),
-    }
-    return {kind: "; ".join(messages) for kind, messages in found.items() if messages}
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from agents.codec.versioned_json import dump_versioned_json
 from agents.kube.node_annotations import APPLIED_CONFIGURATION_FILE, APPLIED_CONFIGURATION_KIND, KeyUse, NodeKeys
 from nodeup.cluster.rollout.node.applied import read_applied_configuration, record_complete_apply
-from tests.nodeup.test_approval import Machine, keysets, machine  # noqa: F401 - fixtures
+from tests.nodeup.approving_machine import Machine, keysets, machine  # noqa: F401 - fixtures
 
 
 def apply(machine: Machine) -> datetime | None:

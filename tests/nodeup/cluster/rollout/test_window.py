@@ -14,7 +14,7 @@ from nodeup.cluster.rollout.objects.window import HORIZON, parse_window
 from tests.fakes.memory_kube_api import NODES
 from tests.fakes.rollout_nodes import START
 from tests.fakes.rollout_simulation import Simulation
-from tests.nodeup.cluster.rollout.coordinator.test_scenarios import NEEDS_DRAIN, applied
+from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied
 
 HOUR = timedelta(hours=1)
 

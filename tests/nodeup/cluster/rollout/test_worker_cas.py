@@ -26,9 +26,9 @@ from nodeup.load import replace_cluster_ca
 from nodeup.spec.boot import BootConfig, ConfigServer
 from tests.fakes.host import FakeHost
 from tests.fakes.run_context import keypair, keyset
-from tests.nodeup.certificates import test_worker_renewal as renewal
-from tests.nodeup.certificates.test_worker_renewal import RenewalSetup, scene
-from tests.nodeup.cluster.rollout.test_key_rotation import CA, SERVERS, Store
+from tests.nodeup.certificates import renewal_setup as renewal
+from tests.nodeup.certificates.renewal_setup import RenewalSetup, scene
+from tests.nodeup.cluster.rollout.key_store import CA, SERVERS, Store
 from tests.support.trial_node import SOURCE
 
 __all__ = ["scene"]

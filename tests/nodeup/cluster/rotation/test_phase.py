@@ -15,8 +15,8 @@ from nodeup.cluster.rotation._phase import Observed, Operation, find_pending_ste
 from nodeup.cluster.rotation.execute import _build_secret
 from nodeup.cluster.rotation.plan import Action, RotationPlan, StoredKeys, plan_rotation
 from nodeup.cluster.rotation.steps import Step, parse_stored_config
-from tests.nodeup.cluster.rotation.test_keysets import NAMES, KeyStore
-from tests.nodeup.cluster.rotation.test_steps import parse, provider, write
+from tests.nodeup.cluster.rotation.encryption_steps import parse, provider, write
+from tests.nodeup.cluster.rotation.key_store import NAMES, KeyStore
 
 
 def list_signers(keys: StoredKeys) -> dict:

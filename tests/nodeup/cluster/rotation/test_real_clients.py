@@ -30,7 +30,7 @@ from nodeup.cluster.rotation.plan import StoredKeys
 from tests.fakes.host import FakeHost
 from tests.fakes.run_context import keyset
 from tests.machines.harness.shell import eventually
-from tests.nodeup.certificates.test_worker_renewal import CallbackClock
+from tests.nodeup.certificates.renewal_setup import CallbackClock
 from tests.support.kube_api_server import get_test_ca, running_api_server
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]

@@ -30,7 +30,7 @@ from nodeup.cluster.rotation.observe import ClusterLocation
 from nodeup.cluster.rotation.plan import plan_encryption_rotation
 from nodeup.cluster.rotation.steps import StoredConfig, choose_abort, choose_rotation, format_stored_config
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
-from tests.nodeup.cluster.rotation.test_steps import IDENTITY, NEW, NOW, parse, provider, take_step, write
+from tests.nodeup.cluster.rotation.encryption_steps import IDENTITY, NEW, NOW, parse, provider, take_step, write
 from tests.support.http import FakeResponse, http_server
 
 

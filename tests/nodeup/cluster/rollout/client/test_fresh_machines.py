@@ -23,7 +23,7 @@ from nodeup.cluster.rollout.objects.record import Rollout
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.section import Section
 from tests.fakes.ec2 import FakeEc2
-from tests.nodeup.cluster.rollout.client.test_operator_plan import NOW, make_config, make_group, make_node
+from tests.nodeup.cluster.rollout.client.plans import NOW, make_config, make_group, make_node
 from tests.support.ec2 import CREDENTIALS, REGION, ZONE
 from tests.support.http import http_server
 

@@ -9,6 +9,7 @@ import pytest
 from nodeup.cluster.rollout.client._budgets import Drains, find_budget_problems, find_owned_workloads
 from nodeup.cluster.rollout.client._scheduling import NodeMarks
 from nodeup.cluster.rollout.objects.nodes import ClusterNode
+from tests.nodeup.cluster.rollout.client.budgets import make_pod, require
 
 TAINTED = NodeMarks(taints=("dedicated=db:NoSchedule",))
 NEVER, WARNING = [True], [False]
@@ -19,15 +20,6 @@ def make_budget(name: str = "dns", status: dict[str, int] | None = None, **spec:
         "metadata": {"namespace": "apps", "name": name},
         "spec": {"selector": {"matchLabels": {"app": "dns"}}, **spec},
         "status": {"observedGeneration": 1, "expectedPods": 2, "disruptionsAllowed": 1} | (status or {}),
-    }
-
-
-def make_pod(node: str = "a", *, kind: str = "ReplicaSet", is_ready: bool = True, **spec: object) -> dict[str, Any]:
-    owners = [{"kind": kind, "name": "dns", "controller": True}] if kind else []
-    return {
-        "metadata": {"namespace": "apps", "name": "dns-1", "labels": {"app": "dns"}, "ownerReferences": owners},
-        "spec": {"nodeName": node, **spec},
-        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]},
     }
 
 
@@ -77,11 +69,6 @@ def test_budget_counts_only_for_pods_that_a_drain_evicts() -> None:
 def test_overlapping_budgets_are_both_named() -> None:
     budgets = [make_budget("one", maxUnavailable=2), make_budget("two", maxUnavailable=2)]
     assert check(budgets, [make_pod()]) == NEVER * 2
-
-
-def require(**term: object) -> dict[str, object]:
-    required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
-    return {"affinity": {"nodeAffinity": required}}
 
 
 @pytest.mark.parametrize(

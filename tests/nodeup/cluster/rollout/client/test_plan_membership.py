@@ -9,7 +9,7 @@ import pytest
 from nodeup.cluster.rollout.client._membership import find_missing_groups
 from nodeup.spec.section import Section
 from tests.fakes.ec2 import FakeEc2
-from tests.nodeup.cluster.rollout.client.test_operator_plan import make_node
+from tests.nodeup.cluster.rollout.client.plans import make_node
 from tests.support.ec2 import CREDENTIALS, REGION, ZONE
 from tests.support.http import http_server
 

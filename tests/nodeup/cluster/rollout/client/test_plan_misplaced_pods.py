@@ -9,7 +9,7 @@ import pytest
 from nodeup.cluster.rollout.client._misplaced_pods import is_misplaced, list_decisive_labels
 from nodeup.cluster.rollout.client.plan_model import CohortPreview
 from nodeup.cluster.rollout.objects.task import Preview
-from tests.nodeup.cluster.rollout.client.test_plan_budgets import make_pod, require
+from tests.nodeup.cluster.rollout.client.budgets import make_pod, require
 
 A, B = {"pool": "a"}, {"pool": "b"}
 RESTART = Preview(restarts=("kubelet.service",))

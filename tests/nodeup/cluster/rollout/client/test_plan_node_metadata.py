@@ -7,7 +7,7 @@ from nodeup.cluster.rollout.client._scheduling import NodeMarks
 from nodeup.cluster.rollout.objects.record import NodeMetadata
 from nodeup.cluster.rollout.objects.task import Preview
 from nodeup.spec.section import Section
-from tests.nodeup.cluster.rollout.client.test_operator_plan import make_config, make_group
+from tests.nodeup.cluster.rollout.client.plans import make_config, make_group
 
 STARTUP = "node.cilium.io/agent-not-ready:NoExecute"
 OLD_LABELS = {"node-role.kubernetes.io/node": "", "same": "1", "changed": "1", "removed": "1"}

@@ -6,7 +6,7 @@ import pytest
 
 from nodeup.cluster.rollout.client._spec_edits import find_edited_fields, is_cluster_edited
 from nodeup.spec.section import Section
-from tests.nodeup.cluster.rollout.client.test_operator_plan import make_config, make_group
+from tests.nodeup.cluster.rollout.client.plans import make_config, make_group
 
 SPEC = {
     "nodeLabels": {"team": "a"},

@@ -34,7 +34,7 @@ from tests.fakes.kops_controller import KopsController
 from tests.kubernetes.programs import older_kubernetes_programs
 from tests.nodeup.cluster.preflight.stores import edit, get_keysets
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, NODES, running_nodes
-from tests.nodeup.cluster.rollout.rehearsal.test_real_api_server import ETCD_MANAGER, write_images
+from tests.nodeup.cluster.rollout.rehearsal.rehearsal_setup import ETCD_MANAGER, write_images
 from tests.support.kube_api_server import PROGRAM, require_program
 from tests.support.node_directory import OS_RELEASE, ROOT, Node
 from tests.support.recorded_cluster import RecordedCluster, recorded_cluster

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 
@@ -20,24 +19,13 @@ from nodeup.cluster.rollout.objects.task import Preview, TaskKind, TaskResult
 from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import Simulation
-from tests.nodeup.cluster.rollout.coordinator.test_scenarios import NEEDS_DRAIN, applied, is_in
+from tests.nodeup.cluster.rollout.coordinator.faults import EXCLUDED, FAULTS, HOUR, SCALE_DOWN
+from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied, is_in
 
 ZONES = {"zone-a": (1, "1"), "zone-b": (1, "1"), "zone-c": (1, "1")}
 SOAK = timedelta(seconds=30)
-HOUR = timedelta(hours=1)
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 STATEFUL_SETS = "/apis/apps/v1/namespaces/default/statefulsets"
-EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
-SCALE_DOWN = {"spec": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]}}
-FAULTS: dict[str, Callable[[Simulation, str], object]] = {
-    "NotReady": lambda simulation, name: simulation.set_ready(name, is_ready=False),
-    "NetworkUnavailable": lambda simulation, name: simulation.set_condition(name, "NetworkUnavailable"),
-    "DiskPressure": lambda simulation, name: simulation.set_condition(name, "DiskPressure"),
-    "deleted": lambda simulation, name: simulation.api.delete(f"{NODES}/{name}"),
-    "DaemonSet default/cni": lambda simulation, name: simulation.put_pod(
-        f"cni-{name}", name, "DaemonSet/cni", is_ready=False, is_critical=True
-    ),
-}
 
 
 def change_groups(simulation: Simulation, **fields: object) -> None:

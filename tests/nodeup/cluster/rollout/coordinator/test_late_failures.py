@@ -14,8 +14,8 @@ import pytest
 from nodeup.cluster.rollout.objects.record import NodeStep, RolloutPhase
 from tests.fakes.memory_kube_api import NODES
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
-from tests.nodeup.cluster.rollout.coordinator.test_cluster_gate import FAULTS
-from tests.nodeup.cluster.rollout.coordinator.test_scenarios import applied
+from tests.nodeup.cluster.rollout.coordinator.faults import FAULTS
+from tests.nodeup.cluster.rollout.coordinator.scenario_steps import applied
 from tests.support.examples import examples
 
 SOAK_SECONDS = 30

@@ -15,8 +15,8 @@ from nodeup.cluster.rollout.objects.record import NodeStep, RolloutPhase
 from tests.fakes.memory_kube_api import NODES
 from tests.fakes.rollout_nodes import build_rollout, start_rollout
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
-from tests.nodeup.cluster.rollout.coordinator.test_cluster_gate import EXCLUDED, HOUR, SCALE_DOWN
-from tests.nodeup.cluster.rollout.coordinator.test_scenarios import applied, is_in
+from tests.nodeup.cluster.rollout.coordinator.faults import EXCLUDED, HOUR, SCALE_DOWN
+from tests.nodeup.cluster.rollout.coordinator.scenario_steps import applied, is_in
 from tests.support.recorder import wait_until
 
 CORDON = {"spec": {"unschedulable": True}}

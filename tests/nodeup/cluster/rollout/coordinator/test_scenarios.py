@@ -21,16 +21,7 @@ from nodeup.cluster.rollout.objects.store import delete_configurations
 from nodeup.cluster.rollout.objects.task import Preview, TaskKind
 from tests.fakes.memory_kube_api import NODES, PODS
 from tests.fakes.rollout_simulation import SimulatedCoordinator, Simulation
-
-NEEDS_DRAIN = Preview(drain_reasons=("the kubelet's minor version changes",))
-
-
-def is_in(step: NodeStep, name: str) -> Callable[[Rollout], bool]:
-    return lambda rollout: (name, step) in [(node.name, node.step) for node in rollout.active]
-
-
-def applied(simulation: Simulation) -> list[str]:
-    return simulation.agents.list_started(TaskKind.APPLY)
+from tests.nodeup.cluster.rollout.coordinator.scenario_steps import NEEDS_DRAIN, applied, is_in
 
 
 def test_order_is_rehearsal_control_planes_api_servers_then_one_worker_group_at_a_time() -> None:
