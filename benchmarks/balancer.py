@@ -130,7 +130,8 @@ def is_balancer_ready(cluster: ApiServers) -> bool:
 def send_request(connection: http.client.HTTPSConnection, path: str) -> int:
     """Send a GET request and return the length of the response body."""
     connection.request("GET", path)
-    response, length = connection.getresponse(), 0
+    response = connection.getresponse()
+    length = 0
     while chunk := response.read(1 << 18):
         length += len(chunk)
     return length

@@ -99,7 +99,9 @@ def measure(directory: Path, runs: int, size_bytes: int) -> tuple[list[float], l
     sources = [
         DownloadSource(name=f"sha256:{sha256}_file{index}", url=url, sha256=sha256) for index, url in enumerate(urls)
     ]
-    ours, curls, hashing = [], [], []
+    ours = []
+    curls = []
+    hashing = []
     try:
         for _ in range(runs):
             ours.append(measure_seconds(lambda: download_with_nodeup(directory / "ours", sources)))

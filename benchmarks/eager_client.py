@@ -27,7 +27,8 @@ async def write_until_revision_exceeds(
     Returns:
         The monotonic times of the last write at or below that revision and of the first write above it.
     """
-    factories, below = list(dials), [time.monotonic()]
+    factories = list(dials)
+    below = [time.monotonic()]
     writers = [
         asyncio.create_task(
             _write_to_member(

@@ -81,7 +81,8 @@ def bootstrap_over_sockets(workers: int) -> bool:
 def _bootstrap_worker(number: int, material: SharedWorkerSetup, start: Callable[[], object]) -> float:
     """Bootstrap one worker and return the seconds elapsed since the common start."""
     name = f"node-{number}"
-    host, clock = RootedHost(material.directory / name), SystemClock()
+    host = RootedHost(material.directory / name)
+    clock = SystemClock()
     host.write(MACHINE_KEY, material.machine_key.reveal(), mode=0o600)
     for key_name, key in material.keys.items():
         host.write(state.key_path(key_name), key.reveal(), mode=0o600)

@@ -69,7 +69,8 @@ async def measure_upstream(mixed: MixedGroup, *, idle: float) -> list[FormationM
 
     Upstream has no leader lock. The manager with the lowest ID becomes the leader and logs that.
     """
-    group, (first, *others) = mixed.group, mixed.group.names
+    group = mixed.group
+    (first, *others) = mixed.group.names
     mixed.backup_interval = 15 * 60
     figures = await measure_formation(group, mixed.start)
     figures += await measure_idle_usage(group, idle, leader=first)

@@ -123,8 +123,10 @@ def prepare_delta_chain(size: int, room: Path) -> Callable[[], object]:
 
 def _write_changes(size: int, room: Path) -> Timeline:
     """Write a full backup of `size` keys and `size` deltas, which update those keys in turn. Return their timeline."""
-    backups, chain = BackupStore(LocalStore(room / "store")), DeltaChainId(cluster_id=1, started_at=NOW)
-    name, content = f"{NOW:%Y-%m-%dT%H:%M:%SZ}-000001", snapshot(size)
+    backups = BackupStore(LocalStore(room / "store"))
+    chain = DeltaChainId(cluster_id=1, started_at=NOW)
+    name = f"{NOW:%Y-%m-%dT%H:%M:%SZ}-000001"
+    content = snapshot(size)
     backups.write_snapshot(name, [content])
     backups.commit(name, make_upstream_meta(), replace(manifest(content), taken_at=NOW, revision=size + 1, keys=size))
     for number in range(size):
@@ -142,7 +144,8 @@ def _write_changes(size: int, room: Path) -> Timeline:
 
 def prepare_change_log(size: int, room: Path) -> Callable[[], object]:
     """Return a workload that lists the changes in the newer half of the deltas, as `log` does."""
-    timeline, since = _write_changes(size, room), NOW + timedelta(seconds=size // 2)
+    timeline = _write_changes(size, room)
+    since = NOW + timedelta(seconds=size // 2)
     return lambda: sum(1 for _ in timeline.changes(since=since, until=None, select=lambda _: True))
 
 
@@ -251,7 +254,8 @@ def measure_peak_bytes(work: Callable[[], object]) -> int:
 
 def measure(what: str, *, size: int = 30, times: int = 10) -> GrowthMeasurement:
     """Measure a workload at both sizes, after a warm-up run that excludes the cost of imports and caches."""
-    counted, peaks = [], []
+    counted = []
+    peaks = []
     for each in (size, size, size * times):
         with tempfile.TemporaryDirectory() as work_dir:
             work = WORKLOADS[what](each, Path(work_dir))

@@ -97,7 +97,8 @@ def run_benchmark(
 
 def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMeasurement]:
     """Build the store, and run each command against it. A small live cluster receives the undeleted objects."""
-    live, large = directory / "live", directory / "large"
+    live = directory / "live"
+    large = directory / "large"
     # Commands derive the cluster's name from the layout of a kops state store.
     store = (options.store or directory).absolute() / CLUSTER / "backups/etcd/main"
     live.mkdir()
@@ -143,7 +144,9 @@ def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMea
 def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, expect: str) -> CommandMeasurement:
     """Run an etcd-manager command, whose output must contain `expect`."""
     peaks: dict[int, int] = {}
-    heap, before, started = 0, os.times(), time.monotonic()
+    heap = 0
+    before = os.times()
+    started = time.monotonic()
     with tempfile.TemporaryFile("w+") as output:
         process = psutil.Popen([sys.executable, "-m", "etcdmanager.cli", *words], stdout=output, stderr=output)
         while process.poll() is None:
@@ -153,7 +156,8 @@ def measure(name: str, target_seconds: float, words: Sequence[str | Path], *, ex
                     peaks[member.pid] = _read_memory_mib(member.pid)["VmHWM"]
             with suppress(psutil.TimeoutExpired):
                 process.wait(_SAMPLE_SECONDS)
-        seconds, after = time.monotonic() - started, os.times()
+        seconds = time.monotonic() - started
+        after = os.times()
         output.seek(0)
         text = output.read()
     problem = "MISSED" if seconds > target_seconds else ""

@@ -35,14 +35,19 @@ from tests.support.etcd_server import RunningEtcd, running_etcd
 
 CLUSTER = "bench.example.com"
 #: The namespace that is deleted, and the number of objects in it.
-DELETED_NAMESPACE, DELETED_OBJECTS = "ns-999", 1000
+DELETED_NAMESPACE = "ns-999"
+DELETED_OBJECTS = 1000
 #: The time of the full backup and of the deletion, before the end of the deltas. Backups are 15 minutes apart.
-BACKUP_AGE, DELETION_AGE = timedelta(minutes=15), timedelta(minutes=1)
+BACKUP_AGE = timedelta(minutes=15)
+DELETION_AGE = timedelta(minutes=1)
 _NAMESPACES = 100
 _NODES = 140
 #: The collector writes a delta every 6 s, and compaction merges 200 of them.
-_DELTA_SECONDS, _MERGED_SECONDS = 6, 1200
-_NAME, _NAMESPACE, _RANDOM = "obj-0000000", "ns-000", "x" * 256
+_DELTA_SECONDS = 6
+_MERGED_SECONDS = 1200
+_NAME = "obj-0000000"
+_NAMESPACE = "ns-000"
+_RANDOM = "x" * 256
 _CHANCE = random.Random(1)  # noqa: S311 - repeatable sample data
 _TIMEOUT = timedelta(minutes=2)
 
@@ -57,7 +62,8 @@ class Template:
 
     def copy(self, number: int, namespace: str = "") -> tuple[bytes, bytes]:
         """Return the key and value of object `number`, with new content that does not compress well."""
-        name, space = b"obj-%07d" % number, (namespace or f"ns-{number % _NAMESPACES:03d}").encode()
+        name = b"obj-%07d" % number
+        space = (namespace or f"ns-{number % _NAMESPACES:03d}").encode()
         key, value = (
             text.replace(_NAME.encode(), name).replace(_NAMESPACE.encode(), space) for text in (self.key, self.value)
         )
@@ -110,7 +116,8 @@ class HistoryBuilder:
 
     async def build(self, live: RunningEtcd, directory: Path, *, size_bytes: int) -> None:
         """Fill a copy of the `live` etcd to `size_bytes`, back it up, and write deltas before and after the backup."""
-        snapshot, tools = str(directory / "snapshot"), live.binaries
+        snapshot = str(directory / "snapshot")
+        tools = live.binaries
         # The copy starts at a high revision, to leave room for the revisions of the earlier deltas.
         restore = [f"--data-dir={directory / 'data'}", f"--bump-revision={self.hours * 3600 * self.rate}"]
         for argv in (
@@ -160,7 +167,9 @@ class HistoryBuilder:
             yield self.templates["configmaps"].copy(_CHANCE.randrange(3000))
 
     def _write_deltas(self, cluster_id: int, backup_revision: int) -> None:
-        total, deltas, writes = self.hours * 3600, DeltaStore(self.backups.store), self._iter_writes()
+        total = self.hours * 3600
+        deltas = DeltaStore(self.backups.store)
+        writes = self._iter_writes()
         start = self.end - timedelta(seconds=total)
         chain = DeltaChainId(cluster_id=cluster_id, started_at=start)
         revision = backup_revision - (total - BACKUP_AGE.seconds) * self.rate
@@ -169,7 +178,8 @@ class HistoryBuilder:
         merged_until = total - MERGE_AFTER.seconds
         starts = [*range(0, merged_until, _MERGED_SECONDS), *range(merged_until, total, _DELTA_SECONDS)]
         for first_second, end_second in zip(starts, [*starts[1:], total], strict=True):
-            changes, moments = [], []
+            changes = []
+            moments = []
             for second in range(first_second, end_second):
                 batch = [*islice(writes, self.rate), *(deletion if second == total - DELETION_AGE.seconds else ())]
                 for index, (key, value) in enumerate(batch):

@@ -37,7 +37,8 @@ from tests.support.etcd_binaries import VERSION
 from tests.support.etcd_server import RunningEtcd, running_etcd
 from tests.support.kube_api_server import PROGRAM, running_api_server_on
 
-_INTERVAL, _TIMEOUT = timedelta(seconds=5), timedelta(minutes=2)
+_INTERVAL = timedelta(seconds=5)
+_TIMEOUT = timedelta(minutes=2)
 _TYPES = ("configmaps", "secrets", "deployments")
 
 
@@ -51,7 +52,8 @@ def main() -> int:
 
 def measure_all(directory: Path, options: argparse.Namespace) -> list[CommandMeasurement]:
     """Fill a live cluster, record the deletions, and run both commands."""
-    store, count = directory / CLUSTER / "backups/etcd/main", options.deletions
+    store = directory / CLUSTER / "backups/etcd/main"
+    count = options.deletions
     with running_etcd(directory) as etcd, running_api_server_on(directory, etcd.url) as kubeconfig:
         with KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig))) as api:
             templates = asyncio.run(create_templates(api, etcd))

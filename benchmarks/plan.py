@@ -75,7 +75,8 @@ def main() -> int:
 def measure(directory: Path, runs: int) -> list[CommandTiming]:
     """Time each nodeup command and return the results."""
     conf = _create_example_store(directory)
-    empty, applied_root = _create_machine_root(directory / "empty"), _create_machine_root(directory / "made")
+    empty = _create_machine_root(directory / "empty")
+    applied_root = _create_machine_root(directory / "made")
     version = _time_runs(lambda: _run_nodeup("--version"), runs)
     usage = _time_runs(lambda: _run_nodeup("--help"), runs)
     first = _time_runs(lambda: _run_nodeup("plan", "--conf", str(conf), "--root", str(empty), code=2), runs)

@@ -33,7 +33,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=3, help="number of runs with each latency (default 3)")
     runs = parser.parse_args().runs
-    rows, slowest = [], 0.0
+    rows = []
+    slowest = 0.0
     with tempfile.TemporaryDirectory(prefix="bench-preflight-") as directory, run_bucket() as bucket:
         add_worker_groups(write_cluster(Path(directory), base=f"{bucket.url}/{CLUSTER}", control_planes=3))
         bucket.upload(Path(directory))
@@ -58,7 +59,8 @@ def measure(bucket: Bucket) -> tuple[float, float]:
     """Run the command, which must find the cluster ready, and return its elapsed time and CPU time in seconds."""
     bucket.requests.clear()
     command = [sys.executable, "-m", "nodeup.cli", "preflight", CLUSTER, "--state", bucket.url]
-    started, before = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
+    started = time.monotonic()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(command, env=bucket.environment, cwd=ROOT, stdout=subprocess.DEVNULL, check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.monotonic() - started, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime

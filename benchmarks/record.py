@@ -71,12 +71,14 @@ async def write_at_rate(connection: EtcdConnection, *, rate: int, seconds: float
     async with connection.create_client(connection.endpoints[0]) as client:
 
         async def put(number: int) -> Write:
-            value, started = os.urandom(512).hex().encode(), time.perf_counter()
+            value = os.urandom(512).hex().encode()
+            started = time.perf_counter()
             revision = await client.put(b"/registry/pods/default/%d" % (number % 1000), value)
             return Write(revision=revision, at=time.time(), seconds=time.perf_counter() - started)
 
         await client.status()
-        tasks, started = [], time.perf_counter()
+        tasks = []
+        started = time.perf_counter()
         for number in range(int(rate * seconds)):
             await asyncio.sleep(max(0, started + number / rate - time.perf_counter()))
             tasks.append(asyncio.create_task(put(number)))
@@ -100,7 +102,8 @@ def measure_recovery_point(site: RecordingSite, writes: list[Write]) -> float:
 
 def start_etcd(site: RecordingSite, metrics_url: str) -> tuple[UnmanagedEtcd, EtcdConnection]:
     """Start etcd with a certificate that is its own CA and also serves the clients."""
-    certificate, key = str(site.directory / "crt"), str(site.directory / "key")
+    certificate = str(site.directory / "crt")
+    key = str(site.directory / "key")
     command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=etcd -addext subjectAltName=IP:127.0.0.1"
     subprocess.run([*command.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)
     etcd = UnmanagedEtcd(site, "one")

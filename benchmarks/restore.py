@@ -143,7 +143,8 @@ async def measure(group: ManagerGroup, keys: int, value_bytes: int, times: int) 
     digest = await fill_cluster(group, keys, value_bytes)
     filled = time.monotonic()
     await run_etcd_manager(group, "backup-now", "main", "--label", "benchmark")
-    backup, took = group.backups.list()[-1].text, (filled - started, time.monotonic() - filled)
+    backup = group.backups.list()[-1].text
+    took = (filled - started, time.monotonic() - filled)
     results = []
     for _ in range(times):
         await wait_for_pending_backups(group)

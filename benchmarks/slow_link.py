@@ -26,7 +26,8 @@ def run_slow_link(
 
     Every chunk that a client sends is delayed by `request_seconds`, which suits only small requests.
     """
-    lock, free_at = threading.Lock(), 0.0
+    lock = threading.Lock()
+    free_at = 0.0
 
     def copy(source: socket.socket, target: socket.socket, delay_seconds: float = 0) -> None:
         nonlocal free_at

@@ -53,7 +53,8 @@ def main() -> int:
 
 def build_commands(programs: Path, store: Path) -> dict[str, list[str]]:
     """Return the command lines to time, keyed by their labels."""
-    manager, store_url = str(programs / "etcd-manager"), f"file://{store}"
+    manager = str(programs / "etcd-manager")
+    store_url = f"file://{store}"
     command_lines = {
         "nodeup --version": [str(programs / "nodeup"), "--version"],
         "etcd-manager --help": [manager, "--help"],

@@ -60,7 +60,8 @@ class RequestCounter:
         """Return the application with counting added."""
 
         def count(environ: dict[str, str], start_response: object) -> Iterable[bytes]:
-            method, key = environ["REQUEST_METHOD"], environ["PATH_INFO"].strip("/").partition("/")[2]
+            method = environ["REQUEST_METHOD"]
+            key = environ["PATH_INFO"].strip("/").partition("/")[2]
             is_listing = method == "GET" and not key
             kind = "write" if is_listing or method in {"PUT", "POST"} else "delete" if method == "DELETE" else "read"
             name = re.sub(r"[-\w:]*\d{4}[-\w:]*", "*", key or environ["QUERY_STRING"].replace("%2F", "/"))
@@ -140,7 +141,8 @@ async def measure(
     await group.until_healthy(within=300)
     writing = asyncio.create_task(write_every_second(group, prefix))
     await asyncio.sleep(SETTLING_SECONDS)
-    old_before, before = bucket.count_old_versions(), counter.counts.copy()
+    old_before = bucket.count_old_versions()
+    before = counter.counts.copy()
     await asyncio.sleep(window)
     per_minute = {key: count * 60 / window for key, count in (counter.counts - before).items()}
     old_after = bucket.count_old_versions()
@@ -156,7 +158,8 @@ async def measure(
 async def measure_workloads(window: float) -> list[StoreUsage]:
     """Measure all workloads at the same time."""
     with ExitStack() as stack:
-        uncounted, measurements = stack.enter_context(s3_server()), []
+        uncounted = stack.enter_context(s3_server())
+        measurements = []
         for prefix, _ in WORKLOADS.values():
             counter = RequestCounter()
             server = stack.enter_context(s3_server(middleware=counter))
@@ -182,7 +185,8 @@ def main() -> int:
         if arguments.verbose:
             print(name, *(f"{rate:7.2f} {what}" for (_, what), rate in sorted(usage.per_minute.items())), sep="\n")
         rates = (f"{usage.sum_per_minute(kind):.1f}" for kind in ("write", "read"))
-        cost, verdict = f"${usage.dollars_per_month:.2f}", "MISSED" if usage.dollars_per_month > target else ""
+        cost = f"${usage.dollars_per_month:.2f}"
+        verdict = "MISSED" if usage.dollars_per_month > target else ""
         rows.append((name, *rates, "{} to {}".format(*usage.old_versions), cost, f"${target:.2f}", verdict))
     print(format_table(("WORKLOAD", "WRITES AND LISTS/MIN", "READS/MIN", "OLD VERSIONS", "MONTH", "TARGET", ""), rows))
     return 1 if any(row[-1] for row in rows) else 0

@@ -267,7 +267,8 @@ def _update_spec(line: CtlArguments, control: ControlStore) -> ClusterSpec:
 
 
 def _queue_restore(name: str, store: Store, control: ControlStore) -> RestoreCommand:
-    spec, backups = _require_spec(control, "cluster spec was not found - is this a new cluster?"), BackupStore(store)
+    spec = _require_spec(control, "cluster spec was not found - is this a new cluster?")
+    backups = BackupStore(store)
     if name not in {listed.text for listed in backups.list()}:
         raise NotFoundError(
             f"backup {name!r} does not exist in {store.url}; use list-backups to see the available backups"

@@ -205,7 +205,9 @@ class Manager:
             held.release()
 
     async def _run_components(self, daemon: Daemon, identity: ManagerIdentity, held: DataDirectoryLock) -> None:
-        config, now, wake_event = self._config, self._clock.now, asyncio.Event()
+        config = self._config
+        now = self._clock.now
+        wake_event = asyncio.Event()
         certificate_policy = CertificatePolicy(
             lifetime=config.certificate_lifetime, renew_before=config.certificate_renew_before, key_kind=config.key_kind
         )
@@ -364,7 +366,8 @@ class Manager:
         self, peer: str, address: str, tls: ManagerTls | None, *, local_handlers: MemberHandlers | None
     ) -> PeerClient:
         """Create a client for a manager. `local_handlers` is set only if the peer is this manager itself."""
-        client_tls, report = tls.get_client_tls() if tls is not None else None, self._measurements.report
+        client_tls = tls.get_client_tls() if tls is not None else None
+        report = self._measurements.report
         if local_handlers is not None:
             return LocalPeerClient(peer, address, tls=client_tls, tell=report, describe=local_handlers.describe)
         return PeerClient(peer, address, tls=client_tls, tell=report)
@@ -402,7 +405,8 @@ class Manager:
 
         The keys are read only when needed, so missing keys do not prevent etcd from starting.
         """
-        config, path = self._config, self._config.backup_encryption_key_file
+        config = self._config
+        path = self._config.backup_encryption_key_file
         location = self._host.local_path(path) if path.startswith("/") else path
         return create_key_source(location, config.environment, require_encryption=config.require_encryption)
 
@@ -416,7 +420,8 @@ class Manager:
     def _create_election(
         self, store: Store, setup: MemberSetup, me: LockCandidate, gossip: Gossip, leadership: LeaderTracker
     ) -> Election:
-        static, store_check = self._config.static, self._create_store_check(store, setup.layout)
+        static = self._config.static
+        store_check = self._create_store_check(store, setup.layout)
 
         def read_member_count() -> int:
             spec = static.cluster_spec if static is not None else ControlStore(store).read_spec()

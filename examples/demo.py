@@ -93,7 +93,8 @@ async def _run_demo(report: DemoReport, directory: Path) -> None:
 
 def _plan_and_render(report: DemoReport, directory: Path) -> Path:
     """Write the state store, plan and render one control-plane node, and return the rendered directory."""
-    node, boot = directory / "node", directory / "boot/control-plane-main-1/kube_env.yaml"
+    node = directory / "node"
+    boot = directory / "boot/control-plane-main-1/kube_env.yaml"
     with report.step("create an example kops state store") as step:
         arguments = [
             "--cluster",

@@ -112,7 +112,8 @@ def load_running_spec(host: Host, source: ConfigSource) -> NodeSpec:
 
     The saved copy is preferred to the state store, whose manifests and secrets may have changed since.
     """
-    boot, approval = source.boot, find_approval(host, source)
+    boot = source.boot
+    approval = find_approval(host, source)
     if (config := _read_saved_config(host, source) if approval is None else approval.config) is not None:
         return decode_node_config(boot, config)
     return load_node_config(
@@ -191,7 +192,8 @@ def pin_saved_config(host: Host, source: ConfigSource, candidate: NodeConfig) ->
     """
     if find_approval(host, source) is not None:
         return
-    origin, saved = read_origin(source), try_read_config_copy(host, source.boot)
+    origin = read_origin(source)
+    saved = try_read_config_copy(host, source.boot)
     if saved is not None and _admits(origin, candidate) and _admits(origin, saved):
         approve_config(host, source, saved)
 

@@ -164,7 +164,8 @@ def merge_unit_environment(environment: Mapping[str, str], former: Mapping[str, 
     Each group of credentials comes from a single source, because a mix of two users' credentials would fail to
     authenticate.
     """
-    from_shell, from_unit = set[str](), set[str]()
+    from_shell = set[str]()
+    from_unit = set[str]()
     for condition, names in _FORWARDED_VARIABLES:
         if environment.get(condition):
             # If the operator's shell sets only an endpoint and no credentials, keep the unit's credentials. The

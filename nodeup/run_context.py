@@ -217,7 +217,8 @@ class EngineContext:
         if not problem:
             return ""
         notify = self.on_wait if self.on_wait is not None else (lambda _reason, _waiting: None)
-        since, started = self.clock.now(), self.clock.monotonic()
+        since = self.clock.now()
+        started = self.clock.monotonic()
         try:
             while problem and (waited := timedelta(seconds=self.clock.monotonic() - started)) < limit:
                 notify(
@@ -248,7 +249,8 @@ def _check_ca_validity(name: str, keypair: Keypair, now: datetime) -> None:
     An expired CA is a transient error too, because the clock can be years ahead at boot until it is synchronized.
     """
     certificate = load_certificate(keypair.certificate_pem)
-    not_before, not_after = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    not_before = certificate.not_valid_before_utc
+    not_after = certificate.not_valid_after_utc
     if now >= not_after:
         raise TransientError(
             (

@@ -45,7 +45,10 @@ def read_component(part: LockedFile, file: Path) -> BundledComponent:
         UnknownContentsError: If the file is a wheel with machine code of unknown origin.
     """
     name, _, version = part.specification.replace("==", "=").partition("=")
-    licence, source_package, source_version, embedded = "", "", "", ()
+    licence = ""
+    source_package = ""
+    source_version = ""
+    embedded = ()
     if file.suffix == ".whl":
         with zipfile.ZipFile(file) as wheel:
             metadata = next(entry for entry in wheel.namelist() if re.fullmatch(r"[^/]+\.dist-info/METADATA", entry))

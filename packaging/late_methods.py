@@ -42,7 +42,8 @@ class _MethodSources:
     def __init__(self, builder: Any) -> None:
         text = (",".join(builder.locals), dict(zip(builder.names, builder.src, strict=True)))
         self._text = zlib.compress(marshal.dumps(text), level=1)
-        self._globals, self._values = builder.globals, tuple(builder.locals.values())
+        self._globals = builder.globals
+        self._values = tuple(builder.locals.values())
 
     def compile_method(self, name: str) -> FunctionType:
         variables, sources = marshal.loads(zlib.decompress(self._text))  # noqa: S302 - written by this process
@@ -62,7 +63,8 @@ class _LazyMethod:
     __slots__ = ("_name", "_sources")
 
     def __init__(self, name: str, sources: _MethodSources) -> None:
-        self._name, self._sources = name, sources
+        self._name = name
+        self._sources = sources
 
     def __get__(self, instance: object, kind: type) -> object:
         method = self._sources.compile_method(self._name)

@@ -39,7 +39,8 @@ def build_man_pages() -> dict[str, str]:
 
 def format_man_page(parser: argparse.ArgumentParser, *, also: list[str]) -> str:
     """Return a command's man page in man(7) format."""
-    name, manual = parser.prog.replace(" ", "-"), load_manual_page(parser.prog)
+    name = parser.prog.replace(" ", "-")
+    manual = load_manual_page(parser.prog)
     lines = [f'.TH "{escape_roff(name.upper())}" {SECTION} "" "node-agents"', ".SH NAME"]
     lines += [
         f"{escape_roff(name)} \\- {escape_roff(parser.description or '')}",

@@ -181,19 +181,25 @@ def _iter_package_records(parts: Sequence[Path]) -> Iterator[tuple[tarfile.TarIn
 
 def _file(name: str, content: bytes, *, mode: int = 0o644) -> tuple[tarfile.TarInfo, bytes]:
     member = tarfile.TarInfo(name)
-    member.size, member.mode = len(content), mode
+    member.size = len(content)
+    member.mode = mode
     return member, content
 
 
 def _directory(name: str, *, mode: int = 0o755, owner: int = 0) -> tuple[tarfile.TarInfo, bytes]:
     member = tarfile.TarInfo(name)
-    member.type, member.mode, member.uid, member.gid = tarfile.DIRTYPE, mode, owner, owner
+    member.type = tarfile.DIRTYPE
+    member.mode = mode
+    member.uid = owner
+    member.gid = owner
     return member, b""
 
 
 def _symlink(name: str, target: str) -> tuple[tarfile.TarInfo, bytes]:
     member = tarfile.TarInfo(name)
-    member.type, member.mode, member.linkname = tarfile.SYMTYPE, 0o777, target
+    member.type = tarfile.SYMTYPE
+    member.mode = 0o777
+    member.linkname = target
     return member, b""
 
 

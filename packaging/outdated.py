@@ -76,7 +76,8 @@ def judge_versions(
     """Compare pinned versions with a registry's newest. A registry that lacks the pinned version proves nothing."""
     findings = []
     for name, version in pinned.items():
-        subject, offered = f"{name} {version} in {origin}", newest.get(name)
+        subject = f"{name} {version} in {origin}"
+        offered = newest.get(name)
         if offered is None or is_older(offered, version):
             findings.append(Finding(Status.UNKNOWN, subject, f"the registry offers {offered or 'no version'}"))
         elif is_older(version, offered):
@@ -116,7 +117,8 @@ def check_support(locked: Sequence[LockedFile], today: date) -> list[Finding]:
 def check_debian_packages(locked: Sequence[LockedFile], architecture: str) -> list[Finding]:
     """Compare the locked Debian packages of one architecture with this machine's mirrors."""
     debs = (part for part in locked if part.architecture == architecture and part.file.endswith(".deb"))
-    pinned, origin = dict(part.specification.split("=") for part in debs), f"{LOCK.name} ({architecture})"
+    pinned = dict(part.specification.split("=") for part in debs)
+    origin = f"{LOCK.name} ({architecture})"
     try:
         newest = find_newest_versions(list(pinned), suite=SUITE, architecture=architecture)
     except (UnavailableError, subprocess.TimeoutExpired) as error:

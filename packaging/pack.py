@@ -143,7 +143,11 @@ def build_tar(tree: Path, paths: Iterable[Path]) -> bytes:
     """Return a sorted tar archive of these paths in the tree, without the end-of-archive marker."""
 
     def normalize(member: tarfile.TarInfo) -> tarfile.TarInfo:
-        member.mtime, member.uid, member.gid, member.uname, member.gname = 0, 0, 0, "root", "root"
+        member.mtime = 0
+        member.uid = 0
+        member.gid = 0
+        member.uname = "root"
+        member.gname = "root"
         member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
         return member
 

@@ -45,7 +45,8 @@ def write_release(out: Path, architectures: tuple[str, ...], kops: str, key: Sig
     warn_about_uncommitted_changes()
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
-        source, staging = Path(directory, "source"), Path(directory, "release")
+        source = Path(directory, "source")
+        staging = Path(directory, "release")
         revision = export_last_commit(source)
         for architecture in architectures:
             print(f"release: {architecture}", file=sys.stderr)

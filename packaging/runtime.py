@@ -82,7 +82,8 @@ def prepare_host_python() -> tuple[str, ...]:
         with tempfile.TemporaryDirectory(dir=CACHE) as directory:
             copy_python(unpack_debs(files, Path(directory) / "tree"), Path(directory) / "home", get_host_architecture())
             (Path(directory) / "home").rename(interpreter)
-    python, libraries = str(interpreter / "bin/python3"), str(interpreter / "lib")
+    python = str(interpreter / "bin/python3")
+    libraries = str(interpreter / "lib")
     return (f"{libraries}/ld-linux.so", "--argv0", python, "--library-path", libraries, python)
 
 

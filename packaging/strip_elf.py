@@ -18,10 +18,8 @@ def strip_library(library: bytes) -> bytes:
     size, count = struct.unpack_from("<HH", library, 0x36)
     end = table + size * count
     for entry in range(table, end, size):
-        offset, in_file = (
-            struct.unpack_from("<Q", library, entry + 0x08)[0],
-            struct.unpack_from("<Q", library, entry + 0x20)[0],
-        )
+        offset = struct.unpack_from("<Q", library, entry + 0x08)[0]
+        in_file = struct.unpack_from("<Q", library, entry + 0x20)[0]
         end = max(end, offset + in_file)
     head = bytearray(library[:end])
     struct.pack_into("<Q", head, 0x28, 0)  # e_shoff: offset of the section table

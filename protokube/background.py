@@ -20,7 +20,8 @@ async def run_in_background(daemon: Daemon, name: str, target: Callable[[threadi
     Raises:
         InvariantError: If `target` fails, so that systemd restarts protokube. The thread logs its own traceback.
     """
-    stopping, ended = threading.Event(), asyncio.Event()
+    stopping = threading.Event()
+    ended = asyncio.Event()
     report_end = wrap_for_threads(ended.set)
 
     def run() -> None:

@@ -27,7 +27,8 @@ DIRECTORIES = (
 WARN_BEFORE = timedelta(days=14)
 #: Maximum and minimum intervals between scans. The interval is shortened if a certificate is about to reach its warning
 #: time.
-MAX_SCAN_INTERVAL, MIN_SCAN_INTERVAL = timedelta(hours=1), timedelta(minutes=1)
+MAX_SCAN_INTERVAL = timedelta(hours=1)
+MIN_SCAN_INTERVAL = timedelta(minutes=1)
 _SUFFIXES = (".crt", ".pem")
 _SCAN_DEPTH = 2
 #: Matches the timestamp in names such as kubelet-client-2026-01-31-23-59-59.pem. Source:

@@ -177,7 +177,8 @@ def _check_takeover(arguments: argparse.Namespace) -> ExitCode:
 def _permit_format(arguments: argparse.Namespace) -> ExitCode:
     from agents.errors import NotFoundError
 
-    config, etcd = _load_config(arguments), arguments.etcd_cluster
+    config = _load_config(arguments)
+    etcd = arguments.etcd_cluster
     if etcd not in {volume.etcd_cluster for volume in config.volumes}:
         raise NotFoundError(f"etcd cluster {etcd!r} has no volume on this node")
     text = f"Nothing to do: protokube formats a blank volume of etcd {etcd} automatically."

@@ -107,7 +107,8 @@ class ProtokubeDaemon:
     """The protokube daemon and all its controllers."""
 
     def __init__(self, config: ProtokubeConfig, host: Host) -> None:
-        self._config, self._host = config, host
+        self._config = config
+        self._host = host
         self._clock = SystemClock()
         environment = {**os.environ, **config.environment}
         self._volume_controllers = build_volume_controllers(config, host, self._clock, environment)
@@ -187,7 +188,8 @@ class ProtokubeDaemon:
             if shown is None or _has_status_changed(shown, status) or now - written > STATUS_INTERVAL.total_seconds():
                 self._write_status_file(status)
                 daemon.set_status(status.message)
-                shown, written = status, now
+                shown = status
+                written = now
             if not ready and (not self._unsettled or now - started > READY_DEADLINE.total_seconds()):
                 daemon.notify_ready()
                 ready = True

@@ -102,7 +102,8 @@ def inspect_volumes(config: ProtokubeConfig) -> tuple[VolumeInspection, ...]:
 
 def format_volume_row(shown: VolumeInspection) -> tuple[object, ...]:
     """Return a table row with a volume's configuration and its state according to the kernel."""
-    wanted, view = shown.wanted, shown.found
+    wanted = shown.wanted
+    view = shown.found
     if isinstance(view, AgentError):
         return (
             wanted.etcd_cluster,
@@ -124,7 +125,8 @@ def format_cloud_rows(shown: VolumeInspection) -> list[tuple[object, ...]]:
     view = shown.found
     if isinstance(view, AgentError) or view.cloud is None or not isinstance(view.cloud.said, VolumeListing):
         return []
-    devices, listing = BlockDevices(LocalHost()), view.cloud.said
+    devices = BlockDevices(LocalHost())
+    listing = view.cloud.said
     rows: list[tuple[object, ...]] = []
     for volume in listing.volumes:
         instances = "here" if volume in listing.attached_here else ", ".join(volume.attached_to)
@@ -171,7 +173,8 @@ def inspect_volume(wanted: DesiredVolume, environment: Mapping[str, str]) -> Vol
     Only the daemon knows whether it has run fsck or grown the file system, so the result lacks that information. The
     cloud API is always queried, whereas the daemon stops querying once the volume is mounted.
     """
-    now, host = SystemClock().now(), LocalHost()
+    now = SystemClock().now()
+    host = LocalHost()
     cloud = create_cloud_client(wanted, {**os.environ, **environment}, host)
     response = (
         cloud.list_volumes(wanted.find.query, now) if cloud is not None and wanted.find.query is not None else None

@@ -34,7 +34,10 @@ class PeerController:
     def __init__(
         self, host: Host, etcd_cluster: str, query: VolumeQuery, cloud: CloudVolumeClient, clock: Clock
     ) -> None:
-        self._host, self._etcd_cluster, self._cloud, self._clock = host, etcd_cluster, cloud, clock
+        self._host = host
+        self._etcd_cluster = etcd_cluster
+        self._cloud = cloud
+        self._clock = clock
         self._query = build_cluster_wide_query(query)
         self._changed_at = clock.monotonic()
         self._error = ""
@@ -53,7 +56,9 @@ class PeerController:
             return compute_backoff(
                 self._failures, first=FAST_POLL_INTERVAL, longest=POLL_INTERVAL, wished=requested_retry_delay(error)
             )
-        self._error, self.trouble, self._failures = "", "", 0
+        self._error = ""
+        self.trouble = ""
+        self._failures = 0
         poll_fast = not complete and self._clock.monotonic() - self._changed_at < FAST_POLL_DURATION.total_seconds()
         return FAST_POLL_INTERVAL if poll_fast else POLL_INTERVAL
 
@@ -61,7 +66,8 @@ class PeerController:
         """Write the peers file if its content changed, and return whether all members were found."""
         listing, addresses = self._cloud.list_volumes_and_addresses(self._query)
         peers = find_peers(listing, addresses)
-        path, content = peers_file_path(self._etcd_cluster), dump_peers(peers)
+        path = peers_file_path(self._etcd_cluster)
+        content = dump_peers(peers)
         previous = read_bytes_if_exists(self._host, path)
         if content != previous:
             self._host.write(path, content)

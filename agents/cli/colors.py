@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 
-_BOLD, _RED, _GREEN, _YELLOW = 1, 31, 32, 33
+_BOLD = 1
+_RED = 31
+_GREEN = 32
+_YELLOW = 33
 #: Pairs of pattern and color. A pattern must match the whole line, and the first match wins.
 _BASE_RULES = ((re.compile(r"[A-Z][A-Z0-9 /%()–-]+"), _BOLD), (re.compile(r"error: .*"), _RED))
 _CHANGE_RULES = ((re.compile(r" *\+.*"), _GREEN), (re.compile(r" *-.*"), _RED), (re.compile(r"[~↻!] .*"), _YELLOW))

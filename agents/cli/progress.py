@@ -25,7 +25,8 @@ QUIET_SECONDS = 2.0
 _LOG_INTERVAL_SECONDS = 15.0
 _DEFAULT_COLUMNS = 80
 _DEFAULT_BAR_COLUMNS = 150
-_CLEAR, _HOME = "\r\x1b[K", "\x1b[H"
+_CLEAR = "\r\x1b[K"
+_HOME = "\x1b[H"
 
 
 @contextmanager
@@ -36,7 +37,8 @@ def show_progress_line(what: str, *, quiet_seconds: float = QUIET_SECONDS) -> It
         return
     line = _ProgressLine(what, sys.stderr, quiet_seconds)
     streams = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = _ProgressAwareStream(sys.stdout, line), _ProgressAwareStream(sys.stderr, line)
+    sys.stdout = _ProgressAwareStream(sys.stdout, line)
+    sys.stderr = _ProgressAwareStream(sys.stderr, line)
     thread = threading.Thread(target=line.draw_until_stopped, name="waiting-line", daemon=True)
     thread.start()
     try:

@@ -117,7 +117,8 @@ def _prepare_output_streams() -> None:
     if sys.stdout is None or sys.stderr is None:
         # No `with` block is used, because the stream must stay open until the process exits.
         devnull = Path(os.devnull).open("w", encoding="utf-8")  # noqa: SIM115
-        sys.stdout, sys.stderr = sys.stdout or devnull, sys.stderr or devnull
+        sys.stdout = sys.stdout or devnull
+        sys.stderr = sys.stderr or devnull
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
 

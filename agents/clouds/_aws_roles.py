@@ -148,9 +148,11 @@ def _convert_error(role: Role, error: Exception) -> AgentError:
             failure = f"cannot get credentials for AWS profile {role.profile}"
             fix = f"run: aws sso login --profile {shlex.quote(role.profile)}"
         case ContainerRole():
-            failure, fix = "cannot get the container's AWS credentials", "check the AWS_CONTAINER_* variables"
+            failure = "cannot get the container's AWS credentials"
+            fix = "check the AWS_CONTAINER_* variables"
         case _:
-            failure, fix = f"cannot assume {role.role_arn}", "renew the source credentials, or check the trust policy"
+            failure = f"cannot assume {role.role_arn}"
+            fix = "renew the source credentials, or check the trust policy"
     cause = " ".join(str(error).split())
     if _is_temporary(error):
         return TransientError(f"{failure}: {cause}", hint=get_certificate_hint(cause))

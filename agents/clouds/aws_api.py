@@ -23,7 +23,9 @@ from agents.net.ca_bundle import get_certificate_hint
 if TYPE_CHECKING:
     from botocore.exceptions import ClientError
 
-CONNECT_SECONDS, READ_SECONDS, ATTEMPTS = aws_config.CONNECT_SECONDS, aws_config.READ_SECONDS, aws_config.ATTEMPTS
+CONNECT_SECONDS = aws_config.CONNECT_SECONDS
+READ_SECONDS = aws_config.READ_SECONDS
+ATTEMPTS = aws_config.ATTEMPTS
 #: If EC2 cannot issue new keys, the metadata service keeps serving the expired ones. botocore keeps using them too.
 _MIN_INSTANCE_KEYS_LIFETIME = timedelta(minutes=10)
 
@@ -114,7 +116,8 @@ class AwsApi:
 
         renewed = self._instance_keys or RenewedCredential(fetch)
         # It is kept only after a success, so that a role that has just been attached is found at once.
-        keys, self._instance_keys = renewed.get(), renewed
+        keys = renewed.get()
+        self._instance_keys = renewed
         return keys
 
 

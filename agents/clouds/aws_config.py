@@ -198,11 +198,14 @@ def _parse_ini(text: str) -> dict[str, dict[str, str]]:
     parent = ""
     for line in text.splitlines():
         if header := re.fullmatch(r"\s*\[([^#;]*)\]\s*([#;].*)?", line):
-            section, parent = sections.setdefault(" ".join(header[1].split()), {}), ""
+            section = sections.setdefault(" ".join(header[1].split()), {})
+            parent = ""
         elif setting := re.fullmatch(r"(\s*)([^\s#;=:][^=:]*)[=:](.*?)([ \t][#;].*)?", line):
-            key, value = setting[2].strip().lower(), re.sub(r"""^(["'])(.*)\1$""", r"\2", setting[3].strip())
+            key = setting[2].strip().lower()
+            value = re.sub(r"""^(["'])(.*)\1$""", r"\2", setting[3].strip())
             if setting[1] and parent:
                 section[f"{parent}.{key}"] = value
             else:
-                section[key], parent = value, "" if value else key
+                section[key] = value
+                parent = "" if value else key
     return sections

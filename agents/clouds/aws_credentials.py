@@ -50,7 +50,8 @@ def require_instance_keys(config: AwsConfig) -> AwsKeys:
     botocore is not used, because it has no option that keeps requests to the metadata service away from HTTP_PROXY.
     """
     require_metadata_service(config)
-    failure, hint = "found no AWS credentials", "attach an IAM role to the instance, or set AWS_PROFILE"
+    failure = "found no AWS credentials"
+    hint = "attach an IAM role to the instance, or set AWS_PROFILE"
     if config.get_variable("AWS_EC2_METADATA_DISABLED").lower() == "true":
         raise AccessError(f"{failure}: AWS_EC2_METADATA_DISABLED is set", hint=hint)
     try:
@@ -111,7 +112,8 @@ def _fetch_instance_keys(config: AwsConfig, *, allows_v1: bool = False) -> AwsKe
 
 def _run_credential_process(process: CredentialProcess, config: AwsConfig) -> AwsKeys:
     """Run the command as kops does. botocore would use no shell, and would hide a prompt for a one-time code."""
-    name, fix = f"the credential_process of AWS profile {process.profile}", "log in with that program, and try again"
+    name = f"the credential_process of AWS profile {process.profile}"
+    fix = "log in with that program, and try again"
     output = run_credential_program(
         ["/bin/sh", "-c", process.command],
         {**os.environ, **config.environment},
@@ -163,7 +165,8 @@ def _lowercase_keys(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parse_keys(document: Mapping[str, Any], *, expiry_field: str) -> AwsKeys:
-    access_key, secret_key = document["accesskeyid"].strip(), document["secretaccesskey"].strip()
+    access_key = document["accesskeyid"].strip()
+    secret_key = document["secretaccesskey"].strip()
     if not access_key or not secret_key:
         raise ValueError("empty key")
     expiry = document.get(expiry_field)

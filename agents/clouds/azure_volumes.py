@@ -188,11 +188,14 @@ def _has_all_tags(tags: Mapping[str, str], query: VolumeQuery) -> bool:
 
 
 def _parse_volume(entry: Mapping[str, Any], query: VolumeQuery, local: _AzureMachine) -> CloudVolume:
-    name, tags, properties = str(entry["name"]), _normalize_tags(entry), entry["properties"]
+    name = str(entry["name"])
+    tags = _normalize_tags(entry)
+    properties = entry["properties"]
     # A shared disk lists all machines that it is attached to.
     owners = [*(entry.get("managedByExtended") or ()), *([entry["managedBy"]] if entry.get("managedBy") else ())]
     machines = tuple(sorted({_parse_machine_id(str(owner)) for owner in owners}))
-    tag, lun = tags.get(query.name_tag.casefold()), local.luns.get(name.casefold())
+    tag = tags.get(query.name_tag.casefold())
+    lun = local.luns.get(name.casefold())
     unattached_state = (
         AttachmentState.NONE
         if str(properties.get("diskState")).casefold() == _UNATTACHED_STATE

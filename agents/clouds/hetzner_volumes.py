@@ -104,7 +104,8 @@ class HetznerVolumes:
     def _get_local_server(self) -> _HetznerServer:
         """Return this server's ID and location, which are cached after the first call."""
         if self._local_server is None:
-            server, zone = self._metadata.get("instance-id"), self._metadata.get("availability-zone")
+            server = self._metadata.get("instance-id")
+            zone = self._metadata.get("availability-zone")
             if not server or not zone:
                 raise TransientError("the metadata service did not return this server's ID and availability zone")
             # The zone "hel1-dc2" is in the location "hel1": https://github.com/hetznercloud/cli/releases/tag/v1.67.0

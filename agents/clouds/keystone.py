@@ -41,10 +41,8 @@ def build_token_request(environment: Mapping[str, str]) -> Secret:
     Raises:
         AccessError: If the variables do not contain a complete set of credentials.
     """
-    credential, secret = (
-        environment.get("OS_APPLICATION_CREDENTIAL_ID"),
-        environment.get("OS_APPLICATION_CREDENTIAL_SECRET"),
-    )
+    credential = environment.get("OS_APPLICATION_CREDENTIAL_ID")
+    secret = environment.get("OS_APPLICATION_CREDENTIAL_SECRET")
     if credential and secret:
         # An application credential is already bound to a project, and Keystone rejects an explicit scope.
         identity: _Identity = {
@@ -52,11 +50,9 @@ def build_token_request(environment: Mapping[str, str]) -> Secret:
             "application_credential": {"id": credential, "secret": secret},
         }
         return Secret(json.dumps({"auth": {"identity": identity}}))
-    user, password, project = (
-        get_user_identity(environment),
-        environment.get("OS_PASSWORD"),
-        get_project_scope(environment),
-    )
+    user = get_user_identity(environment)
+    password = environment.get("OS_PASSWORD")
+    project = get_project_scope(environment)
     if not user or not password or not project:
         raise AccessError(
             (

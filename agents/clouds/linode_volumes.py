@@ -112,14 +112,16 @@ class LinodeVolumes:
 
     def _list_all_volumes(self, deadline: float) -> Iterator[dict[str, Any]]:
         """Yield all volumes of the account, from all pages."""
-        page, pages = 1, 1
+        page = 1
+        pages = 1
         while page <= pages:
             call = RestRequest(
                 path="v4/volumes", query={"page": str(page), "page_size": str(PAGE_SIZE)}, remedy=_PERMISSION_HINT
             )
             response = self._call_api(call, deadline)
             yield from response["data"]
-            page, pages = page + 1, int(response["pages"])
+            page = page + 1
+            pages = int(response["pages"])
 
     def _call_api(self, call: RestRequest, deadline: float) -> dict[str, Any]:
         return self._api.call(call, token=read_api_token(self._environment, CREDENTIAL_VARIABLE), ends=deadline)
@@ -127,7 +129,8 @@ class LinodeVolumes:
     def _get_local_linode(self) -> _LocalLinode:
         """Return this Linode's ID and region, which are cached after the first call."""
         if self._local_linode is None:
-            linode, region = self._metadata.get("id"), self._metadata.get("region")
+            linode = self._metadata.get("id")
+            region = self._metadata.get("region")
             if not linode or not region:
                 raise TransientError("the metadata service did not return this Linode's ID and region")
             self._local_linode = _LocalLinode(linode=linode, region=region)

@@ -74,7 +74,8 @@ class RenewedCredential(Generic[Value]):
         now: Callable[[], datetime] = lambda: datetime.now(UTC),
     ) -> None:
         """`fetch` returns the credential and its expiry, which is None if it never expires."""
-        self._fetch, self._now = fetch, now
+        self._fetch = fetch
+        self._now = now
         self._lock = threading.Lock()
         self._result: Value | AgentError = AgentError("the credential has not been fetched")
         self._expires = self._fetch_at = datetime.min.replace(tzinfo=UTC)
@@ -97,7 +98,8 @@ class RenewedCredential(Generic[Value]):
                 log.debug("cannot renew the credentials, which are still valid: %s", error)
                 self._fetch_at = min(now + (self._expires - now) / 2 + _RETRY_AFTER, self._expires)
             else:
-                self._result, self._fetch_at = error, now + _RETRY_AFTER
+                self._result = error
+                self._fetch_at = now + _RETRY_AFTER
             return
         self._expires = expires or datetime.max.replace(tzinfo=UTC)
         self._fetch_at = self._expires - min(_RENEW_BEFORE, (self._expires - self._now()) / 2)

@@ -52,7 +52,8 @@ class OpenStackApi:
         """
         # Take the token out of the cache until the call succeeds. A failure may mean that the service's endpoint has
         # changed, and only a new token comes with an updated catalog.
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None:
             # Fall back to a new token if the cached token is rejected. Tokens expire (after an hour by default) and are
             # revoked together with their credentials.
@@ -74,7 +75,8 @@ class OpenStackApi:
         reply = self._build_rest_client("identity", get_identity_url(self._environment)).send_request(
             call, token=None, ends=ends
         )
-        token, token_details = reply.headers.get("X-Subject-Token"), reply.document.get("token")
+        token = reply.headers.get("X-Subject-Token")
+        token_details = reply.document.get("token")
         if not token or not isinstance(token_details, dict):
             raise TransientError("the OpenStack identity service returned an invalid token response")
         return _KeystoneSession(token=Secret(token), catalog=token_details.get("catalog"))

@@ -64,7 +64,8 @@ class OpenStackVolumes:
     """Access to the volumes in this server's project."""
 
     def __init__(self, environment: Mapping[str, str], host: Host | None = None) -> None:
-        self._environment, self._host = environment, host
+        self._environment = environment
+        self._host = host
         self._local_server: _OpenStackServer | None = None
 
     def find(self, query: VolumeQuery, *, timeout: timedelta) -> VolumeListing:
@@ -132,7 +133,8 @@ class OpenStackVolumes:
         config = read_openstack_config(self._environment, self._host)
         if self._local_server is None or self._local_server.config != config:
             metadata = OpenStackMetadata(self._environment, self._host)
-            server, zone = metadata.get("uuid"), metadata.get("availability_zone")
+            server = metadata.get("uuid")
+            zone = metadata.get("availability_zone")
             if not server:
                 raise TransientError("the OpenStack metadata does not contain this server's UUID")
             api = OpenStackApi(config.environment)
@@ -150,7 +152,8 @@ def _matches_query(entry: Mapping[str, Any], query: VolumeQuery) -> bool:
 
 
 def _parse_volume(entry: Mapping[str, Any], query: VolumeQuery, local: _OpenStackServer) -> CloudVolume:
-    volume_id, metadata = str(entry["id"]), entry.get("metadata") or {}
+    volume_id = str(entry["id"])
+    metadata = entry.get("metadata") or {}
     # A volume in the status "attaching" does not list its target server yet.
     servers = tuple(str(attachment["server_id"]) for attachment in entry.get("attachments") or [])
     tag = metadata.get(query.name_tag)

@@ -77,9 +77,11 @@ class RestApi:
 
         `trust` is the path of a CA bundle, False to disable certificate verification, or None to use the system's CAs.
         """
-        self._service, self._base = service, base.rstrip("/")
+        self._service = service
+        self._base = base.rstrip("/")
         self._proxies = ProxySettings.from_environment(environment).build_requests_proxies(self._base)
-        self._header, self._scheme = header, scheme
+        self._header = header
+        self._scheme = scheme
         self._trust = trust
 
     def call(self, call: RestRequest, *, token: Secret, ends: float) -> dict[str, Any]:

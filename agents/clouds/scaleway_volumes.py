@@ -136,7 +136,9 @@ class ScalewayVolumes:
         self, path: str, kind: str, filters: Mapping[str, str], deadline: float
     ) -> Iterator[dict[str, Any]]:
         """Yield the items of all pages. The APIs use different names for the page size and the total count."""
-        page, seen, total = 1, 0, 1
+        page = 1
+        seen = 0
+        total = 1
         while seen < total:
             query = {**filters, "page": str(page), "per_page": str(PAGE_SIZE), "page_size": str(PAGE_SIZE)}
             reply = self._api.send_request(
@@ -145,7 +147,8 @@ class ScalewayVolumes:
             items = reply.document[kind]
             yield from items
             total = int(reply.headers.get("X-Total-Count") or reply.document.get("total_count") or 0)
-            page, seen = page + 1, seen + len(items) if items else total
+            page = page + 1
+            seen = seen + len(items) if items else total
 
     def _call_api(self, call: RestRequest, deadline: float) -> dict[str, Any]:
         return self._api.call(call, token=self._read_token(), ends=deadline)
@@ -156,7 +159,8 @@ class ScalewayVolumes:
     def _get_local_server(self) -> _ScalewayServer:
         """Return this server's ID and zone, which are cached after the first call."""
         if self._local_server is None:
-            server, zone = self._metadata.get("id"), self._metadata.get("location/zone_id")
+            server = self._metadata.get("id")
+            zone = self._metadata.get("location/zone_id")
             if not server or not zone:
                 raise TransientError("the metadata service did not return this server's ID and zone")
             self._local_server = _ScalewayServer(server=server, zone=_LEGACY_ZONES.get(zone, zone))
@@ -195,7 +199,8 @@ def _get_attachment_state(entry: Mapping[str, Any]) -> AttachmentState:
 
 def _parse_volume(entry: Mapping[str, Any], local: _ScalewayServer) -> Iterator[CloudVolume]:
     """Yield the parsed volume. Yield nothing for a deleted or failed volume that is not attached."""
-    volume_id, servers = str(entry["id"]), _list_attached_servers(entry)
+    volume_id = str(entry["id"])
+    servers = _list_attached_servers(entry)
     state = str(entry.get("state") or entry.get("status"))
     if servers or state not in _UNUSABLE_STATES:
         groups = [

@@ -101,7 +101,8 @@ _Reader = Callable[[object, str, _DecodeState], object]
 @functools.cache
 def _build_reader(kind: object, *, proto3: bool) -> _Reader:
     """Return the reader that decodes documents into `kind`."""
-    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    arguments = typing.get_args(kind)
     if origin is tuple:
         return _build_tuple_reader(_build_reader(arguments[0], proto3=proto3))
     if origin is Mapping or origin is dict:

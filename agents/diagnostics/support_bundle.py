@@ -133,7 +133,9 @@ def pack_support_bundle(
         for part in sorted(given, key=lambda entry: entry.name):
             content = redact(part.content, secrets)
             member = tarfile.TarInfo(f"{name}/{part.name}")
-            member.size, member.mode, member.mtime = len(content), 0o600, int(now.timestamp())
+            member.size = len(content)
+            member.mode = 0o600
+            member.mtime = int(now.timestamp())
             archive.addfile(member, io.BytesIO(content))
     return buffer.getvalue()
 

@@ -85,7 +85,8 @@ def run_command(
     finally:
         _terminate_process_group(process, argv)
         pump.close()
-    stdout, stderr = pump.stdout.decode_text(), pump.stderr.decode_text()
+    stdout = pump.stdout.decode_text()
+    stderr = pump.stderr.decode_text()
     if not finished:
         last_output = (stderr.strip() or stdout.strip())[-300:]
         raise DeadlineError(
@@ -105,7 +106,8 @@ class _PipePump:
         self._unsent = memoryview(stdin)
         self._selector = selectors.DefaultSelector()
         self._streams: dict[int, IO[bytes]] = {}
-        self.stdout, self.stderr = _BoundedOutput(), _BoundedOutput()
+        self.stdout = _BoundedOutput()
+        self.stderr = _BoundedOutput()
         self._excerpts: dict[int, _BoundedOutput] = {}
         for stream, excerpt in ((process.stdin, None), (process.stdout, self.stdout), (process.stderr, self.stderr)):
             if stream is None:

@@ -110,7 +110,8 @@ def parse_os_release(text: str) -> Distribution:
         SpecError: If the distribution is not supported.
     """
     fields = _parse_assignments(text)
-    name, version = fields.get("ID", ""), fields.get("VERSION_ID", "")
+    name = fields.get("ID", "")
+    version = fields.get("VERSION_ID", "")
     for row_name, pattern, family, kops_id in _KNOWN_DISTRIBUTIONS:
         if name == row_name and (match := re.fullmatch(pattern, version)):
             number = match[1].replace(".", "")

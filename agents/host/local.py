@@ -56,7 +56,8 @@ class LocalHost:
         self, path: str, content: bytes, *, mode: int = 0o644, owner: str | None = None, group: str | None = None
     ) -> None:
         """Replace a file atomically and durably."""
-        uid, gid = resolve_user_id(owner), resolve_group_id(group)
+        uid = resolve_user_id(owner)
+        gid = resolve_group_id(group)
         with translate_os_errors("write", path):
             atomic.make_directories(Path(path).parent)
             atomic.durable_write(Path(path), (content,), mode=mode, uid=uid, gid=gid)
@@ -76,7 +77,8 @@ class LocalHost:
 
     def install(self, source: str, path: str, *, mode: int, owner: str | None = None, group: str | None = None) -> None:
         """Atomically replace `path` with a copy of `source`."""
-        uid, gid = resolve_user_id(owner), resolve_group_id(group)
+        uid = resolve_user_id(owner)
+        gid = resolve_group_id(group)
         with translate_os_errors(f"copy {source} to", path):
             atomic.make_directories(Path(path).parent)
             atomic.durable_copy(Path(source), Path(path), mode=mode, uid=uid, gid=gid)
@@ -109,7 +111,8 @@ class LocalHost:
         self, path: str, *, mode: int | None = None, owner: str | None = None, group: str | None = None
     ) -> None:
         """Change a file's mode and ownership. For a symlink, only the ownership is changed."""
-        uid, gid = resolve_user_id(owner), resolve_group_id(group)
+        uid = resolve_user_id(owner)
+        gid = resolve_group_id(group)
         with translate_os_errors("change owner or mode of", path):
             info = os.lstat(path)
             if uid not in {-1, info.st_uid} or gid not in {-1, info.st_gid}:
@@ -193,7 +196,8 @@ class AccountNameCache:
 
     def look_up_name(self, number: int) -> str:
         """Return the name for an ID, or the ID as a string if it has no name."""
-        state, (cached_state, names) = _get_file_fingerprint(self._database), self._cache
+        state = _get_file_fingerprint(self._database)
+        (cached_state, names) = self._cache
         if state is None or state != cached_state:
             names = {}
             self._cache = (state, names)

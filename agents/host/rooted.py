@@ -43,10 +43,8 @@ class RootedHost:
         if info is None:
             return None
         owner, group = self._owners.get(_normalize_path(path), (None, None))
-        is_current_user, is_current_group = (
-            resolve_user_id(info.owner) == os.geteuid(),
-            resolve_group_id(info.group) == os.getegid(),
-        )
+        is_current_user = resolve_user_id(info.owner) == os.geteuid()
+        is_current_group = resolve_group_id(info.group) == os.getegid()
         return replace(
             info,
             owner=owner or ("root" if is_current_user else info.owner),

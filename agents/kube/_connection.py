@@ -39,7 +39,8 @@ class Connector:
         # An HTTP proxy forwards plain requests itself, without a tunnel.
         self._is_forwarded = False
         if self._proxy and self._proxy.scheme in _DEFAULT_PORTS and not has_tls:
-            self._is_forwarded, self._prefix = True, f"http://{self._url.netloc}{self._prefix}"
+            self._is_forwarded = True
+            self._prefix = f"http://{self._url.netloc}{self._prefix}"
             self._headers += [(name, value.encode()) for name, value in build_proxy_headers(self._proxy).items()]
 
     @property
@@ -51,7 +52,8 @@ class Connector:
 
     def connect(self, *, timeout: timedelta, proxy_timeout: timedelta) -> HTTPConnection:
         """Open a connection. After a proxy has accepted it, `proxy_timeout` applies instead of `timeout`."""
-        host, port = self._url.hostname or "", self._url.port or _DEFAULT_PORTS[self._url.scheme]
+        host = self._url.hostname or ""
+        port = self._url.port or _DEFAULT_PORTS[self._url.scheme]
         proxy = self._proxy
         address = (proxy.hostname, proxy.port or DEFAULT_PROXY_PORTS[proxy.scheme]) if proxy else (host, port)
         stream = socket.create_connection(address, timeout=timeout.total_seconds())

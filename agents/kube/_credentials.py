@@ -25,7 +25,8 @@ class SharedCredentials:
     """The current credentials. Threads that need new ones at the same time share one reload, and so one login."""
 
     def __init__(self, access: KubeAccess, source: CredentialSource | None) -> None:
-        self.connector, self._source = Connector(access), source
+        self.connector = Connector(access)
+        self._source = source
         self._lock = threading.Lock()
         self._reloads = 0
         #: The error of the last reload, or None if it succeeded.

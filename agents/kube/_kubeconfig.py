@@ -84,7 +84,8 @@ def _require_entry(documents: Mapping[str, Mapping[str, object]], kind: str, nam
     if entry := _find_entry(documents, kind, name):
         return entry
     names = (str(item.get("name")) for path in documents for item in _list_items(documents[path], kind, path))
-    where, found = ", ".join(documents), ", ".join(names) or "none"
+    where = ", ".join(documents)
+    found = ", ".join(names) or "none"
     if kind == "context" and not name:
         raise SpecError(f"{where}: current-context is not set; available contexts: {found}")
     raise SpecError(f"{where}: expected a {kind} named {name!r}, found {found}")

@@ -49,7 +49,8 @@ class KubeconfigLogin:
         is_unattended: bool = False,
     ) -> None:
         self._run_plugin = partial(run_credential_plugin, is_unattended=is_unattended)
-        self._host, self._paths = host, paths
+        self._host = host
+        self._paths = paths
         self._context = read_context(host, paths, context_name)
         self._server = read_server(host, self._context)
         url = parse_server_url(self._server).geturl()
@@ -94,7 +95,8 @@ class KubeconfigLogin:
         return f"{owner} has no credentials; {_EXPORT_COMMAND}"
 
     def _has_same_server(self, context: Context) -> bool:
-        old, new = self._server, read_server(self._host, context)
+        old = self._server
+        new = read_server(self._host, context)
         return (old.server, old.authority, old.is_insecure) == (new.server, new.authority, new.is_insecure)
 
 

@@ -60,7 +60,8 @@ def _read_expiry(token: str) -> datetime | None:
 def _refresh_tokens(host: Host, config: Entry) -> dict[str, str]:
     """Return the new id-token and refresh-token."""
     failure = f"cannot refresh the expired OIDC token of user {config.name!r} in {config.path}"
-    issuer, refresh_token = config.get_text("idp-issuer-url").rstrip("/"), config.get_text("refresh-token")
+    issuer = config.get_text("idp-issuer-url").rstrip("/")
+    refresh_token = config.get_text("refresh-token")
     if not (issuer and refresh_token):
         raise AccessError(f"{failure}: refresh-token or idp-issuer-url is missing; log in again", code="kube-access")
     try:

@@ -158,7 +158,8 @@ def _split_server_url(cluster: Entry) -> tuple[str, Secret]:
 
 
 def _validate_user(user: Entry) -> None:
-    settings, where = user.settings, f"{user.path}: user {user.name!r}"
+    settings = user.settings
+    where = f"{user.path}: user {user.name!r}"
     for first, second in _CONFLICTS:
         if settings.get(first) and settings.get(second):
             raise SpecError(f"{where} has both {first} and {second}; remove one")

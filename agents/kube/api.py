@@ -94,7 +94,8 @@ class KubeApi:
     def __init__(
         self, access: KubeAccess, *, timeout: timedelta = CALL_TIMEOUT, source: CredentialSource | None = None
     ) -> None:
-        self._server, self._timeout = access.server, timeout
+        self._server = access.server
+        self._timeout = timeout
         self._credentials = SharedCredentials(access, source)
         #: The connector of the last request, which opened the connection.
         self._connector = self._credentials.connector
@@ -250,7 +251,8 @@ class KubeApi:
         The server has not processed a request that fails with HTTP 401, so it is safe to repeat even a write.
         """
         is_watch = "watch" in query
-        connector, may_renew = self._credentials.get_connector(), True
+        connector = self._credentials.get_connector()
+        may_renew = True
         while True:
             # A login can take minutes, which do not count toward the timeout.
             deadline = time.monotonic() + self._timeout.total_seconds()
@@ -266,7 +268,8 @@ class KubeApi:
             renewed = self._credentials.renew(connector) if response.status == 401 and may_renew else connector
             if renewed is connector:
                 raise self._make_response_error(f"{'WATCH' if is_watch else method} {path}", response, content)
-            connector, may_renew = renewed, False
+            connector = renewed
+            may_renew = False
 
     def _get_connection(self, connector: Connector) -> HTTPConnection:
         """Return the open connection, or a new one if the server has closed it or the credentials have changed."""
@@ -318,7 +321,8 @@ def _read_body(connection: socket.socket | None, response: HTTPResponse, deadlin
 
 def _parse_watch_event(line: bytes, path: str) -> tuple[str, Document]:
     event = try_parse_json_object(line) or {}
-    kind, document = event.get("type"), event.get("object")
+    kind = event.get("type")
+    document = event.get("object")
     if not isinstance(kind, str) or not isinstance(document, dict):
         raise TransientError(f"the watch of {path} ended with an incomplete event", code="kube-transient")
     if kind == "ERROR":

@@ -41,7 +41,10 @@ class KubeLease:
     def __init__(
         self, name: str, us: str, *, duration: timedelta, clock: Clock, namespace: str = "kube-system"
     ) -> None:
-        self._name, self._identity, self._duration, self._clock = name, us, duration, clock
+        self._name = name
+        self._identity = us
+        self._duration = duration
+        self._clock = clock
         self._path = f"/apis/{_API_VERSION}/namespaces/{namespace}/leases"
         self._observed: ObservedLease | None = None
 
@@ -91,7 +94,8 @@ class KubeLease:
         return self._record_observation(updated).holder
 
     def _record_observation(self, document: dict[str, Any]) -> ObservedLease:
-        version, spec = document["metadata"]["resourceVersion"], document.get("spec") or {}
+        version = document["metadata"]["resourceVersion"]
+        spec = document.get("spec") or {}
         if self._observed is None or self._observed.version != version:
             self._observed = ObservedLease(
                 version=version,

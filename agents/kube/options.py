@@ -63,7 +63,8 @@ def list_unattended_logins(cluster: str) -> list[KubeconfigLogin]:
     """
     from agents.kube._login import KubeconfigLogin, Workstation
 
-    logins, errors = {}, {}
+    logins = {}
+    errors = {}
     for option, context in ((None, cluster), (None, ""), (NODE_ADMIN_KUBECONFIG, "")):
         try:
             paths = _find_kubeconfigs(option)

@@ -90,7 +90,8 @@ def plan_drain_pass(pods: Iterable[Mapping[str, Any]], previous: DrainProgress |
     happens only once for each workload. A pod that tolerates the cordon would otherwise be evicted forever.
     """
     pods = tuple(pods)
-    selected, late_workloads = select_pods_to_evict(pods), frozenset[str]()
+    selected = select_pods_to_evict(pods)
+    late_workloads = frozenset[str]()
     if previous is not None:
         known = {pod.uid for pod in previous.remaining}
         selected = tuple(pod for pod in selected if pod.uid in known or pod.workload not in previous.late_workloads)
@@ -112,13 +113,17 @@ def get_controller(pod: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def name_workload(pod: Mapping[str, Any]) -> str:
     """Return a name that a pod shares with its replacements, such as "Deployment kube-system/coredns"."""
-    metadata, owner = pod["metadata"], get_controller(pod)
-    kind, name = owner.get("kind", "Pod"), owner.get("name", metadata["name"])
+    metadata = pod["metadata"]
+    owner = get_controller(pod)
+    kind = owner.get("kind", "Pod")
+    name = owner.get("name", metadata["name"])
     suffix = f"-{(metadata.get('labels') or {}).get('pod-template-hash')}"
     if kind == "ReplicaSet" and name.endswith(suffix):
-        kind, name = "Deployment", name.removesuffix(suffix)
+        kind = "Deployment"
+        name = name.removesuffix(suffix)
     elif kind == "Node":
-        kind, name = "Pod", metadata["name"]
+        kind = "Pod"
+        name = metadata["name"]
     return f"{kind} {metadata['namespace']}/{name}"
 
 

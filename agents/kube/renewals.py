@@ -90,7 +90,8 @@ def respond_to_renewal_request(api: KubeApi, request: RenewalRequest, *, issued:
     Raises:
         ConflictError: If another node responded first.
     """
-    path, version = f"{CSR_API_PATH}/{request.name}", request.version
+    path = f"{CSR_API_PATH}/{request.name}"
+    version = request.version
     if denied or request.approved is None:
         condition = {
             "type": "Denied" if denied else "Approved",
@@ -110,7 +111,9 @@ def respond_to_renewal_request(api: KubeApi, request: RenewalRequest, *, issued:
 
 def parse_renewal_request(document: Document) -> RenewalRequest:
     """Parse a CertificateSigningRequest object. Raise SpecError if its content is invalid."""
-    metadata, spec, status = document["metadata"], document["spec"], document.get("status") or {}
+    metadata = document["metadata"]
+    spec = document["spec"]
+    status = document.get("status") or {}
     user = str(spec.get("username", ""))
     is_node = user.startswith(NODE_USER_PREFIX) and _NODE_GROUP in (spec.get("groups") or ())
     conditions = {condition["type"]: condition for condition in status.get("conditions") or ()}

@@ -16,7 +16,8 @@ def matches_selector(selector: Mapping[str, Any] | None, labels: Mapping[str, st
 
 
 def _matches_expression(expression: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    value, values = labels.get(expression["key"]), expression.get("values") or ()
+    value = labels.get(expression["key"])
+    values = expression.get("values") or ()
     outcomes = {
         "In": value in values,
         "NotIn": value not in values,

@@ -62,14 +62,16 @@ def exchange(  # noqa: PLR0913 - the parts of one request
 
     `ca_bundle` is the path of a file that replaces the system's CAs.
     """
-    target, proxy = urlsplit(url), urlsplit(proxies.select_http_proxy(url))
+    target = urlsplit(url)
+    proxy = urlsplit(proxies.select_http_proxy(url))
     timeouts = connect_timeout.total_seconds(), read_timeout.total_seconds()
     if proxy.scheme not in {"", "http"}:
         return _exchange_through_tls_proxy(method, url, headers, body, proxies, timeouts, ca_bundle=ca_bundle)
     connection = _create_connection(target, proxy, timeouts[0], ca_bundle)
     path = (target.path or "/") + (f"?{target.query}" if target.query else "")
     if proxy.hostname and target.scheme == "http":
-        path, headers = url, {**headers, **build_proxy_headers(proxy)}
+        path = url
+        headers = {**headers, **build_proxy_headers(proxy)}
     with closing(connection):
         connection.connect()
         connection.sock.settimeout(timeouts[1])

@@ -163,6 +163,7 @@ def _normalize_proxy_url(proxy: str) -> str:
     """
     scheme, separator, rest = proxy.partition("://")
     if not separator:
-        scheme, rest = "http", proxy
+        scheme = "http"
+        rest = proxy
     user, at, host_and_port = rest.rpartition("@")
     return f"{scheme}://{quote(user, safe=_USERINFO_SAFE_CHARACTERS)}{at}{host_and_port}" if proxy else ""

@@ -15,9 +15,14 @@ from agents.values.addresses import try_parse_ip
 DEFAULT_PROXY_PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 #: The numbers of SOCKS5 (RFC 1928) and of its password authentication (RFC 1929).
-_VERSION, _CONNECT, _PASSWORD_VERSION = 5, 1, 1
-_NO_AUTHENTICATION, _PASSWORD = 0, 2
-_IPV4, _NAME, _IPV6 = 1, 3, 4
+_VERSION = 5
+_CONNECT = 1
+_PASSWORD_VERSION = 1
+_NO_AUTHENTICATION = 0
+_PASSWORD = 2
+_IPV4 = 1
+_NAME = 3
+_IPV6 = 4
 _FAILURES = {2: "not allowed", 3: "network unreachable", 4: "host unreachable", 5: "connection refused"}
 
 

@@ -42,7 +42,8 @@ def get_not_after(certificate_pem: bytes) -> datetime:
 
 def compute_renewal_time(certificate_pem: bytes, *, fraction: float = 2 / 3) -> datetime:
     """Return the time at which a daemon should renew a certificate: after `fraction` of its lifetime."""
-    start, end = get_not_before(certificate_pem), get_not_after(certificate_pem)
+    start = get_not_before(certificate_pem)
+    end = get_not_after(certificate_pem)
     return start + (end - start) * fraction
 
 

@@ -129,7 +129,8 @@ def load_certificates(pem: bytes) -> tuple[Certificate, ...]:
 
 def _iter_pem_blocks(pem: bytes, label: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the offset and content of each complete PEM block with this label."""
-    begin, end = b"-----BEGIN %s-----" % label, b"-----END %s-----" % label
+    begin = b"-----BEGIN %s-----" % label
+    end = b"-----END %s-----" % label
     start = pem.find(begin)
     while start >= 0 and (stop := pem.find(end, start)) >= 0:
         stop += len(end)
@@ -186,7 +187,8 @@ def is_matching_key(certificate_pem: bytes, key: Secret) -> bool:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-    private, public_der = load_private_key(key, validated=False), export_certificate_key_der(certificate_pem)
+    private = load_private_key(key, validated=False)
+    public_der = export_certificate_key_der(certificate_pem)
     if isinstance(private, RSAPrivateKey) and not _is_consistent_rsa_key(private):
         return False
     return private.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo) == public_der
@@ -217,7 +219,9 @@ def _is_consistent_rsa_key(key: RSAPrivateKey) -> bool:
     """Return True if an RSA key's parameters are consistent with its primes (RFC 8017, section 3.2)."""
     numbers = key.private_numbers()
     public = numbers.public_numbers
-    p, q, d = numbers.p, numbers.q, numbers.d
+    p = numbers.p
+    q = numbers.q
+    d = numbers.d
     return (
         min(p, q) > 1
         and p * q == public.n

@@ -56,7 +56,8 @@ def renew_certificate(
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    certificate, issuer = load_certificate(certificate_pem), load_certificate(signer.certificate_pem)
+    certificate = load_certificate(certificate_pem)
+    issuer = load_certificate(signer.certificate_pem)
     # Verify the signature first, because the certificate's content is safe to parse only after that.
     if not is_signed_by(certificate_pem, signer.certificate_pem + b"\n" + trusted):
         raise VerificationError(f"{certificate.subject.rfc4514_string()} is not signed by this node's CA")

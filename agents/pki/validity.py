@@ -17,7 +17,10 @@ from datetime import datetime
 from agents.errors import VerificationError
 
 PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
-_SEQUENCE, _VERSION, _UTC_TIME, _GENERALIZED_TIME = 0x30, 0xA0, 0x17, 0x18
+_SEQUENCE = 0x30
+_VERSION = 0xA0
+_UTC_TIME = 0x17
+_GENERALIZED_TIME = 0x18
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +74,8 @@ def _iter_der_elements(content: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each DER element."""
     position = 0
     while position < len(content):
-        tag, length = content[position], content[position + 1]
+        tag = content[position]
+        length = content[position + 1]
         position += 2
         if length & 0x80:
             size = length & 0x7F

@@ -179,7 +179,8 @@ def _build_server(
                 self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             # Skip HTTPServer.server_bind, which makes an unnecessary DNS lookup of this machine's name.
             TCPServer.server_bind(self)
-            self.server_name, self.server_port = address, self.server_address[1]
+            self.server_name = address
+            self.server_port = self.server_address[1]
 
         def service_actions(self) -> None:
             """Enforce connection deadlines. The server calls this ten times per second (`poll_interval`)."""

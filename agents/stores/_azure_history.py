@@ -99,7 +99,8 @@ class AzureHistory:
             raise TransientError(f"{url}: the status of the copy is {status}", code="store-transient")
 
     def _parse_blob(self, blob: ET.Element) -> ObjectVersion:
-        entry, version_id = parse_blob_entry(blob), blob.findtext("VersionId") or ""
+        entry = parse_blob_entry(blob)
+        version_id = blob.findtext("VersionId") or ""
         is_soft_deleted = blob.findtext("Deleted") == "true"
         is_archived = blob.findtext("Properties/AccessTier") == "Archive"
         # For a version, this is the time at which that version was removed, not the blob.

@@ -35,7 +35,8 @@ def create_az_provider(config_directory: str) -> TokenProvider:
 
 def reuse_briefly(fetch: Callable[[], _Value]) -> Callable[[], _Value]:
     """Return a function that calls `fetch` at most once a minute, for a token whose expiry is unknown."""
-    lock, fetch_in_minute = threading.Lock(), lru_cache(maxsize=1)(lambda _minute: fetch())
+    lock = threading.Lock()
+    fetch_in_minute = lru_cache(maxsize=1)(lambda _minute: fetch())
 
     def get() -> _Value:
         with lock:

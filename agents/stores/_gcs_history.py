@@ -68,7 +68,8 @@ class GcsHistory:
 
     def bring_back(self, version: ObjectVersion) -> None:
         """Restore a soft-deleted version or copy a noncurrent one, unless the object exists."""
-        path, exists = self._format_path(version), {HTTPStatus.PRECONDITION_FAILED}
+        path = self._format_path(version)
+        exists = {HTTPStatus.PRECONDITION_FAILED}
         if version.availability is Availability.SOFT_DELETED:
             query = {"generation": version.id, "ifGenerationMatch": "0"}
             needs = "storage.objects.restore and storage.objects.create"
@@ -107,7 +108,8 @@ class GcsHistory:
                 return VersionListing(versions=tuple(versions), is_complete=True)
             position = {"pageToken": page["nextPageToken"]}
             if listed and query.is_skipped(listed[-1].key):
-                start, position = {"startOffset": f"{self.directory}{listed[-1].key} "}, {}
+                start = {"startOffset": f"{self.directory}{listed[-1].key} "}
+                position = {}
         return VersionListing(versions=tuple(versions), is_complete=False)
 
     def _parse_item(self, item: Mapping[str, str]) -> ObjectVersion:

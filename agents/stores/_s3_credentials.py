@@ -24,7 +24,8 @@ _INSTANCE_KEYS_LIFETIME = timedelta(minutes=8)
 
 def build_credential_options(settings: S3Settings) -> dict[str, object]:
     """Return obstore's options for the store's identity. A missing or expired login is reported here."""
-    identity, config = settings.select_identity(), settings.get_aws_config()
+    identity = settings.select_identity()
+    config = settings.get_aws_config()
     if isinstance(identity, AwsKeys) and (identity.token or "AWS_SESSION_TOKEN" not in os.environ):
         token = {"session_token": identity.token} if identity.token else {}
         return {"access_key_id": identity.access_key, "secret_access_key": identity.secret_key, **token}

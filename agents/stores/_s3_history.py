@@ -44,7 +44,8 @@ class S3History:
     def list_versions(self, query: VersionQuery) -> VersionListing:
         """Return the versions, each with the time of the version or marker that followed it."""
         by_key: dict[str, list[ListedVersion]] = defaultdict(list)
-        continuation, jumped_over = "", ""
+        continuation = ""
+        jumped_over = ""
         for _ in range(query.max_pages):
             page = list_version_page(
                 self.bucket, self.directory + query.prefix, continuation, needs="s3:ListBucketVersions"
@@ -56,7 +57,8 @@ class S3History:
                 break
             last = max((entry.name for entry in page.versions), default=jumped_over)
             if last != jumped_over and query.is_skipped(last.removeprefix(self.directory)):
-                continuation, jumped_over = f"key-marker={quote(last, safe='')}&", last
+                continuation = f"key-marker={quote(last, safe='')}&"
+                jumped_over = last
         versions = tuple(version for key, entries in by_key.items() for version in _interpret(key, entries))
         return VersionListing(versions=versions, is_complete=not continuation)
 
@@ -93,14 +95,17 @@ class S3History:
             _require_copied(f"{self.bucket.settings.scheme}://{self.bucket.settings.bucket}/{name}", version, response)
 
     def _build_copy_headers(self, version: ObjectVersion) -> dict[str, str]:
-        settings, path = self.bucket.settings, self._format_path(version)
+        settings = self.bucket.settings
+        path = self._format_path(version)
         headers = {"x-amz-copy-source": f"/{quote(settings.bucket)}{path}", "If-None-Match": "*"}
-        encryption, kms_key = settings.encryption, settings.kms_key_id
+        encryption = settings.encryption
+        kms_key = settings.kms_key_id
         if encryption is None:
             # A copy gets the bucket's default encryption, which could make a CA readable without its KMS key.
             source = self.bucket.send_signed_request("HEAD", path, needs=_READ_PERMISSIONS).headers
             if str(source.get(_ENCRYPTION)).startswith("aws:kms"):
-                encryption, kms_key = source.get(_ENCRYPTION), source.get(_KMS_KEY)
+                encryption = source.get(_ENCRYPTION)
+                kms_key = source.get(_KMS_KEY)
         optional = {_ENCRYPTION: encryption, _KMS_KEY: kms_key, "x-amz-acl": settings.get_validated_acl()}
         return headers | {name: value for name, value in optional.items() if value}
 

@@ -169,7 +169,8 @@ def _build_fallback_lister(
         from agents.stores.http_request import send_store_request
 
         def fetch_page(query: str) -> bytes:
-            page_url, now = f"{url}?{query}", datetime.now(UTC)
+            page_url = f"{url}?{query}"
+            now = datetime.now(UTC)
             if key is not None:
                 headers = build_shared_key_headers(page_url, account=settings.account, key=key, now=now)
             else:

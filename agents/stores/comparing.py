@@ -72,7 +72,8 @@ class ComparingStore(ObjectStore):
 
     def _probe_rejects_conditions(self, directory: str) -> bool:
         """Return True if the service rejects conditions that hold, on a blob that no other client writes."""
-        store, probe = self.unwrap(), join_key(directory, generate_probe_name())
+        store = self.unwrap()
+        probe = join_key(directory, generate_probe_name())
         try:
             store.replace_if_unchanged(probe, b"second", store.create(probe, b"first"))
         except (ConflictError, SpecError):

@@ -65,7 +65,8 @@ def resolve_listing(listed: Iterable[StoreEntry]) -> ResolvedListing:
     newest: dict[str, NewestGeneration] = {}
     garbage: list[StoreEntry] = []
     for key, by_number in generations.items():
-        number, original = max(by_number), entries.get(key)
+        number = max(by_number)
+        original = entries.get(key)
         last = by_number[number]
         is_outdated = original is not None and original.modified > last.modified
         newest[key] = NewestGeneration(number=number, is_outdated=is_outdated)

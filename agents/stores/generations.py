@@ -95,7 +95,8 @@ class GenerationStore:
 
     def detect(self) -> bool:
         """Return True if the store has the marker. A missing marker is cached for a few minutes."""
-        cache, now = self._cache, self._elapsed()
+        cache = self._cache
+        now = self._elapsed()
         if not cache.is_enabled and now - cache.marker_read_at >= _MARKER_INTERVAL.total_seconds():
             if self._root.exists(self._layout.marker):
                 cache.is_enabled = True
@@ -244,9 +245,11 @@ class GenerationStore:
             self._list_current(directory)
         for _ in range(_MAX_ATTEMPTS):
             known = self._cache.newest.get(path, NewestGeneration(number=0))
-            number, blob = known.number, None
+            number = known.number
+            blob = None
             while (later := self._read_generation(path, number + 1)) is not None:
-                number, blob = number + 1, later
+                number = number + 1
+                blob = later
             if blob is None and (number == 0 or known.is_outdated):
                 return number, self._read_generation(path, 0)
             if blob := blob or self._read_generation(path, number):
@@ -268,7 +271,8 @@ class GenerationStore:
 
     def _list_current(self, directory: str) -> tuple[StoreEntry, ...]:
         """List a directory, cache the generation numbers, and delete a few old generations."""
-        cache, started = self._cache, self._elapsed()
+        cache = self._cache
+        started = self._elapsed()
         listing = resolve_listing(self._root.list(directory))
         if any(entry.key == self._layout.marker for entry in listing.entries):
             cache.is_enabled = True

@@ -53,9 +53,11 @@ class HttpStore:
         timeout: timedelta = READ_TIMEOUT,
     ) -> None:
         """Create the store. Proxy settings are read from `environment`, which defaults to `os.environ`."""
-        self._original_url, self._base = base, base.rstrip("/")
+        self._original_url = base
+        self._base = base.rstrip("/")
         self._environment = os.environ if environment is None else environment
-        self._read_deadline, self._stream_deadline = read_deadline, stream_deadline
+        self._read_deadline = read_deadline
+        self._stream_deadline = stream_deadline
         self._timeout = timeout
 
     @property

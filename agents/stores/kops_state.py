@@ -30,7 +30,8 @@ class ClusterState:
     """One cluster's directory in a kops state store. Nothing is read before it is needed."""
 
     def __init__(self, url: str, environment: Mapping[str, str]) -> None:
-        self._url, self._environment = url.rstrip("/"), environment
+        self._url = url.rstrip("/")
+        self._environment = environment
         self._spec_error = ""
 
     @property

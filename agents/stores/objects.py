@@ -312,7 +312,8 @@ class ObjectStore:
         if_match: str | None = None,
     ) -> PutResult:
         """Send a write, and report it to the pruner. A new blob replaces nothing: any earlier version was deleted."""
-        pruner, name = self._clients.pruner, self._get_full_key(key)
+        pruner = self._clients.pruner
+        name = self._get_full_key(key)
         previous = None if pruner is None or is_new else pruner.get_last_version(name, if_match=if_match)
         put_result = self._put_with_fallback(key, send, pieces)
         if pruner is not None:
@@ -343,7 +344,8 @@ class ObjectStore:
             with self._translate_errors(key, pieces):
                 put_result = send(writers)
         log.info("%s requires the server-side encryption header; sending AES256 from now on", self._root)
-        clients.writers, clients.fallback_writers = writers, None
+        clients.writers = writers
+        clients.fallback_writers = None
         return put_result
 
     def _replace_with_precondition(self, key: str, content: bytes, version: str) -> str:

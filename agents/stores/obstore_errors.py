@@ -38,7 +38,8 @@ _EXPIRED_GOOGLE_LOGIN = re.compile(r"reauth|invalid_rapt|expired or revoked", re
 #: Matches the class and the message of an error that one of this project's credential providers raised.
 _PROVIDER_ERROR = re.compile(r"External \w+ credential provider: (\w+): (.*)")
 #: Text in obstore's error messages that identifies an S3 error, and a request without TLS.
-_S3_ERROR_PREFIX, _PLAIN_HTTP_REQUEST = "Generic S3 error", re.compile(r"performing \w+ http://")
+_S3_ERROR_PREFIX = "Generic S3 error"
+_PLAIN_HTTP_REQUEST = re.compile(r"performing \w+ http://")
 _S3_WRITE = re.compile(r"performing (PUT|POST) ")
 #: Matches credential requests to the metadata services of EC2, Google and Azure. These may fail during the first
 #: seconds after boot.
@@ -182,7 +183,8 @@ def may_be_ceph_write_conflict(error: AgentError) -> bool:
 
 def _match_unreadable_object(error_text: str, where: str) -> AgentError | None:
     """Return the error for an archived object or an unusable encryption key. Return None for any other response."""
-    code, message = _extract_s3_code(error_text), f"{where}: {_summarize_error(error_text)}"
+    code = _extract_s3_code(error_text)
+    message = f"{where}: {_summarize_error(error_text)}"
     if code in _ARCHIVED:
         hint = (
             "the object is archived: retrieve it (aws s3api restore-object, az storage blob set-tier), "

@@ -56,7 +56,8 @@ def open_s3(settings: S3Settings, *, prefix: str = "", patience: timedelta = REQ
         patience=patience,
     )
     if settings.acl is not None:
-        clients.writers, clients.multipart = BucketClients(make=factory.create_write_client, patience=patience), False
+        clients.writers = BucketClients(make=factory.create_write_client, patience=patience)
+        clients.multipart = False
         clients.max_put_bytes = _MAX_PUT_BYTES if settings.endpoint is None else None
     if settings.encryption is None and settings.scheme == "s3":
         clients.fallback_writers = partial(factory.create_encrypting_clients, patience)

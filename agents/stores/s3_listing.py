@@ -20,7 +20,8 @@ def list_bucket_objects(ask: Callable[[str], bytes], directory: str) -> Iterator
     `ask` takes a query string and returns one page of the bucket's listing.
     """
     prefix = quote(f"{directory}/" if directory else "", safe="")
-    continuation, seen = "", set[str]()
+    continuation = ""
+    seen = set[str]()
     while True:
         parts = parse_listing_xml(ask(f"list-type=2&prefix={prefix}{continuation}"))
         values = {kind: fields[""] for kind, fields in parts}

@@ -150,7 +150,8 @@ def _configure_custom_endpoint(settings: S3Settings, service: str, environment: 
 
 
 def _configure_aws_endpoint(settings: S3Settings, aws: AwsConfig) -> S3Settings:
-    environment, url = aws.environment, aws.find_endpoint("s3")
+    environment = aws.environment
+    url = aws.find_endpoint("s3")
     variables = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
     source = next((name for name in variables if aws.get_variable(name)), "the AWS profile's endpoint_url")
     service = read_endpoint_setting({source: url}, source)
@@ -184,10 +185,8 @@ def _add_aws_credentials(settings: S3Settings, aws: AwsConfig) -> S3Settings:
         name: read_token_setting(aws.environment, name, expected="only the key")
         for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
     }
-    identity, from_environment = (
-        none_on_error(SpecError, lambda: select_identity(aws)),
-        select_environment_identity(aws),
-    )
+    identity = none_on_error(SpecError, lambda: select_identity(aws))
+    from_environment = select_environment_identity(aws)
     if isinstance(from_environment, AwsKeys):
         token = read_token_setting(aws.environment, "AWS_SESSION_TOKEN", expected="only the token")
         return replace(

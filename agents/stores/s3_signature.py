@@ -35,7 +35,8 @@ def build_signed_headers(  # noqa: PLR0913 - the parts of one request
     The path and the query of `url` must already be percent-encoded, and must be sent unchanged.
     """
     parts = urlsplit(url)
-    timestamp, body_hash = f"{now.astimezone(UTC):%Y%m%dT%H%M%SZ}", hashlib.sha256(body).hexdigest()
+    timestamp = f"{now.astimezone(UTC):%Y%m%dT%H%M%SZ}"
+    body_hash = hashlib.sha256(body).hexdigest()
     signed = {
         **headers,
         "Host": parts.netloc.rpartition("@")[2].lower().removesuffix(f":{_DEFAULT_PORTS[parts.scheme]}"),

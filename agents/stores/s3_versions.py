@@ -82,7 +82,8 @@ def delete_all_versions(bucket: S3BucketClient, names: Collection[str], *, only_
         SpecError: If the service does not support versioning.
     """
     prefix = os.path.commonprefix(list(names))  # noqa: RUF071 - S3 prefixes are compared by character
-    wanted, continuation = frozenset(names), ""
+    wanted = frozenset(names)
+    continuation = ""
     found: list[ListedVersion] = []
     for _ in range(_MAX_LISTINGS):
         page = list_version_page(bucket, prefix, continuation)
@@ -151,7 +152,9 @@ class S3VersionSweep:
 
         Raises the same errors as `delete_all_versions`. The next call then starts a new pass.
         """
-        bucket, start, self._continuation = self._open_bucket(), self._continuation, ""
+        bucket = self._open_bucket()
+        start = self._continuation
+        self._continuation = ""
         page = list_version_page(bucket, self._prefix, start)
         self._hidden = _find_hidden_names(page) | (self._hidden if start else set())
         kept = {name for name in self._hidden if not name.rpartition("/")[2].startswith(PROBE_PREFIX)}

@@ -78,7 +78,8 @@ def read_endpoint_setting(environment: Mapping[str, str], name: str, *, default_
     problem = "is not a valid URL" if "@" in value or "?" in value else f"is {value!r}"
     try:
         url = urlsplit(value if "://" in value else f"{default_scheme}://{value}")
-        host, port = url.hostname or "", url.port
+        host = url.hostname or ""
+        port = url.port
     except ValueError:
         raise make_setting_error(name, problem, expected) from None
     # "https:/host" and "https//host" parse as a host named https.

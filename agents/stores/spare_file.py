@@ -48,7 +48,8 @@ def replace_using_spare(path: Path, content: bytes) -> bool:
 
     Return False and leave the blob unchanged if the spare file is missing or too small.
     """
-    spare, swap = _get_spare_path(path), _get_swap_path(path)
+    spare = _get_spare_path(path)
+    swap = _get_swap_path(path)
     if swap.exists():  # A power failure interrupted the last swap of the blob and its spare file.
         if spare.exists():
             swap.unlink()

@@ -226,10 +226,8 @@ class SwiftStore:
     def _supports_preconditions(self) -> bool:
         """Return True if the service honors `If-None-Match`. This is tested once per session with a probe object."""
         if self._session.heeds_conditions is None:
-            probe, headers = (
-                f"{MARKER_PREFIX}/{generate_probe_name()}",
-                {**_IF_ABSENT, "X-Delete-After": str(compute_marker_ttl_seconds(self._session.patience))},
-            )
+            probe = f"{MARKER_PREFIX}/{generate_probe_name()}"
+            headers = {**_IF_ABSENT, "X-Delete-After": str(compute_marker_ttl_seconds(self._session.patience))}
             statuses = []
             for _ in range(2):
                 with self._send("PUT", probe, headers=headers, body=b"") as response:

@@ -105,7 +105,8 @@ class SwiftSession:
     ) -> Response:
         base, token = self._get_endpoint_and_token()
         request_headers = {**(headers or {}), "X-Auth-Token": token.reveal().decode()}
-        url, proxies = f"{base}/{path}", self._settings.proxies.build_requests_proxies(base)
+        url = f"{base}/{path}"
+        proxies = self._settings.proxies.build_requests_proxies(base)
         is_session_valid = False
         try:
             response = self._get_http_session().request(

@@ -46,7 +46,8 @@ def open_store(url: str, *, environment: Mapping[str, str], patience: timedelta 
     scheme, separator, rest = url.partition("://")
     scheme = scheme.lower()
     if not separator:
-        scheme, rest = "file", url
+        scheme = "file"
+        rest = url
     match scheme:
         case "file":
             return _open_local_store(url, rest)

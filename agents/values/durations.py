@@ -95,7 +95,9 @@ def format_age(duration: timedelta) -> str:
     A negative duration is formatted as "0s".
     """
     seconds = max(0, int(duration.total_seconds()))
-    days, hours, minutes = seconds // 86400, seconds // 3600 % 24, seconds // 60 % 60
+    days = seconds // 86400
+    hours = seconds // 3600 % 24
+    minutes = seconds // 60 % 60
     if days >= 10:
         return f"{days}d"
     for count, unit, rest, smaller in (
@@ -126,7 +128,8 @@ def _parse_with_units(text: str, units: dict[str, int], *, expected: str, where:
     if not parts or "".join(part[0] for part in parts) != body or any(part[2] not in units for part in parts):
         raise problem
     # Scale all numbers to integers, so that the sum is exact.
-    places, scaled = len(body), 0
+    places = len(body)
+    scaled = 0
     for part in parts:
         whole, _, decimals = part[1].partition(".")
         scaled += int(whole + decimals.ljust(places, "0")) * units[part[2]]

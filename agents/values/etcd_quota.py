@@ -22,7 +22,8 @@ def find_quota_problem(old: Mapping[str, str], new: Mapping[str, str], *, db_siz
 
     One member that exceeds its quota raises NOSPACE, which stops the writes of the whole cluster.
     """
-    before, after = effective_quota_bytes(old), effective_quota_bytes(new)
+    before = effective_quota_bytes(old)
+    after = effective_quota_bytes(new)
     needed = db_size_bytes * 100 // _MAX_USED_PERCENT
     if not 0 < after < min(needed, before or needed):
         return ""

@@ -31,8 +31,11 @@ class TransferEstimator:
     def estimate_time_left(self, step: str, done_bytes: int, total_bytes: int, *, now: float) -> timedelta | None:
         """Record an observation at the monotonic time `now`. Return None if there is no estimate or nothing is left."""
         if step != self._step or done_bytes < self._first_bytes:
-            self._step, self._first_bytes, self._first_at = step, done_bytes, now
-        moved, seconds = done_bytes - self._first_bytes, now - self._first_at
+            self._step = step
+            self._first_bytes = done_bytes
+            self._first_at = now
+        moved = done_bytes - self._first_bytes
+        seconds = now - self._first_at
         if not moved or seconds < _MIN_MEASURED_SECONDS or done_bytes >= total_bytes:
             return None
         return timedelta(seconds=math.ceil((total_bytes - done_bytes) * seconds / moved))

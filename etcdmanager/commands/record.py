@@ -89,7 +89,8 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
     selection = parse_selection(arguments)
     _log_ignored_settings(arguments.etcd or "main", selection.read_key_file(os.environ))
     store = (selection.backup_store or os.environ.get(STORE_VARIABLE, "")).strip()
-    copy, port = values["backup-copy-store"], values["etcd-manager-metrics-port"] or "0"
+    copy = values["backup-copy-store"]
+    port = values["etcd-manager-metrics-port"] or "0"
     interval = parse_duration("backup-interval", DEFAULT_BACKUP_INTERVAL)
     if not store:
         hint = f"pass --backup-store URL, or set {STORE_VARIABLE}"
@@ -101,7 +102,8 @@ def _parse_settings(arguments: argparse.Namespace) -> RecorderSettings:
         raise SpecError(f"invalid --etcd-manager-metrics-port {port!r}: expected 0 to {_MAX_PORT}", code="usage")
     if interval < timedelta(seconds=1):
         raise SpecError("--backup-interval must be at least 1s", code="usage")
-    key_file, is_strict = selection.read_key_file(os.environ), selection.requires_encryption(os.environ, {})
+    key_file = selection.read_key_file(os.environ)
+    is_strict = selection.requires_encryption(os.environ, {})
     if is_strict and not key_file:
         raise SpecError("--require-encryption requires --key-file", code="usage")
     retention = RetentionPolicy(

@@ -525,7 +525,8 @@ def is_encryption_required_for_command(variables: Mapping[str, str], local_flags
     Raises:
         SpecError: If the variable is invalid.
     """
-    flag, variable = _BY_NAME["require-encryption"], variable_for_flag("require-encryption")
+    flag = _BY_NAME["require-encryption"]
+    variable = variable_for_flag("require-encryption")
     if text := _unquote(variables.get(variable, "")):
         return bool(_convert_value(variable, _BOOLEAN_TEXTS.__getitem__, text, wanted=_EXPECTED_VALUES[flag.kind]))
     return bool(_BOOLEAN_TEXTS.get(local_flags.get(flag.name, "")) and local_flags.get(_PREREQUISITES[flag.name]))
@@ -611,7 +612,8 @@ def parse_static_config(text: str) -> StaticConfig:
 
 def _check_copy_store(store: str, copy: str) -> None:
     """Raise SpecError if one store is inside the other, which would add no safety and would mix their listings."""
-    primary, secondary = f"{store.rstrip('/')}/", f"{copy.rstrip('/')}/"
+    primary = f"{store.rstrip('/')}/"
+    secondary = f"{copy.rstrip('/')}/"
     if copy and (primary.startswith(secondary) or secondary.startswith(primary)):
         raise SpecError(
             f"--backup-copy-store {copy} and --backup-store {store} overlap",

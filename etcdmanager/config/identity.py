@@ -84,7 +84,8 @@ def _build_identity(config: ManagerConfig, peer_id: str, data_dir: str) -> Manag
 
 def _resolve_directory_and_id(config: ManagerConfig, host: Host) -> tuple[str, str]:
     """Return the data directory and the peer ID from the flags or the volume. The ID is "" if neither has one."""
-    data_dir, peer_id = config.data_dir, config.peer_id
+    data_dir = config.data_dir
+    peer_id = config.peer_id
     if config.volume_file:
         data_dir, member = _read_volume_file(host, config.volume_file)
         peer_id = peer_id or member
@@ -133,7 +134,8 @@ def _read_volume_file(host: Host, path: str) -> tuple[str, str]:
         ("etcdCluster", "etcdCluster"),
         ("member", "memberName"),
     ):
-        expected, actual = volume.get(volume_key), marker.get(marker_key)
+        expected = volume.get(volume_key)
+        actual = marker.get(marker_key)
         if expected != actual:
             raise RefusedError(
                 (

@@ -70,7 +70,9 @@ class _Reader(Generic[_M]):
     def take(self) -> list[_M]:
         self.has_news.clear()
         with self._changed:
-            messages, self.pending, self._pending_bytes = self.pending, [], 0
+            messages = self.pending
+            self.pending = []
+            self._pending_bytes = 0
             self._changed.notify()
         return messages
 

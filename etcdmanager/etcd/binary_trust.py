@@ -16,7 +16,8 @@ from agents.host.protocol import FileKind, FileStat, Host
 #: World-writable directories, in which any user can create files. On macOS, the first two are links to the last two.
 _WORLD_WRITABLE_DIRECTORIES = ("/tmp/", "/var/tmp/", "/dev/shm/", "/private/tmp/", "/private/var/tmp/")  # noqa: S108
 _ROOT = "root"
-_WRITABLE_BY_OTHERS, _STICKY = 0o022, 0o1000
+_WRITABLE_BY_OTHERS = 0o022
+_STICKY = 0o1000
 #: Maximum number of symlinks to follow in one path, the same limit as in Linux.
 _MAX_SYMLINKS = 40
 
@@ -39,7 +40,9 @@ def find_trust_problem(host: Host, path: str, *, user: str, seen: dict[str, File
 
     Calls that share the dictionary `seen` read each path component only once.
     """
-    resolved, remaining, links = "/", _split_path(path), 0
+    resolved = "/"
+    remaining = _split_path(path)
+    links = 0
     stat: FileStat | None = None
     seen = {} if seen is None else seen
     while remaining:
@@ -61,7 +64,8 @@ def find_trust_problem(host: Host, path: str, *, user: str, seen: dict[str, File
         if links > _MAX_SYMLINKS:
             return f"{path} has too many levels of symbolic links"
         target = stat.target or ""
-        resolved, remaining = "/" if target.startswith("/") else resolved, [*_split_path(target), *remaining]
+        resolved = "/" if target.startswith("/") else resolved
+        remaining = [*_split_path(target), *remaining]
     # Root executes only files that root owns, even outside the world-writable directories.
     return _check_path_component(stat, resolved, user, is_shared=user == _ROOT) if stat is not None else ""
 

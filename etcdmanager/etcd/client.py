@@ -154,7 +154,8 @@ class EtcdClient:
         diagnose: Callable[[], AgentError | None] | None = None,
     ) -> None:
         self.endpoints = tuple(endpoints)
-        self._login, self._diagnose = login, diagnose
+        self._login = login
+        self._diagnose = diagnose
         #: The metadata that authenticates a call, or None if the client has yet to log in.
         self._metadata: CallMetadata | None = None if login else ()
         options: list[tuple[str, int | str]] = list(_CHANNEL_OPTIONS)
@@ -162,7 +163,8 @@ class EtcdClient:
             options.append(_ROUND_ROBIN)
         if tls is not None and tls.server_name is not None:
             options.append(("grpc.ssl_target_name_override", tls.server_name))
-        self._target, self._options = build_grpc_target(self.endpoints), options
+        self._target = build_grpc_target(self.endpoints)
+        self._options = options
         self._credentials = (
             grpc.ssl_channel_credentials(tls.ca_pem or None, tls.key.reveal() or None, tls.certificate_pem or None)
             if tls
@@ -202,7 +204,8 @@ class EtcdClient:
         """
         if self._login is None:
             return ()
-        user, token = self._login.user, self._login.secret.reveal().decode()
+        user = self._login.user
+        token = self._login.secret.reveal().decode()
         if user:
             fields = {"name": user, "password": token}
             try:
@@ -438,7 +441,8 @@ class EtcdClient:
 
     async def disarm(self, raised: RaisedAlarm, *, deadline: timedelta = CALL_TIMEOUT) -> None:
         """Clear one alarm. etcd raises the alarm again if its cause persists."""
-        doing, action = f"disarm {raised.alarm.name}", rpc_pb2.AlarmRequest.DEACTIVATE
+        doing = f"disarm {raised.alarm.name}"
+        action = rpc_pb2.AlarmRequest.DEACTIVATE
         await self._call_unary(
             rpc_pb2.AlarmResponse, doing, deadline, action=action, memberID=raised.member_id, alarm=raised.alarm.value
         )
@@ -562,13 +566,15 @@ class EtcdClient:
         self, *, limit: int = 1000, deadline: timedelta = timedelta(seconds=30)
     ) -> AsyncIterator[RangePage]:
         """Yield all keys in pages that are read at the same revision. `deadline` applies to each page."""
-        start, revision = b"\0", 0
+        start = b"\0"
+        revision = 0
         while True:
             page = await self.read_page(start, revision=revision, limit=limit, deadline=deadline)
             yield page
             if not page.more:
                 return
-            start, revision = page.keys[-1].key + b"\0", page.revision
+            start = page.keys[-1].key + b"\0"
+            revision = page.revision
 
     async def count(
         self,

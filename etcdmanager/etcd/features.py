@@ -85,7 +85,8 @@ _RENAMED = (
 _REMOVED_IN_3_6 = frozenset({"ETCD_ENABLE_V2", "ETCD_EXPERIMENTAL_ENABLE_V2V3", "ETCD_V2_DEPRECATION", "ETCD_PROXY"})
 #: With ETCD_V2_DEPRECATION=write-only-skip-check, etcd 3.6.13 and later start even if v2 API data is left over. Most
 #: other releases fail to start with that value. etcd 3.7 ignores v2 data and always starts.
-_V2_DEPRECATION, _SKIPS_CHECK = "ETCD_V2_DEPRECATION", "write-only-skip-check"
+_V2_DEPRECATION = "ETCD_V2_DEPRECATION"
+_SKIPS_CHECK = "write-only-skip-check"
 _FEATURE_GATES = "ETCD_FEATURE_GATES"
 _EXPERIMENTAL = "ETCD_EXPERIMENTAL_"
 

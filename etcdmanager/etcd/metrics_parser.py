@@ -38,7 +38,9 @@ class Histogram:
         The value is interpolated as Prometheus does. A quantile above the last finite bound is reported as that bound,
         so the true value may be higher.
         """
-        rank, below, before = share * self.count, 0.0, 0.0
+        rank = share * self.count
+        below = 0.0
+        before = 0.0
         if not self.count:
             return None
         for bound, count in self.buckets:
@@ -47,7 +49,8 @@ class Histogram:
                     return below
                 within = count - before
                 return below + (bound - below) * ((rank - before) / within if within else 1.0)
-            below, before = bound, count
+            below = bound
+            before = count
         return below
 
     def subtract(self, earlier: Histogram) -> Histogram:

@@ -47,7 +47,8 @@ class SnapshotStream:
             grpc.RpcError: If the call fails or `close` is called.
         """
         blobs: list[bytes] = []
-        size, return_at = 0, time.monotonic() + _CHUNK_SECONDS
+        size = 0
+        return_at = time.monotonic() + _CHUNK_SECONDS
         for response in self._responses:
             blobs.append(response.blob)
             size += len(blobs[-1])

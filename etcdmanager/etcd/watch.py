@@ -78,7 +78,8 @@ async def watch_all(
         while True:
             if end := max((count for count, one in enumerate(responses, start=1) if not one.fragment), default=0):
                 changes = tuple(_convert_event(event) for response in responses[:end] for event in response.events)
-                revision, responses = responses[end - 1].header.revision, responses[end:]
+                revision = responses[end - 1].header.revision
+                responses = responses[end:]
                 yield WatchBatch(changes=changes, revision=revision)
             responses += await anext(groups)
 
@@ -105,7 +106,8 @@ async def _read_in_thread(
 
     etcd continues such a watch. Its gRPC proxy cancels it at once, and is then read in the event loop instead.
     """
-    channel, has_events = client.open_blocking_channel(), False
+    channel = client.open_blocking_channel()
+    has_events = False
     call = channel.unary_stream(*_METHOD)(request, metadata=metadata)
     try:
         async with aclosing(read_in_groups(map(check, chain(call, [None])), cancel=channel.close)) as groups:

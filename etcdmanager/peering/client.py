@@ -253,7 +253,8 @@ class PeerClient:
 
     @contextmanager
     def _translate_errors(self, method: str, value: object) -> Iterator[None]:
-        started, failed = time.monotonic(), False
+        started = time.monotonic()
+        failed = False
         call = f"{method}({value.phase.name})" if isinstance(value, m.JoinRequest) else method
         try:
             with translate_channel_closed(f"{call} at peer {self._id}"):

@@ -44,7 +44,9 @@ class ProtokubeDiscovery:
     """
 
     def __init__(self, host: Host, path: str, port: int) -> None:
-        self._host, self._path, self._port = host, path, port
+        self._host = host
+        self._path = path
+        self._port = port
 
     def poll(self) -> tuple[SeedPeer, ...]:
         """Return the peers in the file, or () if the file does not exist.
@@ -87,7 +89,8 @@ class FileDiscovery:
         return tuple(peers)
 
     def _write_own_file(self) -> None:
-        path, content = f"{self._directory}/{self._own.id}", render_peer_file(self._own)
+        path = f"{self._directory}/{self._own.id}"
+        content = render_peer_file(self._own)
         if read_bytes_if_exists(self._host, path) != content:
             self._host.write(path, content)
 

@@ -219,7 +219,8 @@ class Gossip:
 
     def list_peer_health(self) -> tuple[PeerHealth, ...]:
         """Return the state of every known peer other than the local manager, healthy or not, sorted by ID."""
-        now, timers = self._clock.monotonic(), self.timers
+        now = self._clock.monotonic()
+        timers = self.timers
         twins_within = _duplicate_window_seconds(timers)
         return tuple(
             PeerHealth(
@@ -426,8 +427,11 @@ class Gossip:
         now = self._clock.monotonic()
         if known.info is not None and known.info.endpoints != info.endpoints:
             # The peer's address has changed. Drop the client, because calls to the old address would time out.
-            known.client, known.tried = None, 0
-        known.info, known.last_contact, known.last_error = info, now, ""
+            known.client = None
+            known.tried = 0
+        known.info = info
+        known.last_contact = now
+        known.last_error = ""
         known.record_endpoints(info.endpoints, now)
         if not was_healthy:
             log.info("peer %s is healthy", known.id)

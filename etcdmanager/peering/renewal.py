@@ -53,7 +53,8 @@ class ManagerTls:
             _get_public_parts(self._client),
         ):
             return False
-        self._server, self._client = server, client
+        self._server = server
+        self._client = client
         return True
 
 

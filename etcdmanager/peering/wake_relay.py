@@ -38,7 +38,9 @@ class WakeRelay:
     """
 
     def __init__(self, gossip: Gossip, path: str, *, leader: Callable[[], str]) -> None:
-        self._gossip, self._path, self._leader = gossip, path, leader
+        self._gossip = gossip
+        self._path = path
+        self._leader = leader
 
     async def run(self) -> None:
         """Forward wake-up signals to the leader until canceled."""

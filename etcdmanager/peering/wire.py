@@ -125,7 +125,8 @@ def _map_fields(kind: type, message: Descriptor) -> tuple[_FieldMapping, ...]:
 
 
 def _build_field_mapping(name: str, kind: object, wire: FieldDescriptor) -> _FieldMapping:
-    get, inner = operator.attrgetter(wire.name), (*typing.get_args(kind), kind)[0]
+    get = operator.attrgetter(wire.name)
+    inner = (*typing.get_args(kind), kind)[0]
     decode_value, encode_value = _get_converters(typing.cast("type", inner), wire)
     make_mapping = functools.partial(_FieldMapping, name=name, wire=wire.name)
     if wire.is_repeated:

@@ -45,13 +45,16 @@ def download_release(release: Release, directory: Path, environment: Mapping[str
         SpecError: If the mirror's URL is invalid.
     """
     mirror = _read_mirror(environment)
-    url, checksum_url = to_mirror_url(release.url, mirror), to_mirror_url(release.checksum_url, mirror)
+    url = to_mirror_url(release.url, mirror)
+    checksum_url = to_mirror_url(release.checksum_url, mirror)
     client = HttpClient(timeout_seconds=_TIMEOUT_SECONDS, environment=environment)
     log.info("downloading %s from %s", release, url)
     expected = find_checksum(
         b"".join(_iter_body(client, checksum_url, _MAX_CHECKSUM_BYTES)), release, where=checksum_url
     )
-    path, digest, steps = directory / url.rpartition("/")[2], hashlib.sha256(), StepReporter()
+    path = directory / url.rpartition("/")[2]
+    digest = hashlib.sha256()
+    steps = StepReporter()
     with path.open("xb") as file:
         for chunk in _iter_body(client, url, _MAX_FILE_BYTES):
             _require_space_for(path, len(chunk))

@@ -59,7 +59,8 @@ class Buckets:
 
     def has_cluster(self) -> bool:
         """Return True if the state store has the cluster's spec, without which kops cannot delete the cluster."""
-        bucket, key = self._trial.state_bucket, f"{self._trial.cluster}/config"
+        bucket = self._trial.state_bucket
+        key = f"{self._trial.cluster}/config"
         return bucket in self.list_existing() and "Contents" in self._s3.list_objects_v2(Bucket=bucket, Prefix=key)
 
     def delete(self, bucket: str) -> None:

@@ -20,7 +20,8 @@ def clean_up(trial: Trial, session: boto3.Session, programs: Programs, report: R
 
     The state bucket stays while the cluster has resources, because another `kops delete cluster` needs it.
     """
-    buckets, inventory = Buckets(session, trial), Inventory(session, trial)
+    buckets = Buckets(session, trial)
+    inventory = Inventory(session, trial)
 
     def delete_cluster() -> None:
         if buckets.has_cluster():

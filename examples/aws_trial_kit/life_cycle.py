@@ -53,8 +53,12 @@ class LifeCycle:
     def __init__(
         self, trial: Trial, settings: Settings, session: boto3.Session, programs: Programs, report: Report
     ) -> None:
-        self._trial, self._settings, self._programs, self._facts = trial, settings, programs, report.facts
-        self._buckets, self._inventory = Buckets(session, trial), Inventory(session, trial)
+        self._trial = trial
+        self._settings = settings
+        self._programs = programs
+        self._facts = report.facts
+        self._buckets = Buckets(session, trial)
+        self._inventory = Inventory(session, trial)
         self._ec2: Any = session.client("ec2")
         self._clock = SystemClock()
         self._release_url = trial.release_url(private=settings.private_release)

@@ -42,7 +42,8 @@ class Report:
     def run_step(self, title: str, action: Callable[[], object]) -> bool:
         """Run a step and return True if it passed. Only KeyboardInterrupt propagates."""
         log.info("%s ...", title)
-        started, failure = time.monotonic(), "interrupted"
+        started = time.monotonic()
+        failure = "interrupted"
         try:
             action()
             failure = ""

@@ -10,7 +10,8 @@ from pathlib import Path
 from agents.errors import SpecError
 
 #: Every trial's name starts with this prefix, and ends with `RANDOM_BYTES` in hexadecimal.
-PREFIX, RANDOM_BYTES = "trial-", 6
+PREFIX = "trial-"
+RANDOM_BYTES = 6
 _ID = re.compile(rf"(?P<account>\d{{12}})/(?P<region>[a-z0-9-]+)/(?P<name>{PREFIX}[0-9a-f]{{{2 * RANDOM_BYTES}}})")
 #: These variables would point kops at the user's own clusters, change its defaults, or replace S3 with another store.
 _USER_SETTINGS = ("KOPS_", "S3_")

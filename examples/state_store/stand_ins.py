@@ -188,11 +188,13 @@ def _build_archive(files: Mapping[str, bytes]) -> bytes:
     ):
         for parent in _list_parent_directories(files):
             entry = tarfile.TarInfo(parent)
-            entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+            entry.type = tarfile.DIRTYPE
+            entry.mode = 0o755
             archive.addfile(entry)
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), 0o755
+            entry.size = len(content)
+            entry.mode = 0o755
             archive.addfile(entry, io.BytesIO(content))
     return buffer.getvalue()
 

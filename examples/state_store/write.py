@@ -57,7 +57,8 @@ def build_example_cluster(  # noqa: PLR0913 - one parameter per command-line opt
             f"got {len(addresses)} addresses for {control_planes} control-plane machines; expected one per machine, "
             "or none"
         )
-    kubernetes, etcd = Version.parse(kubernetes_version), Version.parse(etcd_version)
+    kubernetes = Version.parse(kubernetes_version)
+    etcd = Version.parse(etcd_version)
     if assets is None:
         assets = build_placeholder_assets(
             list_stub_paths(kubernetes, with_ecr=cloud == "aws", etcd_version=etcd), "https://assets.example.com"

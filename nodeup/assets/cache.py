@@ -296,7 +296,8 @@ class AssetCache:
             self._fetch(source.urls, _require_hash(source))
 
     def _is_downloaded(self, source: AssetSource) -> bool:
-        path, expected = self._cached_path(source), _require_hash(source)
+        path = self._cached_path(source)
+        expected = _require_hash(source)
         if self._host.stat(path) is None:
             return False
         if path in self._verified_paths:

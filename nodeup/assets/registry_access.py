@@ -86,10 +86,8 @@ class RegistryAccess:
 
     def _matching_logins(self, base: str, repository: str) -> list[RegistryLogin]:
         parts = urlsplit(base)
-        host, repository = (
-            parts.netloc,
-            "/".join((*(name for name in parts.path.split("/") if name not in {"", "v2"}), repository)),
-        )
+        host = parts.netloc
+        repository = "/".join((*(name for name in parts.path.split("/") if name not in {"", "v2"}), repository))
         return [
             login for login in self.logins if _login_matches(login, _DOCKER_HUB_ALIASES.get(host, host), repository)
         ]

@@ -102,7 +102,8 @@ def classify_http_status(
             reason = BootstrapFailureReason.REJECTED
         case _:
             reason = BootstrapFailureReason.FAILED
-    message, hint = f"{where} returned HTTP {status}: {quote_first_line(said) or '(empty body)'}", _HINTS[reason]
+    message = f"{where} returned HTTP {status}: {quote_first_line(said) or '(empty body)'}"
+    hint = _HINTS[reason]
     skew = _measure_clock_skew(date, now)
     if reason is BootstrapFailureReason.DENIED and abs(skew) > MAX_CLOCK_SKEW:
         message += (

@@ -295,7 +295,9 @@ def validate_certificates(
     """Validate the saved certificates. A certificate that is due for renewal but has not expired counts as usable."""
     from agents.pki.keypair import load_certificate
 
-    defects, foreign, aging = {}, False, False
+    defects = {}
+    foreign = False
+    aging = False
     for name in wanted.names:
         if name not in found:
             defects[name] = "the certificate is missing"

@@ -106,7 +106,9 @@ class AwsAuthenticator:
             fetch_instance_credentials,
         )
 
-        metadata, environment, now = self._machine.metadata, self._machine.environment, self._machine.now()
+        metadata = self._machine.metadata
+        environment = self._machine.environment
+        now = self._machine.now()
         region = metadata.get("placement/region") or environment.get("AWS_REGION", "")
         if not region:
             raise TransientError("the metadata service did not return this instance's region")
@@ -160,7 +162,8 @@ class AzureAuthenticator:
         """
         from nodeup.bootstrap.azure import fetch_resource_id, fetch_vm_id
 
-        resource_id, vm_id = fetch_resource_id(self._metadata), fetch_vm_id(self._metadata)
+        resource_id = fetch_resource_id(self._metadata)
+        vm_id = fetch_vm_id(self._metadata)
         # The resource ID ends with virtualMachineScaleSets/<scale set>/virtualMachines/<index>.
         scale_set_and_index = " ".join(resource_id.split("/")[-3::2])
         return Secret(f"x-azure-id {resource_id} {vm_id}"), Secret(f"x-azure-id {vm_id} {scale_set_and_index}")

@@ -29,10 +29,18 @@ DEVICES = ("/dev/tpmrm0", "/dev/tpm0")
 #: NV index at which Google stores the template of the RSA attestation key.
 TEMPLATE_INDEX = 0x01C10001
 
-_NO_SESSIONS, _SESSIONS = 0x8001, 0x8002
-_OWNER, _ENDORSEMENT = 0x40000001, 0x4000000B
-_RSASSA, _SHA256 = 0x0014, 0x000B
-_NV_READ, _CREATE_PRIMARY, _SIGN, _FLUSH, _NV_READ_PUBLIC, _HASH = 0x14E, 0x131, 0x15D, 0x165, 0x169, 0x17D
+_NO_SESSIONS = 0x8001
+_SESSIONS = 0x8002
+_OWNER = 0x40000001
+_ENDORSEMENT = 0x4000000B
+_RSASSA = 0x0014
+_SHA256 = 0x000B
+_NV_READ = 0x14E
+_CREATE_PRIMARY = 0x131
+_SIGN = 0x15D
+_FLUSH = 0x165
+_NV_READ_PUBLIC = 0x169
+_HASH = 0x17D
 
 #: The encoded TPM authorization session for an empty password. It consists of the password session handle, followed by
 #: an empty nonce, attributes and password.
@@ -200,11 +208,9 @@ class _SigningSession:
         return template
 
     def _create_primary_key(self, template: bytes) -> int:
-        sensitive, outside_info, no_registers = (
-            _encode_sized(_encode_sized(b"") + _encode_sized(b"")),
-            _encode_sized(b""),
-            struct.pack(">I", 0),
-        )
+        sensitive = _encode_sized(_encode_sized(b"") + _encode_sized(b""))
+        outside_info = _encode_sized(b"")
+        no_registers = struct.pack(">I", 0)
         parameters = sensitive + _encode_sized(template) + outside_info + no_registers
         response = self._run_session_command(_CREATE_PRIMARY, struct.pack(">I", _ENDORSEMENT), parameters)
         handle, _ = response.read_number(">I")

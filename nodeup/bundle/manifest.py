@@ -139,7 +139,8 @@ def state_path(url: str, key: str) -> str:
     """
     scheme, separator, rest = url.partition("://")
     if not separator:
-        scheme, rest = "file", url
+        scheme = "file"
+        rest = url
     return str(PurePosixPath("state", scheme, rest.strip("/"), key))
 
 

@@ -37,7 +37,8 @@ def download_packages(host: Host, names: Sequence[str], directory: Path) -> tupl
         NotFoundError: If the machine does not have apt.
         TransientError: If the download fails.
     """
-    archives, status = directory / "archives", directory / "status"
+    archives = directory / "archives"
+    status = directory / "status"
     with translate_os_errors("make", str(directory)):
         (archives / "partial").mkdir(parents=True, exist_ok=True)
         status.touch()

@@ -72,7 +72,8 @@ def download_signed_executables(
 
     def iter_verified_chunks(path: str) -> Iterator[bytes]:
         checksums.get_digest(path)
-        hasher, size_bytes = hashlib.sha256(), 0
+        hasher = hashlib.sha256()
+        size_bytes = 0
         with closing(transport.open(f"{checksums.url}/{path}")) as stream:
             for piece in stream.pieces:
                 hasher.update(piece)

@@ -102,7 +102,8 @@ def find_certificate_locations(
     for file in files:
         if not isinstance(file.content, FromResource):
             continue
-        producer, output = file.content.producer, file.content.output
+        producer = file.content.producer
+        output = file.content.output
         kubeconfig = kubeconfigs.get(producer)
         source = certificates.get(producer if kubeconfig is None else kubeconfig.certificate)
         if source is None or (kubeconfig is None and output.rsplit(".", 1)[-1] != "cert"):

@@ -51,8 +51,10 @@ def find_cluster(selection: ClusterSelection) -> ClusterLocation:
 
 def show_keys(selection: ClusterSelection, output: CommonOptions) -> ExitCode:
     """Print the keys. The exit code is 2 if a rotation is unfinished or a CA expires soon."""
-    cluster, now = find_cluster(selection), datetime.now(UTC)
-    keysets, stored = read_all_keysets(cluster), None
+    cluster = find_cluster(selection)
+    now = datetime.now(UTC)
+    keysets = read_all_keysets(cluster)
+    stored = None
     keys = list_keyset_keys(keysets)
     findings = [*_describe_expiry(keys, now), *_describe_rotations(keysets)]
     if not (state := cluster.open_state()).kubernetes_version:

@@ -80,7 +80,8 @@ def _differs_from_store(session: NodeSession, options: SessionOptions) -> bool |
 def _refuse_downgrade(running: NodeSpec | None, stored: NodeSpec) -> None:
     if running is None or not stored.api_server:
         return
-    old, new = running.kubernetes_version, stored.kubernetes_version
+    old = running.kubernetes_version
+    new = stored.kubernetes_version
     if (new.major, new.minor) < (old.major, old.minor):
         raise RefusedError(
             f"the stored configuration has Kubernetes {new}, which may not read what this API server ({old}) has "

@@ -364,7 +364,8 @@ def _add_release(bundle_options: BundleOptions, location: str, key_path: str, di
     from nodeup.bundle.signing import download_signed_executables
 
     url = location if "://" in location else Path(location).absolute().as_uri()
-    key, transport = read_public_key(key_path), DownloadTransport(bundle_options.environment)
+    key = read_public_key(key_path)
+    transport = DownloadTransport(bundle_options.environment)
     executables = download_signed_executables(url, key, bundle_options.architectures, transport, directory)
     return replace(bundle_options, executables=executables)
 

@@ -135,7 +135,8 @@ def _renew(
     from nodeup.run.certificate_renewal import CertificateRenewalRequest, renew_certificates
 
     valid_for = _parse_valid_for(arguments.valid_for)
-    selected, stale = _select_certificates(arguments.names, rows), describe_stale_containers(session)
+    selected = _select_certificates(arguments.names, rows)
+    stale = describe_stale_containers(session)
     remotely_signed = _remotely_signed_names(session) & selected
     if remotely_signed and valid_for is not None:
         raise SpecError(

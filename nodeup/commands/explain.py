@@ -89,7 +89,8 @@ def _explain(
     from nodeup.explain.provenance import find_provenance
     from nodeup.explain.target import build_field_target, build_resource_target, index_planned_resources
 
-    thing, plan = arguments.thing, index_planned_resources(context)
+    thing = arguments.thing
+    plan = index_planned_resources(context)
     exact = [match for match in plan if thing in {match, match.partition(":")[2]}]
     target = build_resource_target(exact[0], plan) if exact else build_field_target(thing, plan)
     explanations = find_provenance(thing, session, options.profile)

@@ -104,7 +104,8 @@ def _build_subcommand_args(flags: dict[str, str]) -> list[str]:
         f"--conf={flags.get('conf', 'node.yaml')}",
     ]
     common += [f"--cache={flags['cache']}"] if "cache" in flags else []
-    installs, only_plans = _parse_bool_flag(flags, "install-systemd-unit"), _parse_bool_flag(flags, "dryrun")
+    installs = _parse_bool_flag(flags, "install-systemd-unit")
+    only_plans = _parse_bool_flag(flags, "dryrun")
     if installs:
         return ["install", *common]
     if target == "dryrun" or only_plans:

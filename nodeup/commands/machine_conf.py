@@ -49,7 +49,8 @@ def read_unit_options(host: Host) -> UnitOptions:
     from nodeup.bundle.installed import BUNDLE_DIRECTORY
     from nodeup.bundle.manifest import BOOT_CONFIG
 
-    args, bundled = read_unit_args(host), f"{BUNDLE_DIRECTORY}/{BOOT_CONFIG}"
+    args = read_unit_args(host)
+    bundled = f"{BUNDLE_DIRECTORY}/{BOOT_CONFIG}"
     cache = _get_option_value(args, "--cache") or CACHE_DIRECTORY
     installed = next(
         (conf for conf in (DEFAULT_BOOT_CONFIG, TOOLBOX_BOOT_CONFIG) if boot_config_exists(host, conf)), ""

@@ -85,7 +85,9 @@ def _find_default_state_store() -> str:
 
 
 def _build_command_plan(removal: Removal) -> CommandPlan:
-    steps, next_steps, refusal = describe_steps(removal), describe_next_steps(removal), find_refusal(removal)
+    steps = describe_steps(removal)
+    next_steps = describe_next_steps(removal)
+    refusal = find_refusal(removal)
     if not steps:
         text = f"Cluster {removal.cluster} has no Node, Host or certificate renewal request for {removal.name}."
     else:

@@ -103,7 +103,8 @@ def _parse_request(arguments: argparse.Namespace) -> RotateRequest:
 
 
 def _reject_invalid_arguments(arguments: argparse.Namespace) -> None:
-    keys, action = arguments.keys, arguments.action
+    keys = arguments.keys
+    action = arguments.action
     is_encryption = keys == "encryption-key"
     if keys in _KEYSET_ACTIONS or (keys is None and (arguments.yes or arguments.restart_pods)):
         raise SpecError("no keys are selected", code="usage", hint=f"for example: nodeup rotate all {keys or 'start'}")

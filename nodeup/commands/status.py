@@ -55,7 +55,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from nodeup.status.latest import read_status_view
 
     host = LocalHost() if arguments.root is None else RootedHost(arguments.root)
-    clock, options = SystemClock(), get_common_options(arguments)
+    clock = SystemClock()
+    options = get_common_options(arguments)
     view = _watch_until_finished(host, clock, options) if arguments.watch else read_status_view(host, clock)
     if not arguments.watch or not options.json:
         _print_status(view, options)

@@ -52,7 +52,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         raise AccessError(
             "permission denied: root is required to read the journals, and the keys that must be redacted"
         )
-    host, now = open_host(options), SystemClock().now()
+    host = open_host(options)
+    now = SystemClock().now()
     options = replace(options, environment=read_unit_environment(host, options.environment))
     session = _try_open_session(options)
     secrets = set(collect_known_secrets(host)) | (

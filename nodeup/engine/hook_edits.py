@@ -50,7 +50,8 @@ _USUAL_TARGETS = frozenset({CONTAINERD_CONFIG, "/etc/sysconfig/kubelet"})
 _UNORDERED_HOOK_TIMEOUT = timedelta(minutes=1)
 #: Holds `_BOOTING` from the first run of a boot until a run completes, and `_BOOTED` from then on.
 _BOOT_MARKER = f"{RAN_MARKER_DIRECTORY}/boot"
-_BOOTING, _BOOTED = b"booting\n", b"booted\n"
+_BOOTING = b"booting\n"
+_BOOTED = b"booted\n"
 _ABSOLUTE_PATH = re.compile(r"/[\w./+@-]+")
 
 

@@ -40,7 +40,8 @@ JOURNAL = f"{STATE_DIRECTORY}/journal"
 DIGESTS = f"{STATE_DIRECTORY}/digests.json"
 #: Granularity of file timestamps, in nanoseconds. `TICK_NS` covers Linux, which uses the time of the last timer tick
 #: and ticks at least 100 times per second. `SECONDS_NS` covers FAT, which has a resolution of two seconds.
-TICK_NS, SECONDS_NS = 20_000_000, 2_000_000_000
+TICK_NS = 20_000_000
+SECONDS_NS = 2_000_000_000
 #: Same as the Linux limit on symlinks followed in one path lookup.
 MAX_SYMLINKS = 40
 

@@ -273,7 +273,8 @@ def _format_content_diff(difference: ResourceDiff) -> Iterator[str]:
         if before is None or after is None:
             continue
         # Another program may have added credentials to the file, such as a registry's password.
-        redacted, planned = redact(before.encode(), ()).decode(errors="replace"), after.splitlines()
+        redacted = redact(before.encode(), ()).decode(errors="replace")
+        planned = after.splitlines()
         current = _restore_planned_lines(redacted.splitlines(), set(before.splitlines()).intersection(planned))
         for line in difflib.unified_diff(current, planned, "current", "desired", lineterm="", n=2):
             yield f"    {line}"

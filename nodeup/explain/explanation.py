@@ -168,7 +168,8 @@ def find_affected_lines(path: str, context: PlanContext) -> tuple[InputVariation
     )
     if variation is None:
         return None
-    plan, before = index_planned_resources(context), _render_resource_texts(context)
+    plan = index_planned_resources(context)
+    before = _render_resource_texts(context)
     changed_lines: dict[str, list[str]] = {}
     for influence in measure_influences(before, _render_resource_texts, [variation]):
         for after in influence.results:

@@ -51,7 +51,8 @@ def iter_leaves(document: object, path: Path = ()) -> Iterator[DocumentLeaf]:
 
 def copy_without(document: object, path: Path) -> object:
     """Return a copy of the document without the value at `path`. Only the containers along the path are copied."""
-    first, rest = path[0], path[1:]
+    first = path[0]
+    rest = path[1:]
     if isinstance(document, dict):
         if not rest:
             return {key: value for key, value in document.items() if key != first}
@@ -67,7 +68,8 @@ def copy_with_value(document: object, path: Path, value: object) -> object:
     """Return a copy of the document with `value` at `path`, creating missing parent mappings."""
     if not path:
         return value
-    first, rest = path[0], path[1:]
+    first = path[0]
+    rest = path[1:]
     if isinstance(document, list):
         return [copy_with_value(item, rest, value) if index == first else item for index, item in enumerate(document)]
     fields = document if isinstance(document, dict) else {}

@@ -60,7 +60,8 @@ def measure_influences(
     """
     measured = []
     for variation in inputs:
-        results, rejected = [], 0
+        results = []
+        rejected = 0
         for make in variation.made:
             try:
                 result = project(make())

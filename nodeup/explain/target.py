@@ -231,7 +231,8 @@ def _lookup_path(document: object, keys: Iterable[str]) -> object:
         ]
         if not matching_lengths or not isinstance(document, dict):
             return None
-        document, rest = document[".".join(rest[: matching_lengths[0]])], rest[matching_lengths[0] :]
+        document = document[".".join(rest[: matching_lengths[0]])]
+        rest = rest[matching_lengths[0] :]
     return document
 
 

@@ -197,7 +197,8 @@ def _parse_machine_facts(document: Mapping[str, object], where: str) -> MachineF
     architecture = text("architecture")
     if architecture not in {None, *_ARCHITECTURES}:
         raise SpecError(f"{where}: architecture: expected {' or '.join(_ARCHITECTURES)}, found {architecture!r}")
-    interfaces, users = entries("interfaces"), entries("users")
+    interfaces = entries("interfaces")
+    users = entries("users")
     return MachineFacts(
         hostname=text("hostname"),
         architecture=architecture,

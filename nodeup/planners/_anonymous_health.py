@@ -36,7 +36,8 @@ class HealthAccess:
 
 def open_health_endpoints(context: PlanContext, server: Section, directory: str) -> HealthAccess:
     """Return the changes for an API server whose settings, including those for OIDC, are `server`."""
-    own_path, own = server.text("authenticationConfigFile"), load_authentication_config(context)
+    own_path = server.text("authenticationConfigFile")
+    own = load_authentication_config(context)
     if own.has("anonymous"):
         is_open = none_on_error(SpecError, lambda: _allows_health_checks(own.section("anonymous")))
         obstacle = "" if is_open else f"the anonymous section of {own_path} must allow {', '.join(_HEALTH_PATHS)}"
@@ -63,7 +64,8 @@ def _convert_oidc_flags(context: PlanContext, server: Section) -> Mapping[str, o
     """Return the configuration that is equivalent to the --oidc-* flags, or None if the issuer's CA is unknown."""
     version = "v1" if context.spec.kubernetes_version.at_least(1, 34) else "v1beta1"
     header = {"apiVersion": f"apiserver.config.k8s.io/{version}", "kind": "AuthenticationConfiguration"}
-    url, client = server.text("OIDCIssuerURL"), server.text("OIDCClientID")
+    url = server.text("OIDCIssuerURL")
+    client = server.text("OIDCClientID")
     if not (url and client):
         return header
     issuer = {"url": url, "audiences": [client]}

@@ -67,7 +67,8 @@ def resolve_cpu_request(context: PlanContext, section: Section, default: str) ->
 
     kops fills in a default request even if the operator has set only a limit.
     """
-    limit, request = try_read_quantity(section, "cpuLimit"), section.text("cpuRequest", default)
+    limit = try_read_quantity(section, "cpuLimit")
+    request = section.text("cpuRequest", default)
     exceeds_limit = (
         context.profile is not Profile.KOPS
         and limit is not None

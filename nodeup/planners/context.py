@@ -180,7 +180,8 @@ class PlanContext:
         """Return the egress proxy environment variables in upstream's order, or an empty tuple if there is no proxy."""
         proxy = self.spec.networking.section("egressProxy")
         http = proxy.section("httpProxy")
-        host, port = http.text("host"), http.number("port")
+        host = http.text("host")
+        port = http.number("port")
         if not host:
             return ()
         url = f"http://{host}:{port}" if port else f"http://{host}"

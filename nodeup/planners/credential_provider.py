@@ -63,10 +63,12 @@ def plan_credential_provider(context: PlanContext) -> Iterator[AnyResource]:
         return
     match context.cloud:
         case CloudProvider.AWS:
-            name, asset = "ecr-credential-provider", f"ecr-credential-provider-linux-{context.facts.architecture}"
+            name = "ecr-credential-provider"
+            asset = f"ecr-credential-provider-linux-{context.facts.architecture}"
             configuration = _render_ecr_config(context)
         case CloudProvider.GCE:
-            name, asset = "gcp-credential-provider", "auth-provider-gcp"
+            name = "gcp-credential-provider"
+            asset = "auth-provider-gcp"
             configuration = _GCP_CONFIGURATION
         case _:
             return

@@ -32,7 +32,8 @@ log = logging.getLogger(__name__)
 #: The slice that systemd creates for the instances of etcd-manager@.service.
 _SLICE = r"system-etcd\x2dmanager.slice"
 #: The default and the maximum of CPUWeight, from systemd.resource-control(5).
-_DEFAULT_WEIGHT, _MAX_WEIGHT = 100, 10_000
+_DEFAULT_WEIGHT = 100
+_MAX_WEIGHT = 10_000
 #: The kubelet gives kubepods.slice 1024 shares per CPU, which equals a weight of 100 with cgroup v1 and less with v2.
 _POD_WEIGHT_PER_CPU = 100
 #: Number of services in system.slice that use significant CPU on a busy node (the kubelet and containerd).
@@ -45,7 +46,8 @@ def plan_etcd_requests(manifests: Sequence[EtcdManifest], *, processors: int) ->
         f"etcd-manager@{item.cluster}.service": (_parse_request(item, "cpu"), ceil(_parse_request(item, "memory")))
         for item in manifests
     }
-    total_cpus, total_bytes = sum(cpus for cpus, _ in requests.values()), sum(size for _, size in requests.values())
+    total_cpus = sum(cpus for cpus, _ in requests.values())
+    total_bytes = sum(size for _, size in requests.values())
     if not total_cpus and not total_bytes:
         return
     # The etcd-manager units compete for CPU only with each other. Scaling their weights to the largest request

@@ -47,7 +47,8 @@ def _build_cloud_volume_config(manifest: EtcdManifest, instance_group: str) -> D
     ("kops.k8s.io/instance-group=control-plane-fsn1", with a colon on Linode). Only volumes that also have this tag are
     then selected.
     """
-    prefix, provider = manifest.flag("cluster-name"), manifest.flag("volume-provider")
+    prefix = manifest.flag("cluster-name")
+    provider = manifest.flag("volume-provider")
     name_tag = manifest.flag("volume-name-tag")
     condition = (name_tag,) if "=" in name_tag or ":" in name_tag else ()
     find = {

@@ -18,7 +18,8 @@ from nodeup.resources.kinds import AnyResource
 from nodeup.spec.section import Section
 
 #: Default file modes. A file asset may contain secrets, so only root's group can read it. Scripts are also executable.
-_DEFAULT_MODE, _SCRIPT_MODE = 0o440, 0o550
+_DEFAULT_MODE = 0o440
+_SCRIPT_MODE = 0o550
 _PERMISSION_BITS = 0o7777
 _SHEBANG = b"#!"
 #: Matches paths of systemd units and drop-ins. Without a daemon-reload, systemd does not notice changes to a loaded
@@ -91,7 +92,8 @@ def _resolve_asset_path(context: PlanContext, asset: Section) -> str:
 
     The path in the spec has already been normalized, except in upstream-compatible mode (the kops profile).
     """
-    path, name = asset.text("path"), asset.text("name")
+    path = asset.text("path")
+    name = asset.text("name")
     if not path and not name:
         raise SpecError(f"{asset.path}: a file asset needs a path or a name, but has neither")
     default = f"{_default_directory(context)}/{name}"

@@ -142,7 +142,8 @@ def _render_hook_unit(name: str, hook: Section, context: PlanContext) -> str:
     manifest = hook.text("manifest")
     if hook.boolean("useRawManifest") and (context.profile is Profile.KOPS or _SECTION_HEADER.search(manifest)):
         return manifest
-    requires, before = hook.texts("requires"), hook.texts("before")
+    requires = hook.texts("requires")
+    before = hook.texts("before")
     if context.profile is not Profile.KOPS:
         # Normalize the operator's unit names, because systemd ignores names that have no suffix or are followed by a
         # comma.

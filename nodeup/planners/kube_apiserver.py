@@ -229,11 +229,14 @@ def _build_annotations(context: PlanContext) -> Mapping[str, str]:
 
 
 def _build_probes(context: PlanContext, section: Section) -> Mapping[str, HttpProbe]:
-    insecure, secure = section.number("insecurePort") or 0, section.number("securePort") or 0
+    insecure = section.number("insecurePort") or 0
+    secure = section.number("securePort") or 0
     if _get_sidecar_manifest_url(context) is not None or not (insecure or secure):
-        port, https = _HEALTH_CHECK_PORT, False
+        port = _HEALTH_CHECK_PORT
+        https = False
     else:
-        port, https = insecure or secure, not insecure
+        port = insecure or secure
+        https = not insecure
     return {
         "startupProbe": HttpProbe(
             path="/livez", port=port, https=https, initial_delay=10, timeout=300, failure_threshold=30, period=10

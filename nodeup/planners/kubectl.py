@@ -38,7 +38,8 @@ def plan_kubectl(context: PlanContext) -> Iterator[AnyResource]:
         # The login user can modify this directory, so a failure to write there must not prevent the node's services
         # from starting.
         before = () if context.profile is Profile.KOPS else NO_SERVICE
-        owner, group = account.name, account.group
+        owner = account.name
+        group = account.group
         yield Directory(path=f"{home}/.kube/", mode=0o700, owner=owner, group=group, before_services=before)
         yield File(
             path=f"{home}/.kube/config",

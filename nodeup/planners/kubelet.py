@@ -252,7 +252,8 @@ def _plan_serving_certificate(context: PlanContext) -> Iterator[AnyResource]:
         names = _list_serving_names(context)
         certificate = build_server_certificate(context, "kubelet-server", common_name=names[0], alternate_names=names)
         yield certificate
-        cert, key = certificate_output(certificate, "cert"), certificate_output(certificate, "key")
+        cert = certificate_output(certificate, "cert")
+        key = certificate_output(certificate, "key")
     yield File(path=f"{context.srv_directory}/kubelet-server.crt", content=cert, mode=0o644, before_services=(KUBELET,))
     yield File(path=f"{context.srv_directory}/kubelet-server.key", content=key, mode=0o400, before_services=(KUBELET,))
 

@@ -38,7 +38,8 @@ BIN_DIRECTORY = "/opt/kops/bin"
 ETCD_MANAGER_TEMPLATE = "etcd-manager@.service"
 #: Template units for the weekly restore drill, which test-restores an etcd backup. Every control plane node enables the
 #: timers, and the node whose timer fires first runs the drill.
-DRILL_SERVICE, DRILL_TIMER = "etcd-manager-drill@.service", "etcd-manager-drill@.timer"
+DRILL_SERVICE = "etcd-manager-drill@.service"
+DRILL_TIMER = "etcd-manager-drill@.timer"
 
 #: Pod flags that are meaningless outside a container, or that this planner sets itself.
 _DROPPED_FLAGS = frozenset({"containerized", "log-file", "also-stdout", "pki-dir", "backup-store"})
@@ -125,10 +126,8 @@ def find_pending_etcd_address(context: PlanContext, told: Mapping[str, str]) -> 
         return ""
     networks = [ip_interface(text).network for interface in interfaces for text in interface.addresses]
     for manifest in load_etcd_manifests(context):
-        previous, current = (
-            try_parse_ip(told.get(manifest.cluster, "")),
-            manifest.flag("address") or select_member_address(context, manifest),
-        )
+        previous = try_parse_ip(told.get(manifest.cluster, ""))
+        current = manifest.flag("address") or select_member_address(context, manifest)
         if previous is not None and str(previous) != current and not any(previous in network for network in networks):
             return str(previous)
     return ""

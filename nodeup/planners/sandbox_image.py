@@ -30,7 +30,8 @@ def plan_sandbox_image(context: PlanContext) -> Iterator[AnyResource]:
         reference = parse_reference(image)
     except SpecError:
         return  # `find_sandbox_image_problems` reports the invalid reference.
-    access, mirrors = build_registry_access(context.spec, {}, log.debug), registry_mirrors(context.spec)
+    access = build_registry_access(context.spec, {}, log.debug)
+    mirrors = registry_mirrors(context.spec)
     if any(access.has_credentials(base, reference.repository) for base in list_registry_urls(reference, mirrors)):
         yield PulledImage(name=normalize_image_name(image), mirrors=mirrors)
 

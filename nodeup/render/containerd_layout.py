@@ -40,7 +40,8 @@ def _build_migrations(since: int, old: Path, new: Path, names: Iterable[str]) ->
     return tuple(_PathMigration(since, (*old, name), (*new, name)) for name in names)
 
 
-_OLD_CRI, _SERVER = ("plugins", CRI), "io.containerd.server.v1"
+_OLD_CRI = ("plugins", CRI)
+_SERVER = "io.containerd.server.v1"
 _STREAM_SERVER_KEYS = (
     "disable_tcp_service",
     "stream_server_address",
@@ -148,7 +149,8 @@ def parse_setting_path(key: str) -> Path:
     Raises:
         ValueError: If a name is empty or the quotes are unbalanced.
     """
-    text, position = key.strip().strip("."), 0
+    text = key.strip().strip(".")
+    position = 0
     names: list[str] = []
     while position < len(text) or not names:
         match = _NAME.match(text, position)

@@ -375,7 +375,8 @@ def find_skipped_paths(view: ResetView, *, keep_images: bool) -> tuple[tuple[str
 
 def overlaps_volume(path: str, volume: str) -> bool:
     """Return True if `path` is the volume, contains it or is inside it."""
-    clean_path, clean_volume = normpath(path), normpath(volume)
+    clean_path = normpath(path)
+    clean_volume = normpath(volume)
     return (
         clean_path == clean_volume
         or "/" in {clean_path, clean_volume}
@@ -431,7 +432,8 @@ def _is_under_any(path: str, trees: Iterable[str]) -> bool:
 
 def _plan_chain_deletion(command: str, saved: str) -> DeleteIptablesChains | None:
     """Return a step that deletes the Kubernetes and CNI chains and all jumps to them, or None if there are none."""
-    kept, deleted = [], set()
+    kept = []
+    deleted = set()
     for line in saved.splitlines():
         tokens = line.split()
         if tokens and tokens[0].startswith(":") and _CHAINS.fullmatch(tokens[0][1:]):

@@ -213,7 +213,8 @@ def _as_plain_tar(archive: str, host: Host) -> Iterator[str]:
 
     # Use a file name that cache pruning recognizes, so that the temporary copy is removed if a crash leaves it behind.
     copy = f"{archive}_plain"
-    local, local_copy = Path(host.local_path(archive)), Path(host.local_path(copy))
+    local = Path(host.local_path(archive))
+    local_copy = Path(host.local_path(copy))
     try:
         if decompress(local, local_copy) or (is_zstd(local) and _decompress_zstd(archive, copy, host)):
             yield copy

@@ -25,7 +25,8 @@ from agents.host.archives import translate_archive_errors
 from agents.host.os_errors import translate_os_errors
 
 #: The image name annotations of containerd and of the OCI image layout. The OCI annotation may hold only a tag.
-_NAME, _REFERENCE = "io.containerd.image.name", "org.opencontainers.image.ref.name"
+_NAME = "io.containerd.image.name"
+_REFERENCE = "org.opencontainers.image.ref.name"
 #: containerd's size limit for these JSON documents.
 _LARGEST_DOCUMENT_BYTES = 20 << 20
 #: The opener for each compression format, keyed by its magic bytes.
@@ -45,13 +46,16 @@ def normalize_image_name(text: str) -> str:
     """
     first, slash, rest = text.partition("/")
     if not slash or not (re.search(r"[.:]", first) or first == "localhost" or first != first.lower()):
-        first, rest = "docker.io", text
+        first = "docker.io"
+        rest = text
     if first in {"docker.io", "index.docker.io"}:
-        first, rest = "docker.io", rest if "/" in rest else f"library/{rest}"
+        first = "docker.io"
+        rest = rest if "/" in rest else f"library/{rest}"
     path, at, digest = rest.partition("@")
     repository, colon, tag = path.rpartition(":")
     if not colon:
-        repository, tag = path, "latest"
+        repository = path
+        tag = "latest"
     return f"{first}/{repository}@{digest}" if at else f"{first}/{repository}:{tag}"
 
 
@@ -124,7 +128,8 @@ def _iter_oci_index_names(index: object) -> Iterator[str]:
         annotations = as_mapping(
             as_mapping(row, where="index.json: manifest").get("annotations"), where="index.json: annotations"
         )
-        name, reference = str(annotations.get(_NAME) or ""), str(annotations.get(_REFERENCE) or "")
+        name = str(annotations.get(_NAME) or "")
+        reference = str(annotations.get(_REFERENCE) or "")
         if name or any(mark in reference for mark in "/:@"):
             yield name or reference
 

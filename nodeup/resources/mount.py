@@ -261,7 +261,8 @@ def read_mounts(host: Host) -> tuple[MountInfo, ...]:
     entries = []
     for line in text.splitlines():
         before, _, after = line.partition(" - ")
-        fields, last = before.split(), after.split()
+        fields = before.split()
+        last = after.split()
         if len(fields) < 6 or len(last) < 2:
             continue
         entries.append(

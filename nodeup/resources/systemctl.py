@@ -20,7 +20,8 @@ STARTED = "ExecMainStartTimestampMonotonic"
 ACTIVE_SINCE = "ActiveEnterTimestampMonotonic"
 #: Names of two systemd properties. NRestarts counts the automatic restarts since the last manual start. InvocationID
 #: selects the log lines of the current or last invocation.
-RESTARTS, INVOCATION = "NRestarts", "InvocationID"
+RESTARTS = "NRestarts"
+INVOCATION = "InvocationID"
 #: The properties that show whether a start was skipped because of a failed Condition…= setting, and when the conditions
 #: were checked.
 _CONDITION = ("ConditionResult", "ConditionTimestampMonotonic")

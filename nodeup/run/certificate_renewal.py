@@ -65,7 +65,8 @@ def renew_certificates(renewal: CertificateRenewalRequest, options: SessionOptio
     from nodeup.status.lock import hold_renewal_lock
     from nodeup.status.progress import ProgressReporter
 
-    host, clock = open_host(options), SystemClock()
+    host = open_host(options)
+    clock = SystemClock()
     with hold_renewal_lock(host, clock):
         refuse_if_hold_file_exists(host)
         progress = ProgressReporter(host, clock, is_kept=False)

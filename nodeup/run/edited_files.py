@@ -21,7 +21,9 @@ def find_node_overwrites(session: NodeSession) -> tuple[Overwrite, ...]:
     A file that nodeup has no record of does not count as edited if it came with the machine's image, or if it is what
     upstream's nodeup writes for this specification.
     """
-    host, context, steps = session.host, session.context, session.graph.steps
+    host = session.host
+    context = session.context
+    steps = session.graph.steps
     overwrites = find_overwrites(steps, host, context)
     unknown = [one for one in overwrites if one.origin is EditOrigin.UNKNOWN]
     if unknown and host.stat(_KUBELET_ENVIRONMENT) is None:

@@ -238,22 +238,22 @@ def _update_service_state(
     if not properties:
         # systemd may time out on a busy machine. The service's state is then unknown, so reset its uptime and keep
         # polling.
-        service.problem, service.healthy_since, service.is_stopped = (
-            "has an unknown state: systemd is not responding",
-            context.clock.monotonic(),
-            False,
-        )
+        service.problem = "has an unknown state: systemd is not responding"
+        service.healthy_since = context.clock.monotonic()
+        service.is_stopped = False
         return
     if service.unit.has_exited_successfully(properties):
-        service.problem, service.startup_complete, service.is_stopped = "", True, True
+        service.problem = ""
+        service.startup_complete = True
+        service.is_stopped = True
         return
-    now, restarts, invocation = (
-        context.clock.monotonic(),
-        parse_restart_count(properties),
-        properties.get(INVOCATION, ""),
-    )
+    now = context.clock.monotonic()
+    restarts = parse_restart_count(properties)
+    invocation = properties.get(INVOCATION, "")
     if restarts != service.restarts:
-        service.restarts, service.healthy_since, service.exited_invocation = restarts, now, service.invocation
+        service.restarts = restarts
+        service.healthy_since = now
+        service.exited_invocation = service.invocation
     service.invocation = invocation
     service.is_stopped = properties.get("ActiveState") in {"failed", "inactive"} and not has_job(properties)
     if is_running(properties):

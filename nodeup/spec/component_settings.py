@@ -51,12 +51,10 @@ LOGGING_CHECKS: Mapping[str, ValueCheck] = MappingProxyType({"logFormat": one_of
 
 #: client-go's default lease duration, renew deadline and retry period, and the factor by which the renew deadline must
 #: exceed the retry period.
-_DEFAULT_LEASE, _DEFAULT_RENEW_DEADLINE, _DEFAULT_RETRY_PERIOD, _JITTER = (
-    timedelta(seconds=15),
-    timedelta(seconds=10),
-    timedelta(seconds=2),
-    1.2,
-)
+_DEFAULT_LEASE = timedelta(seconds=15)
+_DEFAULT_RENEW_DEADLINE = timedelta(seconds=10)
+_DEFAULT_RETRY_PERIOD = timedelta(seconds=2)
+_JITTER = 1.2
 
 
 def has_complete_name_tables(version: Version) -> bool:
@@ -80,7 +78,8 @@ def find_memory_limit_problems(section: Section) -> Iterator[str]:
     CPU is not checked. kops fills in default CPU requests, so `nodeup.planners.components` caps the request at the
     limit instead.
     """
-    limit, request = try_read_quantity(section, "memoryLimit"), try_read_quantity(section, "memoryRequest")
+    limit = try_read_quantity(section, "memoryLimit")
+    request = try_read_quantity(section, "memoryRequest")
     limit_text = section.text("memoryLimit")
     if limit is not None and limit < 1:
         yield f"memoryLimit: expected a quantity such as 512Mi, found {limit_text!r}, which is less than one byte"

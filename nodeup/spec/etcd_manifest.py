@@ -26,7 +26,8 @@ _TRUNCATED_HINT = (
 _BINARY_PATH = re.compile(r"/opt/etcd-v(\d+\.\d+\.\d+)(?:/etcd)?")
 #: If the manifest runs etcd-manager through `sh -c`, its command line is between these two strings. kops does not quote
 #: any of the arguments.
-_EXEC, _REDIRECTION = " exec ", " > "
+_EXEC = " exec "
+_REDIRECTION = " > "
 #: The flags in `etcdmanager.config.flags`, which nodeup may not import. A test compares the two lists.
 _MANAGER_FLAGS = frozenset(
     """

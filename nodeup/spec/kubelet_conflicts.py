@@ -34,10 +34,12 @@ _UNGATED_DEFAULTS = MappingProxyType(
     {"cpuCFSQuotaPeriod": timedelta(milliseconds=100), "imageMaximumGCAge": timedelta()}
 )
 #: The kubelet's default disk usage percentages at which image garbage collection stops (low) and starts (high).
-_GC_LOW, _GC_HIGH = 80, 85
+_GC_LOW = 80
+_GC_HIGH = 85
 #: Lower and upper bounds for the maximum container restart backoff. One second is also the minimum shutdown grace
 #: period.
-_SECOND, _MAX_RESTART_BACKOFF = timedelta(seconds=1), timedelta(minutes=5)
+_SECOND = timedelta(seconds=1)
+_MAX_RESTART_BACKOFF = timedelta(minutes=5)
 #: The kubelet's default minimum age of an unused image before it is garbage-collected.
 _DEFAULT_MIN_GC_AGE = timedelta(minutes=2)
 
@@ -95,14 +97,14 @@ def _enables_all_alpha_or_beta(gates: Mapping[str, str]) -> bool:
 
 
 def _check_image_gc(kubelet: Section) -> Iterator[str]:
-    low, high = kubelet.number("imageGCLowThresholdPercent"), kubelet.number("imageGCHighThresholdPercent")
-    low, high = _GC_LOW if low is None else low, _GC_HIGH if high is None else high
+    low = kubelet.number("imageGCLowThresholdPercent")
+    high = kubelet.number("imageGCHighThresholdPercent")
+    low = _GC_LOW if low is None else low
+    high = _GC_HIGH if high is None else high
     if low >= high:
         yield f"imageGCLowThresholdPercent: must be less than imageGCHighThresholdPercent, which is {high}, found {low}"
-    max_age, min_age = (
-        try_read_duration(kubelet, "imageMaximumGCAge"),
-        try_read_duration(kubelet, "imageMinimumGCAge") or _DEFAULT_MIN_GC_AGE,
-    )
+    max_age = try_read_duration(kubelet, "imageMaximumGCAge")
+    min_age = try_read_duration(kubelet, "imageMinimumGCAge") or _DEFAULT_MIN_GC_AGE
     if max_age and max_age <= min_age:
         yield (
             f"imageMaximumGCAge: must be greater than imageMinimumGCAge, {_format_compared_durations(min_age, max_age)}"

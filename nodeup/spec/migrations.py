@@ -60,10 +60,8 @@ def _migrate_cni_assets(config: Section) -> Section:
 
 def _migrate_sandbox_image(config: Section) -> Section:
     """Copy the sandbox image to containerd's section. Older kops versions set it only in the kubelet's section."""
-    containerd, image = (
-        config.section("containerdConfig"),
-        config.section("KubeletConfig").text("podInfraContainerImage"),
-    )
+    containerd = config.section("containerdConfig")
+    image = config.section("KubeletConfig").text("podInfraContainerImage")
     if not image or containerd.has("sandboxImage"):
         return config
     return config.with_fields({"containerdConfig": {**containerd.fields, "sandboxImage": image}})

@@ -49,7 +49,8 @@ def _normalize_file_asset(asset: Section) -> Section:
     the file's parent directory. Symlinks such as /lib are not resolved, because earlier runs recorded the file under
     that name.
     """
-    path, name = asset.text("path"), asset.text("name")
+    path = asset.text("path")
+    name = asset.text("name")
     if not path or (path.endswith("/") and not name):
         return asset
     return asset.with_fields({"path": clean_path(path + name if path.endswith("/") else path)})

@@ -34,7 +34,8 @@ def find_node_cidr_problems(section: Section) -> Iterator[str]:
         return
     for text in ranges:
         cluster = ipaddress.ip_network(text, strict=False)
-        mask_size, minimum = size or _DEFAULT_MASK_SIZE[cluster.version], cluster.prefixlen
+        mask_size = size or _DEFAULT_MASK_SIZE[cluster.version]
+        minimum = cluster.prefixlen
         maximum = (
             min(cluster.max_prefixlen, minimum + _MAX_IPV6_MASK_DIFFERENCE)
             if cluster.version == 6

@@ -110,7 +110,8 @@ class ProgressReporter:
             self._finished_outcomes.append(outcome)
             self._log_outcome(outcome)
             if outcome.status is StepStatus.FAILED and outcome.error is not None:
-                self._last_error, self._hint = f"{outcome.id}: {outcome.error}", outcome.error.hint
+                self._last_error = f"{outcome.id}: {outcome.error}"
+                self._hint = outcome.error.hint
                 if self._grace:
                     self._grace.record_failure(outcome.error)
         if self._grace:
@@ -136,7 +137,8 @@ class ProgressReporter:
     def report_retry(self, error: AgentError, until: datetime) -> None:
         """Report that an attempt failed and that the next attempt starts at `until`."""
         self._end_phase()
-        self._last_error, self._hint = str(error), error.hint
+        self._last_error = str(error)
+        self._hint = error.hint
         message = f"attempt {self._attempt} failed: {error}"
         log.warning("%s; retrying at %s", message, until.isoformat(timespec="seconds"))
         self._write_to_consoles(message)
@@ -187,7 +189,8 @@ class ProgressReporter:
     def report_failure(self, error: AgentError) -> None:
         """Report that the run failed and will not be retried."""
         self._end_phase()
-        self._last_error, self._hint = str(error), error.hint
+        self._last_error = str(error)
+        self._hint = error.hint
         self._write_to_consoles(f"failed: {error}")
         self._write_status("failed", f"{type(error).__name__}: {error}", extra={"code": error.code}, is_end=True)
 
@@ -300,5 +303,6 @@ def _format_timing_summary(phases: Sequence[Mapping[str, object]], rows: Sequenc
 
 def timeline_row_seconds(row: Mapping[str, object]) -> float:
     """Return the duration in seconds of one row of the run's timeline (a step kind or unit), or 0 if unknown."""
-    begin, end = row.get("from"), row.get("to")
+    begin = row.get("from")
+    end = row.get("to")
     return end - begin if isinstance(begin, int | float) and isinstance(end, int | float) else 0.0

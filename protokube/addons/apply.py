@@ -42,7 +42,8 @@ class ManifestApplier:
     """
 
     def __init__(self, api: KubeApi) -> None:
-        self._api, self._resources = api, ApiDiscovery(api)
+        self._api = api
+        self._resources = ApiDiscovery(api)
 
     def apply(self, objects: Iterable[KubeObject]) -> ManifestApplyResult:
         """Apply each object once, continuing after objects that are rejected.
@@ -114,7 +115,8 @@ class ManifestApplier:
         return self._api.patch(path, obj.document, PatchType.APPLY, {"fieldManager": FIELD_MANAGER, "force": "true"})
 
     def _delete_object(self, resource: ApiResource, kind: str, metadata: Document) -> None:
-        namespace, name = metadata.get("namespace", ""), metadata["name"]
+        namespace = metadata.get("namespace", "")
+        name = metadata["name"]
         log.info("pruning %s %s%s: no longer part of its addon", kind, f"{namespace}/" if namespace else "", name)
         try:
             self._api.delete(resource.path(namespace, name), uid=metadata["uid"])

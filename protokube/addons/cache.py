@@ -37,7 +37,9 @@ class AddonCache:
     """
 
     def __init__(self, host: Host, environment: Mapping[str, str], *, keeps: bool = True) -> None:
-        self._host, self._environment, self._is_writable = host, environment, keeps
+        self._host = host
+        self._environment = environment
+        self._is_writable = keeps
         self._stores: dict[str, Store] = {}
         #: For each URL that was served from the cache, a message with the reason. An entry is removed once the store
         #: responds again.

@@ -85,7 +85,8 @@ def parse_channel(content: bytes, url: str) -> AddonChannel:
         return AddonChannel(addons=(_addon_from_manifest(content, url),))
     name = str(_casefold_keys(first.get("metadata"), f"{url}: metadata").get("name") or "")
     entries = as_list(spec.get("addons"), where=f"{url}: spec.addons")
-    addons, problems = [], []
+    addons = []
+    problems = []
     for index, entry in enumerate(entries):
         if entry is not None:
             try:

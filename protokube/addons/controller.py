@@ -52,7 +52,10 @@ class AddonController:
     def __init__(
         self, config: ProtokubeConfig, addons: AddonsSettings, host: Host, clock: Clock, environment: Mapping[str, str]
     ) -> None:
-        self._host, self._clock, self._node_name, self._config = host, clock, config.node_name, addons
+        self._host = host
+        self._clock = clock
+        self._node_name = config.node_name
+        self._config = addons
         self._cache = AddonCache(host, environment)
         self._cached_addons: tuple[Addon, ...] = ()
         self._lease = KubeLease("protokube-addons", self._node_name, duration=_LEASE_DURATION, clock=clock)

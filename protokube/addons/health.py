@@ -49,9 +49,11 @@ def _describe_missing_pods(obj: Mapping[str, Any]) -> tuple[str, ...]:
     status = obj.get("status") or {}
     match obj.get("kind"):
         case "DaemonSet":
-            desired, ready = status.get("desiredNumberScheduled", 0), status.get("numberAvailable", 0)
+            desired = status.get("desiredNumberScheduled", 0)
+            ready = status.get("numberAvailable", 0)
         case "StatefulSet" | "Deployment":
-            desired, ready = (obj.get("spec") or {}).get("replicas", 1), status.get("availableReplicas", 0)
+            desired = (obj.get("spec") or {}).get("replicas", 1)
+            ready = status.get("availableReplicas", 0)
         case _:
             return ()
     if status.get("observedGeneration", 0) < obj["metadata"].get("generation", 0):

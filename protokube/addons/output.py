@@ -131,11 +131,13 @@ def collect_addon_reports(source: AddonSource, host: Host) -> tuple[tuple[AddonR
     cache = AddonCache(host, source.environment, keeps=False)
     reported = _read_reported_reasons(host) if source.applied_by == "protokube" else {}
     with KubeApi(read_kubeconfig_access(host, KUBECONFIG)) as api:
-        desired_addons, resources = read_desired_addons(source.channels, cache, api), ApiDiscovery(api)
+        desired_addons = read_desired_addons(source.channels, cache, api)
+        resources = ApiDiscovery(api)
         records = read_install_records(api, desired_addons.addons)
         reports = []
         for addon in desired_addons.addons:
-            desired, applied = build_install_record(addon), records.get((addon.namespace, addon.name))
+            desired = build_install_record(addon)
+            applied = records.get((addon.namespace, addon.name))
             reasons = _find_addon_problems(addon, cache, resources, api)
             if should_replace(desired, applied):
                 reasons = (reported.get(addon.name) or f"not applied yet: {source.hint}", *reasons)

@@ -52,8 +52,10 @@ class ApiBalancer:
     name = "balancer"
 
     def __init__(self, config: ProtokubeConfig, balancer: BalancerSettings, host: Host, clock: Clock) -> None:
-        self._host, self._clock = host, clock
-        self._cluster_name, self._node_name = config.cluster_name, config.node_name
+        self._host = host
+        self._clock = clock
+        self._cluster_name = config.cluster_name
+        self._node_name = config.node_name
         self._listen = balancer.listen
         for address in (balancer.listen, *balancer.servers):
             split_address(address)
@@ -171,7 +173,8 @@ class ApiBalancer:
 
         If new connections go to this server, also fetch the server list from it.
         """
-        connection, check_now = HealthConnection(address, self._identity), self._check_now[address]
+        connection = HealthConnection(address, self._identity)
+        check_now = self._check_now[address]
         try:
             while True:
                 result = await connection.check_health()
@@ -199,7 +202,8 @@ class ApiBalancer:
 
     def _record_health(self, address: str, result: HealthCheckResult) -> None:
         """Record a health check result, log any change, and close the connections to failed servers."""
-        now, previous = self._clock.now(), self._servers[address]
+        now = self._clock.now()
+        previous = self._servers[address]
         changed = result.health is not previous.health
         # Never let `since` (the time of the last health change) be in the future, which happens if the clock is set
         # back. Otherwise the connections to a failed server would never be closed.

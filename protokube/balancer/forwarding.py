@@ -44,7 +44,8 @@ class ConnectionForwarder:
             choose: Returns the server addresses to try, in order of preference.
             doubt: Called with the address of a server that did not accept a connection or is slow to respond.
         """
-        self._choose, self._report_suspect = choose, doubt
+        self._choose = choose
+        self._report_suspect = doubt
         self._connections: set[_ForwardedConnection] = set()
         self._was_full = False
 

@@ -53,7 +53,8 @@ class HealthConnection:
     """A connection to one API server that is opened on demand and reopened after a failure."""
 
     def __init__(self, address: str, identity: NodeTlsIdentity) -> None:
-        self._address, self._identity = address, identity
+        self._address = address
+        self._identity = identity
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         #: The TLS context with which the current connection was opened.
         self._context: ssl.SSLContext | None = None
@@ -76,7 +77,8 @@ class HealthConnection:
         if self._context is not (context := self._identity.current_context()):
             self.close()
         if self._streams is None:
-            self._streams, self._context = await self._open(context), context
+            self._streams = await self._open(context)
+            self._context = context
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT.total_seconds()):
                 return await self._send_get_request(*self._streams, path)

@@ -37,7 +37,8 @@ class NodeTlsIdentity:
         try:
             content = self._host.read(KUBECONFIG)
             if content != self._content:
-                self._context, self._content = _build_node_context(self._host), content
+                self._context = _build_node_context(self._host)
+                self._content = content
         except NotFoundError:
             # nodeup has not written the kubeconfig yet.
             pass

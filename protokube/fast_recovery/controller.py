@@ -62,7 +62,9 @@ class FastRecoveryController:
     """The controller that speeds up the recovery of a control-plane machine once its API server is back."""
 
     def __init__(self, host: Host, clock: Clock, environment: Mapping[str, str], *, hostname: str = "") -> None:
-        self._host, self._clock, self._nodeup = host, clock, find_nodeup_binary(environment)
+        self._host = host
+        self._clock = clock
+        self._nodeup = find_nodeup_binary(environment)
         self._hostname = hostname or os.uname().nodename
         #: Monotonic time since which the API server has been unavailable. None if it is available or has not been
         #: polled yet.

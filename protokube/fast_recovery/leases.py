@@ -39,8 +39,10 @@ def find_stale_leases(
     """Return the leases held by processes from earlier boots of this machine. Incomplete leases are ignored."""
     stale = []
     for lease in leases:
-        metadata, spec = lease.get("metadata") or {}, lease.get("spec") or {}
-        holder, duration = str(spec.get("holderIdentity") or ""), spec.get("leaseDurationSeconds")
+        metadata = lease.get("metadata") or {}
+        spec = lease.get("spec") or {}
+        holder = str(spec.get("holderIdentity") or "")
+        duration = spec.get("leaseDurationSeconds")
         if (
             hostname
             and holder.startswith(f"{hostname}_")

@@ -61,8 +61,12 @@ class HealthController:
         interval: timedelta,
         get_node: Callable[[], LocalNode | None],
     ) -> None:
-        self._host, self._clock, self._interval, self._get_node = host, clock, interval, get_node
-        self._nodeup, self._environment = find_nodeup_binary(environment), environment
+        self._host = host
+        self._clock = clock
+        self._interval = interval
+        self._get_node = get_node
+        self._nodeup = find_nodeup_binary(environment)
+        self._environment = environment
         self._writer = NodeWriter(host, clock, purpose="update the Node's conditions")
         self._conditions: dict[str, NodeCondition] = {}
         self._check_error = ""

@@ -45,7 +45,8 @@ REQUEST_POLL_INTERVAL = timedelta(seconds=10)
 FILE_POLL_INTERVAL = timedelta(minutes=1)
 #: Delay before the first check, because nodeup may still be running after boot.
 STARTUP_DELAY = timedelta(minutes=1)
-INITIAL_BACKOFF, MAX_BACKOFF = timedelta(minutes=1), timedelta(minutes=30)
+INITIAL_BACKOFF = timedelta(minutes=1)
+MAX_BACKOFF = timedelta(minutes=30)
 
 
 class RenewalRole(Enum):
@@ -81,7 +82,11 @@ class RenewalController:
         place: RenewalRole,
         random: Callable[[], float],
     ) -> None:
-        self._host, self._clock, self._random, self._node, self._role = host, clock, random, node, place
+        self._host = host
+        self._clock = clock
+        self._random = random
+        self._node = node
+        self._role = place
         self._nodeup = find_nodeup_binary(environment)
         self._jitter = random()
         self._lease = KubeLease(LEASE_NAME, node, duration=RENEW_TIMEOUT + timedelta(minutes=1), clock=clock)
@@ -140,7 +145,8 @@ class RenewalController:
         except AgentError as error:
             self._record_failure(error)
             return
-        self._failure, self._backoff = None, self._new_backoff()
+        self._failure = None
+        self._backoff = self._new_backoff()
         # If a certificate is still due after a successful renewal, check again after a short delay to avoid a busy
         # loop.
         self._next_check = step.until if isinstance(step, WaitForRenewal) else self._clock.now() + INITIAL_BACKOFF

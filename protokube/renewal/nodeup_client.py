@@ -86,7 +86,8 @@ def _parse_certificates(items: Sequence[Mapping[str, object]], where: str) -> li
             times = {
                 key: parse_timestamp(as_str(fields[key], where=where), where=where) for key in ("renewAt", "notAfter")
             }
-            name, state = as_str(fields.get("name"), where=where), as_str(fields.get("state"), where=where)
+            name = as_str(fields.get("name"), where=where)
+            state = as_str(fields.get("state"), where=where)
             certificates.append(
                 RenewableCertificate(name=name, state=state, renew_at=times["renewAt"], not_after=times["notAfter"])
             )

@@ -37,7 +37,8 @@ def build_renewal_status(situation: RenewalControllerState) -> ComponentStatus:
     """
     certificates = sorted(situation.found.certificates, key=lambda cert: (cert.renew_at, cert.name))
     urgent = sorted({cert.name for cert in certificates if situation.now >= cert.urgent_from})
-    error, since = situation.error, situation.failing_since
+    error = situation.error
+    since = situation.failing_since
     details: dict[str, object] = {
         "nextLook": format_timestamp(situation.next_look),
         "items": [

@@ -32,14 +32,16 @@ class PodRangeController:
     """Moves this machine's pods to a range. It does nothing if a network plugin manages the CNI configuration."""
 
     def __init__(self, host: Host, clock: Clock) -> None:
-        self._host, self._clock = host, clock
+        self._host = host
+        self._clock = clock
         self._range = ""
         self._settled_at = 0.0
 
     def reconcile(self, pod_range: str) -> bool:
         """Update the configuration, and restart the pods outside the range. Return True if another pass is needed."""
         if pod_range != self._range:
-            self._range, self._settled_at = pod_range, self._clock.monotonic() + _SETTLING_TIME.total_seconds()
+            self._range = pod_range
+            self._settled_at = self._clock.monotonic() + _SETTLING_TIME.total_seconds()
         if not self._settled_at or _PLACEHOLDER not in read_text_if_exists(self._host, _TEMPLATE):
             return False
         configuration = read_text_if_exists(self._host, _CONFIGURATION)

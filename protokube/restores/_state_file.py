@@ -18,7 +18,10 @@ class StateFile(Generic[_T]):
     """A file that holds one dataclass. Errors are only logged, because the state in memory is usually enough."""
 
     def __init__(self, host: Host, name: str, *, kind: str, shape: type[_T]) -> None:
-        self._host, self._path, self._kind, self._shape = host, f"/var/lib/node-agents/protokube/{name}", kind, shape
+        self._host = host
+        self._path = f"/var/lib/node-agents/protokube/{name}"
+        self._kind = kind
+        self._shape = shape
 
     def load(self) -> _T:
         """Return the saved state, or the defaults if there is none."""

@@ -76,7 +76,8 @@ class SuccessorWatcher(ReconnectingWatcher):
         return version
 
     def _observe(self, api: KubeApi, name: str, node: KnownNode) -> None:
-        known, wanted = self._inventory.nodes.get(name), self._inventory.inherit(name, node, self._clock.now())
+        known = self._inventory.nodes.get(name)
+        wanted = self._inventory.inherit(name, node, self._clock.now())
         if known is not None and known.discarded and wanted != node:
             missing = {key: value for key, value in wanted.labels.items() if key not in node.labels}
             with api.clone() as writer:
@@ -89,7 +90,8 @@ class SuccessorWatcher(ReconnectingWatcher):
         lag = self._inventory.revision - self._saved.revision
         if self._inventory.nodes is not self._saved.nodes or not 0 <= lag < MAX_UNSAVED_REVISIONS:
             self._file.save(self._inventory)
-            self._saved, self._next_save = self._inventory, self._clock.monotonic() + _SAVE_INTERVAL.total_seconds()
+            self._saved = self._inventory
+            self._next_save = self._clock.monotonic() + _SAVE_INTERVAL.total_seconds()
 
 
 def _parse_node(document: Document) -> KnownNode:

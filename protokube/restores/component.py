@@ -30,7 +30,8 @@ class RestoresComponent:
 
     def __init__(self, config: ProtokubeConfig, node_watch: NodeWatchComponent, host: Host, clock: Clock) -> None:
         self._node_watch = node_watch
-        self._kubelet, self._pods = KubeletRestarter(host), PodRangeController(host, clock)
+        self._kubelet = KubeletRestarter(host)
+        self._pods = PodRangeController(host, clock)
         self._successors = SuccessorWatcher(host, clock) if config.role == "ControlPlane" else None
         self._error = ""
         self._changed = asyncio.Event()
@@ -55,12 +56,14 @@ class RestoresComponent:
         while not daemon.stopping.is_set():
             self._changed.clear()
             try:
-                is_pending, self._error = await asyncio.to_thread(self._reconcile), ""
+                is_pending = await asyncio.to_thread(self._reconcile)
+                self._error = ""
             except AgentError as error:
                 message = f"failed to bring this machine in line with its Node, retrying: {error}"
                 if not self._error:
                     log.warning("%s", message)
-                is_pending, self._error = True, message
+                is_pending = True
+                self._error = message
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RETRY_INTERVAL.total_seconds() if is_pending else None):
                     await self._changed.wait()

@@ -32,7 +32,8 @@ class RolloutComponent:
         clock: Clock,
         environment: Mapping[str, str],
     ) -> None:
-        self._node_watch, self._is_control_plane = node_watch, config.role == "ControlPlane"
+        self._node_watch = node_watch
+        self._is_control_plane = config.role == "ControlPlane"
         self._controller = RolloutController(host, clock, environment, node_name=config.node_name)
         self._record = ObjectWatcher(
             host,

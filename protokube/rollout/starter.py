@@ -23,7 +23,9 @@ class UnitStarter:
     """Starts one transient unit, with a backoff if the unit exits before its work is done. It never stops the unit."""
 
     def __init__(self, host: Host, clock: Clock, unit: TransientUnit, nodeup: str, options: Sequence[str] = ()) -> None:
-        self._host, self._clock, self._unit = host, clock, unit
+        self._host = host
+        self._clock = clock
+        self._unit = unit
         self._start_command = build_start_command(unit, nodeup, options)
         self._history = StartHistory()
         #: A message for the operator if the unit cannot be started or keeps exiting, otherwise "".
@@ -33,7 +35,8 @@ class UnitStarter:
         """Start the unit unless it is running. `work` describes the reason for running it, and "" means no work."""
         now = self._clock.monotonic()
         if not work:
-            self._history, self.problem = StartHistory(), ""
+            self._history = StartHistory()
+            self.problem = ""
         elif is_start_due(self._history, work, now):
             try:
                 self._start_unless_running(work, now)

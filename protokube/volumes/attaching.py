@@ -56,7 +56,8 @@ def choose_volume_for_view(view: VolumeView) -> VolumeChoice | None:
 
 def plan_attach_step(view: VolumeView) -> VolumeStep:
     """Return the next step for a cloud volume that is not attached to this instance."""
-    etcd, until = view.wanted.etcd_cluster, view.since + ATTACH_DEADLINE
+    etcd = view.wanted.etcd_cluster
+    until = view.since + ATTACH_DEADLINE
     match choose_volume_for_view(view):
         case AttachCandidate(volume=volume):
             wait = (
@@ -89,7 +90,8 @@ def plan_attach_step(view: VolumeView) -> VolumeStep:
 
 def find_cloud_conflict(view: VolumeView) -> Refuse | None:
     """Return a Refuse step if the cloud's volume listing shows that the attached volume is not safe to mount."""
-    wanted, volume = view.wanted, view.volume
+    wanted = view.wanted
+    volume = view.volume
     if isinstance(choice := choose_volume_for_view(view), DuplicateVolumes):
         return _refuse_duplicate_volumes(view, choice)
     if volume is not None and wanted.member_name not in {"", volume.member_name}:
@@ -152,7 +154,8 @@ def _wait_for_missing_volume(view: VolumeView, volume: CloudVolume) -> Wait | No
     The wait starts when that volume becomes free, so that a node that has waited for hours does not take the volume of
     a machine that is being replaced.
     """
-    query, response = view.wanted.find.query, view.cloud
+    query = view.wanted.find.query
+    response = view.cloud
     if query is None or response is None or not isinstance(response.said, VolumeListing):
         return None
     is_chosen = view.wanted.member_name or any(attempt.volume_id == volume.id for attempt in view.attempts)
@@ -172,7 +175,8 @@ def _wait_for_missing_volume(view: VolumeView, volume: CloudVolume) -> Wait | No
 
 
 def _wait_for_preferred_volume(view: VolumeView, volume: CloudVolume) -> Wait | None:
-    query, until = view.wanted.find.query, view.since + PREFERRED_VOLUME_DEADLINE
+    query = view.wanted.find.query
+    until = view.since + PREFERRED_VOLUME_DEADLINE
     if query is None or is_intended_for_node(volume, query) or view.now >= until:
         return None
     return Wait(
@@ -187,7 +191,8 @@ def _wait_for_preferred_volume(view: VolumeView, volume: CloudVolume) -> Wait | 
 
 
 def _wait_for_pending_or_busy_volume(view: VolumeView, choice: AttachPending | CandidateBusy) -> Wait:
-    etcd, until = view.wanted.etcd_cluster, view.since + ATTACH_DEADLINE
+    etcd = view.wanted.etcd_cluster
+    until = view.since + ATTACH_DEADLINE
     if isinstance(choice, CandidateBusy):
         reason = (
             f"volume {choice.volume.id} of etcd {etcd} to become available: "
@@ -226,7 +231,8 @@ def _handle_missing_cloud_response(view: VolumeView) -> VolumeStep:
             until=view.since + ATTACH_DEADLINE,
             hint=hint,
         )
-    reason, hint = f"{reason}: {response.reason}", response.hint or hint
+    reason = f"{reason}: {response.reason}"
+    hint = response.hint or hint
     if response.passes:
         return Wait(
             code="cloud-silent",

@@ -50,7 +50,9 @@ class CloudVolumeClient:
     """
 
     def __init__(self, cloud: str, environment: Mapping[str, str], host: Host) -> None:
-        self._cloud, self._environment, self._host = cloud, environment, host
+        self._cloud = cloud
+        self._environment = environment
+        self._host = host
         self._provider: Volumes | None = None
 
     def list_volumes(
@@ -92,7 +94,9 @@ class CloudVolumeClient:
             AccessError: If this machine lacks permission. Nothing was changed in that case.
         """
         log.info("requesting %s to attach volume %s of member %s", self._cloud, volume.id, volume.member_name)
-        started, error_text, retry_delay = time.monotonic(), "", timedelta()
+        started = time.monotonic()
+        error_text = ""
+        retry_delay = timedelta()
         try:
             with self._translate_malformed_response():
                 self._get_provider().attach(volume, timeout=ATTACH_REQUEST_TIMEOUT)

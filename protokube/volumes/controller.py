@@ -71,7 +71,10 @@ class VolumeController:
         *,
         ahead: tuple[VolumeController, ...] = (),
     ) -> None:
-        self._host, self._desired, self._executor, self._clock = host, wanted, executor, clock
+        self._host = host
+        self._desired = wanted
+        self._executor = executor
+        self._clock = clock
         #: Controllers of the volumes that this node attaches before this one.
         self._predecessors = ahead
         self._memory = VolumeMemory(since=clock.now())
@@ -163,13 +166,15 @@ class VolumeController:
         phase = determine_volume_phase(view)
         if phase is not self._phase:
             log.info("volume %s is %s", self._desired.etcd_cluster, phase.value)
-            self._phase, self._memory = phase, replace(self._memory, since=now)
+            self._phase = phase
+            self._memory = replace(self._memory, since=now)
             view = replace(view, since=now)
         return view
 
     def _read_clock(self) -> datetime:
         """Return the current time. If the system clock jumped since the last pass, shift the stored timestamps too."""
-        (last, ticks), self._observed_at = self._observed_at, (self._clock.now(), self._clock.monotonic())
+        (last, ticks) = self._observed_at
+        self._observed_at = (self._clock.now(), self._clock.monotonic())
         now = self._observed_at[0]
         jump = now - last - timedelta(seconds=self._observed_at[1] - ticks)
         if abs(jump) > _CLOCK_JUMP_THRESHOLD:

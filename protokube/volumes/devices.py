@@ -152,7 +152,8 @@ class BlockDevices:
 
     def classify_content(self, device: BlockDevice, wanted: DesiredVolume) -> DeviceContent:
         """Determine the content of an unmounted device without writing to it."""
-        intent, signature = self._read_format_intent(device), self.probe_signature(device)
+        intent = self._read_format_intent(device)
+        signature = self.probe_signature(device)
         if intent is not None:
             return _classify_interrupted_format(intent, signature, wanted)
         if signature is not None:

@@ -66,7 +66,8 @@ MKFS_TIMEOUT = timedelta(minutes=30)
 #: fsck's exit code is a bit mask: 1 errors were repaired, 2 reboot needed (root file system only), 4 errors remain. A
 #: code of 8 or more means that fsck could not run the check, for example because the device was briefly busy or memory
 #: ran out.
-_FSCK_ERRORS_REMAIN, _FSCK_OPERATIONAL_ERROR = 4, 8
+_FSCK_ERRORS_REMAIN = 4
+_FSCK_OPERATIONAL_ERROR = 8
 #: This directory exists only if systemd is running (sd_booted(3)).
 _SYSTEMD_RUNTIME_DIR = "/run/systemd/system"
 #: systemd load states of the etcd-manager unit that are not errors. Either an operator masked the unit, or nodeup has

@@ -16,7 +16,8 @@ def parse_mounts(text: str) -> tuple[MountTableEntry, ...]:
     # Do not use splitlines(), because a path may contain a carriage return.
     for line in text.split("\n"):
         before, _, after = line.partition(" - ")
-        fields, rest = before.split(" "), after.split(" ")
+        fields = before.split(" ")
+        rest = after.split(" ")
         if len(fields) < 6 or len(rest) < 3:
             continue
         major, _, minor = fields[2].partition(":")

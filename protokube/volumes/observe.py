@@ -93,7 +93,8 @@ def _observe_directory_volume(host: Host, view: VolumeView) -> VolumeView:
         matches = (pattern,) if _is_directory(host, f"{pattern}/mnt") else ()
     if len(matches) != 1:
         return replace(view, directories=matches)
-    place, table = f"{matches[0]}/mnt", _read_mount_table(host)
+    place = f"{matches[0]}/mnt"
+    table = _read_mount_table(host)
     inside = classify_directory(host, place)
     # Check whether a disk that should be mounted here at boot is still missing, which is possible because a disk with
     # `nofail` does not block the boot. Skip the check if the directory already holds etcd's files, which shows that

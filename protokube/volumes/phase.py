@@ -439,7 +439,8 @@ def _check_ownership(
 
 
 def _plan_mount(view: VolumeView) -> VolumeStep:
-    device, filesystem = view.device, view.content
+    device = view.device
+    filesystem = view.content
     if device is None or not isinstance(filesystem, DeviceFilesystem):
         return _wait_for_device(view)
     if view.peek is not None and (problem := _check_ownership(view, device.path, view.peek.marker, view.peek.inside)):

@@ -82,7 +82,9 @@ class ObjectWatcher(ReconnectingWatcher, Generic[_T]):
         self, host: Host, clock: Clock, *, kubeconfig: str, path: str, name: str, parse: Callable[[Document], _T]
     ) -> None:
         super().__init__(host, clock, kubeconfig=kubeconfig, subject=f"{path}/{name}")
-        self._path, self._selector, self._parse = path, f"metadata.name={name}", parse
+        self._path = path
+        self._selector = f"metadata.name={name}"
+        self._parse = parse
         #: The object's last known state, or None if the object does not exist or has not been received yet.
         self.latest: _T | None = None
         #: `latest` together with the etcd revision at which it was current. The revision is 0 before the first list.

@@ -25,7 +25,9 @@ class NodeWriter:
     """Sends at most one accepted or conflicting patch for each version of the Node, and backs off after errors."""
 
     def __init__(self, host: Host, clock: Clock, *, purpose: str) -> None:
-        self._host, self._clock, self._purpose = host, clock, purpose
+        self._host = host
+        self._clock = clock
+        self._purpose = purpose
         #: The resource version of the last Node that a patch has made or found outdated.
         self._outdated_version = ""
         self._delays = _new_backoff()
@@ -54,7 +56,9 @@ class NodeWriter:
             self.error = str(error)
             self._next_attempt = self._clock.monotonic() + next(self._delays).total_seconds()
             return False
-        self._outdated_version, self._delays, self.error = node.resource_version, _new_backoff(), ""
+        self._outdated_version = node.resource_version
+        self._delays = _new_backoff()
+        self.error = ""
         return True
 
 

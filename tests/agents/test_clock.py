@@ -9,7 +9,8 @@ from tests.fakes.clock import FakeClock
 
 
 def _measure_sleep(clock: Clock, duration: timedelta) -> tuple[timedelta, float]:
-    wall, monotonic = clock.now(), clock.monotonic()
+    wall = clock.now()
+    monotonic = clock.monotonic()
     clock.sleep(duration)
     return clock.now() - wall, clock.monotonic() - monotonic
 

@@ -11,7 +11,8 @@ SECOND = timedelta(seconds=1)
 
 
 def test_retry_raises_last_error_without_waiting_if_no_delay_is_left() -> None:
-    errors, events = [OSError("first"), OSError("last")], []
+    errors = [OSError("first"), OSError("last")]
+    events = []
     with pytest.raises(OSError, match="last"):
         retry(Mock(side_effect=errors), on=OSError, delays=[timedelta()], sleep=events.append, on_wait=events.append)
     assert events == [errors[0], timedelta()]

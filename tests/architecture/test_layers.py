@@ -90,7 +90,8 @@ def test_no_folder_has_an_import_cycle(package: str) -> None:
 
 @pytest.mark.parametrize("package", ORDER)
 def test_layer_imports_only_lower_layers(package: str) -> None:
-    order, layers = ORDER[package].split(), _layers(package)
+    order = ORDER[package].split()
+    layers = _layers(package)
     assert sorted(order) == sorted(layers), "ORDER must list exactly the existing layers"
     violations = [
         where

@@ -59,11 +59,14 @@ class BuiltinInstallation:
     """One control-plane node and one worker, which pull all images from a private registry."""
 
     def __init__(self, bed: Bed, region: Region, executable: Path, stack: ExitStack) -> None:
-        self._region, self._stack = region, stack
-        web, etcd = serve_downloads(bed), etcd_binaries(VERSION)
+        self._region = region
+        self._stack = stack
+        web = serve_downloads(bed)
+        etcd = etcd_binaries(VERSION)
         (web / "nodeup.xz").symlink_to(executable / "nodeup.xz")
         self._nodeup_sha256 = (executable / "nodeup.sha256").read_text().strip()
-        old, new = older_kubernetes_programs(), kubernetes_programs()
+        old = older_kubernetes_programs()
+        new = kubernetes_programs()
         #: The version that the cluster is created with, and the one that it can be upgraded to.
         self.kubernetes_versions = kubernetes_version(old), kubernetes_version(new)
         archives = [web / name for name in (*make_assets(web, None, old), *add_kubernetes_release(web, new))]
@@ -172,11 +175,9 @@ class _Controller(KopsController):
         authority = keyset.primary
         super().__init__(cluster_name=CLUSTER, now=lambda: datetime.now(UTC), ca=authority.to_keypair())
         self.keypair_ids = {CLUSTER_CA: authority.id}
-        self.inventory.region, self.inventory.account, self.inventory.node_roles = (
-            REGION,
-            ACCOUNT,
-            frozenset({WORKER_ROLE}),
-        )
+        self.inventory.region = REGION
+        self.inventory.account = ACCOUNT
+        self.inventory.node_roles = frozenset({WORKER_ROLE})
         self._account = account
 
     def reply(self, token: str, body: bytes, remote: str = "") -> Reply:

@@ -26,7 +26,9 @@ class CloudController:
     """A fake cloud controller manager. The test calls `reconcile` in a loop."""
 
     def __init__(self, api: KubernetesApi, account: Account, network: Network) -> None:
-        self._api, self._account, self._network = api, account, network
+        self._api = api
+        self._account = account
+        self._network = network
         self._routes: dict[str, str] = {}
         self._next_monitoring = 0.0
 

@@ -59,7 +59,8 @@ def running_cluster(
         key = f"{CLUSTER}/pki/private/kubernetes-ca/keyset.yaml"
         ca_keyset = Keyset.parse(s3.get_object(Bucket=BUCKET, Key=key)["Body"].read(), where=key)
         write_administrator(bed.directory / "administrator", ca_keyset, datetime.now(UTC))
-        address, kubeconfig = region.load_balancer_address(), bed.directory / "administrator/kubeconfig"
+        address = region.load_balancer_address()
+        kubeconfig = bed.directory / "administrator/kubeconfig"
         write_kubeconfig(kubeconfig, address, kubeconfig.parent)
         cluster = Cluster(bed, region, installation, KubernetesApi(address, kubeconfig.parent), kubeconfig, stack)
         stack.enter_context(
@@ -79,7 +80,10 @@ class Cluster:
         kubeconfig: Path,
         stack: ExitStack,
     ) -> None:
-        self.region, self.installation, self.api, self.kubeconfig = region, installation, api, kubeconfig
+        self.region = region
+        self.installation = installation
+        self.api = api
+        self.kubeconfig = kubeconfig
         self.bed = bed
         #: Holds the mocks that a test adds for the rest of the cluster's life.
         self.stack = stack

@@ -25,7 +25,8 @@ from tests.aws.region.region import IMAGE_ID, VPC_CIDR, Region
 from tests.machines.harness.network import GATEWAY
 
 CONTROLLER_PORT = 3988
-CONTROL_PLANE_ROLE, WORKER_ROLE = f"masters.{CLUSTER}", f"nodes.{CLUSTER}"
+CONTROL_PLANE_ROLE = f"masters.{CLUSTER}"
+WORKER_ROLE = f"nodes.{CLUSTER}"
 _CLUSTER_TAGS = {"KubernetesCluster": CLUSTER, f"kubernetes.io/cluster/{CLUSTER}": "owned"}
 _CONTROL_PLANE_TAGS = {**_CLUSTER_TAGS, "k8s.io/role/control-plane": "1", "k8s.io/role/master": "1"}
 
@@ -72,7 +73,8 @@ POLICIES = {
 class Infrastructure:
     def __init__(self, region: Region) -> None:
         """Create everything but the instance groups, whose user data needs the load balancer's address."""
-        self._region, self._ec2 = region, region.client("ec2")
+        self._region = region
+        self._ec2 = region.client("ec2")
         vpc = self._ec2.create_vpc(CidrBlock=VPC_CIDR)["Vpc"]["VpcId"]
         self._subnet = self._ec2.create_subnet(VpcId=vpc, CidrBlock=VPC_CIDR, AvailabilityZone=ZONES[0])["Subnet"][
             "SubnetId"

@@ -14,7 +14,8 @@ from tests.machines.harness.site import WEB_PORT
 CLUSTER = "aws.k8s.local"
 BUCKET = "kops-state"
 ZONES = tuple(f"{REGION}{letter}" for letter in "abc")
-CONTROL_PLANE_GROUP, WORKER_GROUP = f"control-plane-{ZONES[0]}", f"nodes-{ZONES[0]}"
+CONTROL_PLANE_GROUP = f"control-plane-{ZONES[0]}"
+WORKER_GROUP = f"nodes-{ZONES[0]}"
 INSTANCE_TYPE = "t3.medium"
 #: Smaller than kops' 20 GiB, because the mock fills every encrypted volume with random bytes.
 VOLUME_GIB = 1

@@ -50,7 +50,9 @@ KOPS = os.environ.get("KOPS", "")
 
 class KopsInstallation:
     def __init__(self, bed: Bed, region: Region, executable: Path) -> None:
-        self._bed, self._region, self._executable = bed, region, executable
+        self._bed = bed
+        self._region = region
+        self._executable = executable
         self._web = serve_downloads(bed)
         self.program = downloads.copy_kops_without_hashes(Path(KOPS), bed.directory)
         (self._web / "channel").write_text(CHANNEL)

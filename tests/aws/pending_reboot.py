@@ -10,18 +10,21 @@ from tests.aws.workstation import Workstation
 
 
 def assert_only_pending_node_reboots_within_window(workstation: Workstation) -> None:
-    cluster, run = workstation.cluster, workstation.run
+    cluster = workstation.cluster
+    run = workstation.run
     command = ("nodeup", "rollout", "--reboot-if-needed", "--soak", "0", "--yes", "--cluster", CLUSTER)
     run("kubectl", "wait", "nodes", "--all", "--for=condition=RebootRequired=false", "--timeout=2m")
     assert "No node needs a reboot." in run(*command)
-    worker, before = cluster.instances(WORKER_GROUP)[-1], cluster.nodes()
+    worker = cluster.instances(WORKER_GROUP)[-1]
+    before = cluster.nodes()
     # The installation of a kernel runs this hook.
     variables = "DPKG_MAINTSCRIPT_PACKAGE=linux-image-amd64 DPKG_MAINTSCRIPT_NAME=postinst"
     cluster.inspect(worker, f"{variables} /etc/kernel/postinst.d/unattended-upgrades")
     run("kubectl", "wait", f"node/{worker.id}", "--for=condition=RebootRequired", "--timeout=2m")
     assert "protokube_reboot_required 1" in cluster.inspect(worker, "cat /run/node-agents/metrics/protokube.prom")
     zone = ZoneInfo("Europe/Berlin")
-    opens, starts = (datetime.now(zone) + timedelta(seconds=100)).replace(second=0, microsecond=0), []
+    opens = (datetime.now(zone) + timedelta(seconds=100)).replace(second=0, microsecond=0)
+    starts = []
     window = f"{opens:%a %H:%M}-{opens + timedelta(minutes=1):%H:%M} {zone}"
 
     output = run(*command, "--window", window, on={": preparing": lambda: starts.append(datetime.now(zone))})

@@ -119,7 +119,8 @@ def restore(workstation: Workstation, backup: str, *options: str, limit_seconds:
         "--cluster",
         CLUSTER,
     )
-    started, failures = time.monotonic(), []
+    started = time.monotonic()
+    failures = []
 
     def elapsed() -> float:
         return time.monotonic() - started

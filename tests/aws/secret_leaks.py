@@ -38,7 +38,8 @@ def assert_no_secret_leaks(cluster: Cluster, extra: Mapping[str, bytes] | None =
 
 def _read_secrets(s3: Any) -> tuple[dict[str, bytes], set[bytes]]:
     """Return the secrets by name, and the encryption keys among them."""
-    values, keys = {}, set()
+    values = {}
+    keys = set()
     for name, content in _read_all(s3, "secrets"):
         data = base64.b64decode(json.loads(content)["Data"])
         inner = {base64.b64decode(word) for word in re.findall(rb'\b(?:secret|auth)"?: *"?([\w+/=]{16,})', data)}

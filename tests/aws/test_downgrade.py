@@ -31,8 +31,10 @@ pytestmark = [
     pytest.mark.skipif(not KOPS, reason="needs the real kops: set KOPS and KOPS_PROGRAMS (docs/design/testing.md)"),
 ]
 
-ROLLOUT, YES = ("nodeup", "rollout", "--soak", "5s"), ("--yes", "--cluster", CLUSTER)
-OLD, NEW = 0, 1
+ROLLOUT = ("nodeup", "rollout", "--soak", "5s")
+YES = ("--yes", "--cluster", CLUSTER)
+OLD = 0
+NEW = 1
 #: kops selects these minor versions of etcd by default. The spec names patch releases that the tests can serve.
 ETCD_VERSIONS = ("3.5.30", "3.6.11")
 DEVICE_CLASSES = "/apis/resource.k8s.io/v1/deviceclasses"
@@ -91,7 +93,8 @@ def test_downgrade_in_place_loses_no_write(workstation: Workstation) -> None:
 
 
 def test_printed_commands_go_back_through_the_backup(workstation: Workstation) -> None:
-    writer, started = workstation.cluster.writer, time.time()
+    writer = workstation.cluster.writer
+    started = time.time()
     upgrade(workstation)
     create_device_class(workstation)
     set_versions(workstation.kops, OLD)
@@ -132,7 +135,8 @@ def create_device_class(workstation: Workstation) -> None:
 
 
 def assert_runs(workstation: Workstation, index: int) -> None:
-    cluster, version = workstation.cluster, f"v{workstation.kops.kubernetes_versions[index]}"
+    cluster = workstation.cluster
+    version = f"v{workstation.kops.kubernetes_versions[index]}"
 
     def has_etcd_version() -> bool:
         members = (json.loads(cluster.etcd_manager("members", name, "--json"))["items"] for name in ("main", "events"))

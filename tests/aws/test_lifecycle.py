@@ -122,7 +122,8 @@ def test_rollout_changes_settings_and_keeps_pods_running(cluster: Cluster, works
 
 def test_rollout_upgrades_kubernetes_in_two_passes(cluster: Cluster, workstation: Workstation) -> None:
     old, new = cluster.installation.kubernetes_versions
-    boots, pods = list_node_info(cluster, "bootID"), list_steady_pods(cluster)
+    boots = list_node_info(cluster, "bootID")
+    pods = list_steady_pods(cluster)
     update_cluster(cluster, kubernetesVersion=new)
 
     assert "needs a second pass" in workstation.run(*ROLLOUT, expected=ExitCode.FINDING)
@@ -185,8 +186,10 @@ def test_output_leaks_no_secrets_and_key_files_are_owner_only(cluster: Cluster) 
 
 def test_machines_keep_upgrade_and_certificates_after_power_cut(cluster: Cluster) -> None:
     """The machines' user data still names the configuration from before the rollouts."""
-    machines, hypervisor = list_machines(cluster), cluster.region.hypervisor
-    boots, versions = list_node_info(cluster, "bootID"), list_node_info(cluster, "kubeletVersion")
+    machines = list_machines(cluster)
+    hypervisor = cluster.region.hypervisor
+    boots = list_node_info(cluster, "bootID")
+    versions = list_node_info(cluster, "kubeletVersion")
     certificates = list(map(issued_certificates, machines))
 
     for action in (hypervisor.cut_power, hypervisor.restore_power):

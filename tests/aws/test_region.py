@@ -112,7 +112,8 @@ def test_attach_volume_is_allowed_only_with_cluster_tag(tags, allowed):
 
 def test_mock_aws_endpoint_enforces_iam_policies_and_bucket_regions():
     account = Account()
-    endpoint, administrator = Endpoint(account), account.administrator
+    endpoint = Endpoint(account)
+    administrator = account.administrator
     location = (
         f"<CreateBucketConfiguration><LocationConstraint>{REGION}</LocationConstraint></CreateBucketConfiguration>"
     ).encode()
@@ -137,7 +138,8 @@ def test_route_table_can_be_deleted_after_its_subnet():
     account = Account()
     with account.patch_moto():
         vpc = account.ec2.create_vpc("10.0.0.0/16")
-        subnet, table = account.ec2.create_subnet(vpc.id, "10.0.0.0/24"), account.ec2.create_route_table(vpc.id)
+        subnet = account.ec2.create_subnet(vpc.id, "10.0.0.0/24")
+        table = account.ec2.create_route_table(vpc.id)
         account.ec2.associate_route_table(table.id, subnet_id=subnet.id)
 
         account.ec2.delete_subnet(subnet.id)

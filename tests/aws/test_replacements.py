@@ -46,7 +46,8 @@ pytestmark = [
 ]
 
 CONTROL_PLANES = "control-plane-"
-MAIN_VOLUME, EVENTS_VOLUME = "k8s.io/etcd/main", "k8s.io/etcd/events"
+MAIN_VOLUME = "k8s.io/etcd/main"
+EVENTS_VOLUME = "k8s.io/etcd/events"
 #: etcd changes are uploaded every ten seconds. The remaining time allows for a busy machine.
 RECOVERY_POINT_SECONDS = 30
 

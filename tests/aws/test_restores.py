@@ -124,7 +124,8 @@ def test_replacements_register_and_old_objects_disappear_after_exact_restore(clu
 
 def skip_pod_range(cluster: Cluster) -> None:
     """Use up a pod range, as a short-lived worker does. After a restore, that range is the first to be assigned."""
-    path, status = f"{NODES}/short-lived", {"conditions": [{"type": "Ready", "status": "True"}]}
+    path = f"{NODES}/short-lived"
+    status = {"conditions": [{"type": "Ready", "status": "True"}]}
     cluster.api.request("POST", NODES, {"metadata": {"name": "short-lived"}, "status": status})
     eventually(lambda: cluster.api.request("GET", path)["spec"].get("podCIDR"), within=60, what="a pod range")
     cluster.api.request("DELETE", path)
@@ -132,7 +133,9 @@ def skip_pod_range(cluster: Cluster) -> None:
 
 def attach_volume(cluster: Cluster, node: str) -> None:
     """Make the controller manager create a VolumeAttachment, and confirm it as a CSI driver would."""
-    request, metadata, size = cluster.api.request, {"name": "disk"}, {"storage": "1Gi"}
+    request = cluster.api.request
+    metadata = {"name": "disk"}
+    size = {"storage": "1Gi"}
     common = {"accessModes": ["ReadWriteOnce"], "storageClassName": "disk"}
     volumes = [{"name": "disk", "persistentVolumeClaim": {"claimName": "disk"}}]
     container = {**CONTAINER, "volumeMounts": [{"name": "disk", "mountPath": "/disk"}]}

@@ -28,8 +28,10 @@ pytestmark = [
 ]
 
 APPROVE = ("rollout", "--yes", "--cluster", CLUSTER, "--soak", "5s")
-WORKERS, WORKER_GROUPS = "nodes-", tuple(f"nodes-{zone}" for zone in ZONES)
-GROUP_LABEL, NEEDS_UPDATE = "kops.k8s.io/instancegroup", "kops.k8s.io/needs-update"
+WORKERS = "nodes-"
+WORKER_GROUPS = tuple(f"nodes-{zone}" for zone in ZONES)
+GROUP_LABEL = "kops.k8s.io/instancegroup"
+NEEDS_UPDATE = "kops.k8s.io/needs-update"
 #: The cluster starts with the same images under this version, so that the upgrade includes one of kops.
 PREVIOUS_KOPS = "1.33.0"
 

@@ -84,7 +84,8 @@ def prepare(cluster: Cluster) -> Workstation:
     """Wait for the cluster, and start two pods that are ready only while they can call the API."""
     cluster.wait_until_healthy(within=900)
     cluster.wait_for_reports()
-    workstation, labels = Workstation(cluster, cluster.installation), {"app": "client"}
+    workstation = Workstation(cluster, cluster.installation)
+    labels = {"app": "client"}
     probe = {"httpGet": {"port": 8080}, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 10}
     container = {"name": "client", "image": CLIENT_IMAGE, "command": ["/api-client"], "readinessProbe": probe}
     template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
@@ -127,11 +128,13 @@ def cut_power(cluster: Cluster, name: str, *, after: str) -> None:
 
 @pytest.mark.transcript
 def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation, application: Application) -> None:
-    cluster, run = workstation.cluster, workstation.run
+    cluster = workstation.cluster
+    run = workstation.run
     rotate = partial(run, "nodeup", "rotate", "all")
     metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}
     cluster.api.request("POST", SECRETS, {"metadata": metadata, "type": "kubernetes.io/service-account-token"})
-    boots, keys = list_boots(cluster), list_keys(workstation)
+    boots = list_boots(cluster)
+    keys = list_keys(workstation)
     assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
     assert "was started" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
 
@@ -153,12 +156,14 @@ def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation, applic
 
 
 def test_rotation_that_was_started_by_hand_is_promoted_and_aborted(workstation: Workstation) -> None:
-    rotate, keys = partial(workstation.run, "nodeup", "rotate", "kubernetes-ca"), list_keys(workstation)
+    rotate = partial(workstation.run, "nodeup", "rotate", "kubernetes-ca")
+    keys = list_keys(workstation)
     workstation.kops.kops("create", "keypair", "kubernetes-ca")
     assert "kops update cluster --yes" in rotate("promote", *QUICKLY, "--manual-update", expected=ExitCode.REFUSED)
     workstation.kops.update()
     # As after a Terraform run that wrote only the state store.
-    ec2, template = workstation.cluster.region.client("ec2"), {"LaunchTemplateName": f"{WORKER_GROUP}.{CLUSTER}"}
+    ec2 = workstation.cluster.region.client("ec2")
+    template = {"LaunchTemplateName": f"{WORKER_GROUP}.{CLUSTER}"}
     (first,) = ec2.describe_launch_template_versions(**template, Versions=["1"])["LaunchTemplateVersions"]
     ec2.create_launch_template_version(**template, LaunchTemplateData=first["LaunchTemplateData"])
     refusal = rotate("promote", *QUICKLY, "--manual-update", expected=ExitCode.REFUSED)
@@ -175,8 +180,10 @@ def test_rotation_that_was_started_by_hand_is_promoted_and_aborted(workstation: 
 
 
 def test_rotation_survives_power_cuts_and_joining_workers(workstation: Workstation) -> None:
-    cluster, run = workstation.cluster, workstation.run
-    rotate, join = partial(run, "nodeup", "rotate", "all"), partial(launch_worker, cluster)
+    cluster = workstation.cluster
+    run = workstation.run
+    rotate = partial(run, "nodeup", "rotate", "all")
+    join = partial(launch_worker, cluster)
     for name in ("kept", "deleted"):
         cluster.api.request("POST", SECRETS, {"metadata": {"name": name}, "data": PASSWORD})
     run("etcd-manager", "backup-now")
@@ -184,7 +191,8 @@ def test_rotation_survives_power_cuts_and_joining_workers(workstation: Workstati
     cluster.api.request("DELETE", f"{SECRETS}/deleted")
     old_admin = workstation.kubeconfig.with_name("old")
     token = workstation.run("kubectl", "create", "token", "default", "--duration=3h").strip()
-    server, worker = cluster.instances("control-plane")[1].id, cluster.instances(WORKER_GROUP)[0].id
+    server = cluster.instances("control-plane")[1].id
+    worker = cluster.instances(WORKER_GROUP)[0].id
 
     # The first two workers get their user data from before the update, and their configuration from after it.
     rotate("start", *QUICKLY, on={"running kops update": join}, kill_at="applying the configuration")

@@ -114,7 +114,8 @@ def test_rollout_is_refused_under_upstream_control_plane(cluster: Cluster) -> No
 
 
 def test_workers_join_with_upstream_nodeup_if_ours_is_unavailable_or_fails(cluster: Cluster, nodeup: bytes) -> None:
-    kops, files = cluster.installation, list_release_files(nodeup)
+    kops = cluster.installation
+    files = list_release_files(nodeup)
     with serve_http(GATEWAY, 8099, lambda call, _: Response(200, files[call.path.removeprefix("/")])):
         parts = {"unavailable": get_part(cluster, f"http://{GATEWAY}:8099")}
     parts["failing"] = get_part(cluster, kops.publish_agents("failing", FAILING_NODEUP))

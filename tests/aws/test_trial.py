@@ -54,8 +54,11 @@ class Owner:
     """The owner of the account, at a workstation."""
 
     def __init__(self, bed: Bed, region: Region, kops: UpstreamInstallation) -> None:
-        self._bed, self.region, self._kops = bed, region, kops
-        self._reports, self._kubeconfig = bed.directory / "reports", bed.directory / "kubeconfig"
+        self._bed = bed
+        self.region = region
+        self._kops = kops
+        self._reports = bed.directory / "reports"
+        self._kubeconfig = bed.directory / "kubeconfig"
         self._kubeconfig.write_text(OWN_KUBECONFIG)
         region.client("s3").create_bucket(Bucket=BUCKET, CreateBucketConfiguration={"LocationConstraint": REGION})
         kops.create_spec(workers=1)
@@ -117,8 +120,10 @@ class Owner:
         return reconcile
 
     def _list_account(self) -> dict[str, list[str]]:
-        account, client = self.region.account, self.region.client
-        ec2, elb = account.ec2, account.elb
+        account = self.region.account
+        client = self.region.client
+        ec2 = account.ec2
+        elb = account.elb
         found = {
             "objects": [item["Key"] + item["ETag"] for item in client("s3").list_objects(Bucket=BUCKET)["Contents"]],
             "buckets": [item["Name"] for item in client("s3").list_buckets()["Buckets"]],

@@ -68,7 +68,9 @@ class Workstation:
 
         Each function in `on` is called when the command first prints its text.
         """
-        started, lines, pending = time.time(), [], dict(on or {})
+        started = time.time()
+        lines = []
+        pending = dict(on or {})
         with self.start(*words) as process, ExitStack() as stack:
             stack.callback(process.kill)  # After a timeout of the test, Popen would wait for the command.
             for line in process.stdout:
@@ -87,7 +89,8 @@ class Workstation:
     def export_kubeconfig(self) -> None:
         """Export the current CAs and a new admin certificate, and give them to the test's own clients too."""
         self.kops.kops("export", "kubeconfig", "--admin")
-        document, directory = yaml.safe_load(self.kubeconfig.read_text()), self.cluster.kubeconfig.parent
+        document = yaml.safe_load(self.kubeconfig.read_text())
+        directory = self.cluster.kubeconfig.parent
         fields = document["clusters"][0]["cluster"] | document["users"][0]["user"]
         names = {"ca.crt": "certificate-authority", "client.crt": "client-certificate", "client.key": "client-key"}
         for name, key in names.items():

@@ -25,7 +25,8 @@ def test_moved_module_is_the_same_object_as_its_replacement():
 
 
 def test_module_of_a_moved_package_is_loaded_only_once():
-    old, new = "etcdmanager.leader.rules.versions", "etcdmanager.daemon.leader.rules.versions"
+    old = "etcdmanager.leader.rules.versions"
+    new = "etcdmanager.daemon.leader.rules.versions"
     assert run_python("-c", f"import {old}, {new}; print({old} is {new}, {old}.__name__)") == f"True {new}\n"
 
 

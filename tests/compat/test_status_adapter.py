@@ -19,7 +19,8 @@ NOON = datetime(2026, 11, 20, 12, tzinfo=UTC)
 def test_status_builders_of_earlier_release_match_the_current_status_document() -> None:
     for name in ("leading", "troubled"):
         state = VIEWS[name](NOON)
-        details, view = build_status(state).details, state.news.view
+        details = build_status(state).details
+        view = state.news.view
         assert view is not None
         cluster = details["cluster"]
         assert isinstance(cluster, dict)

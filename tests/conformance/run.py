@@ -70,7 +70,8 @@ def compare_case(case: CorpusCase, *, builder: str = "", intended: tuple[Differe
     if case.builder == GOLDEN_SUBSET:
         actual = {key: dumped for key, dumped in actual.items() if key in expected}
     differences = compare(actual, expected)
-    unexpected, covered = [], []
+    unexpected = []
+    covered = []
     for difference in differences:
         rule = next((rule for rule in intended if rule.covers(case.name, difference)), None)
         if rule is None:
@@ -139,7 +140,8 @@ def _format_difference(difference: Difference, limit: int) -> Iterator[str]:
     if not difference.field:
         yield f"  {difference.actual:8} {difference.key}"
         return
-    actual, expected = difference.actual, difference.expected
+    actual = difference.actual
+    expected = difference.expected
     yield f"  differs  {difference.key}  {difference.field}"
     if _is_multiline(actual) and _is_multiline(expected):
         changes = difflib.unified_diff(
@@ -175,8 +177,10 @@ def main() -> int:  # noqa: C901, PLR0912 - the report has many small options
     parser.add_argument("--write", type=Path, metavar="DIR")
     arguments = parser.parse_args()
     intended = () if arguments.keep_differences else load_rules()
-    equal, total = collections.Counter[str](), collections.Counter[str]()
-    by_builder, kinds = collections.Counter[str](), collections.Counter[str]()
+    equal = collections.Counter[str]()
+    total = collections.Counter[str]()
+    by_builder = collections.Counter[str]()
+    kinds = collections.Counter[str]()
     for case in list_cases():
         if not fnmatch.fnmatchcase(case.name, arguments.case):
             continue

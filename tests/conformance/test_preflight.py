@@ -94,7 +94,8 @@ def list_expected_problems(sample: SampleCluster, tag: str) -> set[tuple[Severit
 def test_every_sample_cluster_gets_the_right_verdict(tag: str, tmp_path: Path) -> None:
     samples = [sample for sample in load_samples(tag, ".*") if sample.objects]
     assert len(samples) > 70
-    actual, expected = {}, {}
+    actual = {}
+    expected = {}
     for sample in samples:
         name = write_store(sample, tmp_path / sample.name)
 
@@ -102,7 +103,8 @@ def test_every_sample_cluster_gets_the_right_verdict(tag: str, tmp_path: Path) -
 
         problems = {(item.severity, item.check) for item in report.findings if item.severity is not Severity.NOTE}
         if problems != (wanted := list_expected_problems(sample, tag)):
-            actual[sample.name], expected[sample.name] = problems, wanted
+            actual[sample.name] = problems
+            expected[sample.name] = wanted
         if report.verdict is not Verdict.BLOCKED:
             assert all(group.differences or group.role == "Bastion" for group in report.groups), sample.name
     assert actual == expected

@@ -32,7 +32,9 @@ pytestmark = [
 
 def edit_configuration(group: str, old: str, new: str) -> NodeChange:
     case = next(case for case in CASES if case.directory.parent.name == group)
-    text, spec, facts = (case.directory / "nodeupconfig.yaml").read_text(), case.load_spec(), case.load_facts()
+    text = (case.directory / "nodeupconfig.yaml").read_text()
+    spec = case.load_spec()
+    facts = case.load_facts()
     assert old in text
     edited = decode_node_spec(load_yaml(text.replace(old, new), where="edited"), spec.boot, where="edited")
     candidate = replace(spec, config=edited.config, kubernetes_version=edited.kubernetes_version)

@@ -45,7 +45,9 @@ class ForkedProcess(subprocess.Popen[bytes]):
 
     def __init__(self, answers: socket.socket, argv: Sequence[str]) -> None:
         # Do not call `Popen.__init__`, which would start a process.
-        self._answers, self.args, self.returncode = answers, list(argv), None
+        self._answers = answers
+        self.args = list(argv)
+        self.returncode = None
         self.pid = int(answers.recv(20))
 
     def poll(self) -> int | None:

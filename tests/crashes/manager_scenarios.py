@@ -117,7 +117,8 @@ class ManagerScenario:
 
         Return whether the crash happened, and the final state.
         """
-        group, was_cut = self.group, False
+        group = self.group
+        was_cut = False
         picture: Mapping[str, str] = {}
         started = changed = time.monotonic()
         while time.monotonic() - started < _DEADLINE_SECONDS:
@@ -126,12 +127,14 @@ class ManagerScenario:
                 assert group.managers[CRASHED_MANAGER].process.returncode == -signal.SIGKILL, group.logs()
                 if cut is not None and cut.loss is not Loss.PROCESS:
                     _kill_etcd_processes(group.managers[CRASHED_MANAGER].data_dir)
-                group.through, was_cut = {}, True
+                group.through = {}
+                was_cut = True
                 group.start(CRASHED_MANAGER)
                 started = time.monotonic()
             state = await _capture_state(group) if await self.is_done(group) else {}
             if state != picture:
-                picture, changed = state, time.monotonic()
+                picture = state
+                changed = time.monotonic()
             if picture and self._is_finished(picture, was_cut=was_cut, quiet_seconds=time.monotonic() - changed):
                 break
         return was_cut, picture

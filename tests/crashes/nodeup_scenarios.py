@@ -70,7 +70,9 @@ def _make_factory(prepare: Callable[[ScenarioSetup], tuple[str, ...]]) -> Scenar
 
     @contextmanager
     def stage(directory: Path) -> Iterator[CrashScenario]:
-        store, root, before = directory / "store", directory / "machine", directory / "before"
+        store = directory / "store"
+        root = directory / "machine"
+        before = directory / "before"
         (root / "etc").mkdir(parents=True)
         (root / "etc/os-release").write_text(OS_RELEASE)
         (root / "etc/hostname").write_text("cp-a\n")

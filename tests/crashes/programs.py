@@ -41,7 +41,8 @@ class ProgramRunner:
         return self._run(argv, cut, is_counted=True)
 
     def _run(self, argv: Sequence[str], cut: CrashPoint | None, *, is_counted: bool) -> ProgramRun:
-        record, output = self.within.with_suffix(".steps"), self.within.with_suffix(".said")
+        record = self.within.with_suffix(".steps")
+        output = self.within.with_suffix(".said")
         record.write_text("")
         job = {
             "argv": argv,

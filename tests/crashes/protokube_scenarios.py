@@ -63,7 +63,8 @@ class NewNodeScenario:
                     sandbox("umount", _MOUNT_POINT, check=False)
                     sandbox("sh", "-c", "rm -rf /run/node-agents/*")
                 _run(sandbox, config, cluster, ())
-            picture, said = _capture_state(sandbox, cluster), (self.directory / "log").read_text()
+            picture = _capture_state(sandbox, cluster)
+            said = (self.directory / "log").read_text()
         return ScenarioResult(
             steps=tuple(map(DurableStep.parse, record.read_text().splitlines())),
             was_cut=was_cut,

@@ -149,7 +149,8 @@ class StepRecorder:
         """Count steps from now until the process exits."""
         sys.addaudithook(self._on_audit_event)
         atexit.register(self._step, "end", "")
-        flush, copy = os.fsync, os.copy_file_range
+        flush = os.fsync
+        copy = os.copy_file_range
 
         def write(descriptor: int, content: Any) -> int:
             path = self._tracked_descriptor_path(descriptor)
@@ -175,7 +176,9 @@ class StepRecorder:
                 self._step("write", path, torn=lambda: copy(source, target, os.fstat(source).st_size // 2))
             return copy(source, target, count)
 
-        os.write, os.fsync, os.copy_file_range = write, fsync, copy_file_range
+        os.write = write
+        os.fsync = fsync
+        os.copy_file_range = copy_file_range
 
     def call(self, name: str) -> None:
         """Count a request that changes state outside this process."""
@@ -213,7 +216,8 @@ class StepRecorder:
             self._unflushed[path] = Path(path).stat().st_size
 
     def _rename(self, source: object, target: object, source_fd: int, target_fd: int) -> None:
-        old, new = self._path(source, source_fd), self._path(target, target_fd)
+        old = self._path(source, source_fd)
+        new = self._path(target, target_fd)
         if not old or not new:
             return
         former = self._step("rename to", new)

@@ -64,7 +64,9 @@ class FileWriteScenario:
     """A scenario that writes one file with a given method, and optionally reruns the write after a crash."""
 
     def __init__(self, loaded: ProgramRunner, how: str, *, is_healed: bool = True) -> None:
-        self._loaded, self._how, self._is_healed = loaded, how, is_healed
+        self._loaded = loaded
+        self._how = how
+        self._is_healed = is_healed
 
     def run(self, cut: CrashPoint | None) -> ScenarioResult:
         path = self._loaded.within / "file"
@@ -125,11 +127,9 @@ def test_resumed_crash_test_run_skips_completed_crash_points(tmp_path: Path) -> 
 
 
 def test_earliest_of_equivalent_crash_points_is_chosen() -> None:
-    early, late, other = (
-        CrashPoint(step="write", leaves="a"),
-        CrashPoint(step="write", nth=2, leaves="a"),
-        CrashPoint(step="flush", nth=3, leaves="b"),
-    )
+    early = CrashPoint(step="write", leaves="a")
+    late = CrashPoint(step="write", nth=2, leaves="a")
+    other = CrashPoint(step="flush", nth=3, leaves="b")
 
     assert set(choose_distinct_crash_points([late, early, other], seed=1)) == {other, early}
 

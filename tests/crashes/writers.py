@@ -11,7 +11,9 @@ from agents.host.atomic import durable_write
 
 def main() -> int:
     """Write the file unless it already exists."""
-    how, path, content = sys.argv[1], Path(sys.argv[2]), b"some content\n"
+    how = sys.argv[1]
+    path = Path(sys.argv[2])
+    content = b"some content\n"
     if path.exists():
         return 0
     match how:

@@ -123,7 +123,8 @@ def test_new_leader_reports_last_verified_backup_of_previous_leader(tmp_path: Pa
         await group.until(lambda: group.control.read_backup_response("r1") is not None)
         # Wait for the base backup that the delta writer may still take.
         await group.until(lambda: read_last_restorable_revision(group) > 0)
-        before, first = [backup.text for backup in group.backups.list()], group.leader()
+        before = [backup.text for backup in group.backups.list()]
+        first = group.leader()
         group.managers[first].process.terminate()
         await group.until(lambda: group.leader() not in {"", first})
         second = group.leader()

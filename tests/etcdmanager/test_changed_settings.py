@@ -146,7 +146,9 @@ def test_single_member_of_previous_release_restarts_only_for_changed_cas_and_set
         group.through.clear()
         assert not await restart(group, "4321")
 
-        now, key, pki = datetime.now(UTC), generate_rsa_key(), group.directory / "pki-etcd-a"
+        now = datetime.now(UTC)
+        key = generate_rsa_key()
+        pki = group.directory / "pki-etcd-a"
         new_ca = create_self_signed_ca("new", key=key, not_before=now - timedelta(2), not_after=now + timedelta(3650))
         (pki / f"{PEERS_CA}.crt").write_bytes((pki / f"{PEERS_CA}.crt").read_bytes() + new_ca)
         assert await restart(group, "4321")

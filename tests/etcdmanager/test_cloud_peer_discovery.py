@@ -32,11 +32,9 @@ def write_peers_file(region: Ec2Region, instance: str, root: Path) -> Path:
         etcd_cluster="main",
         find=VolumeSelector(by=VolumeLookupMethod.CLOUD, value="aws", query=query),
     )
-    config, host, clock = (
-        ProtokubeConfig(cluster_name=region.cluster, volumes=(desired,)),
-        RootedHost(root),
-        SystemClock(),
-    )
+    config = ProtokubeConfig(cluster_name=region.cluster, volumes=(desired,))
+    host = RootedHost(root)
+    clock = SystemClock()
     (controller,) = build_peer_controllers(
         build_volume_controllers(config, host, clock, region.environment(instance)), host, clock
     )

@@ -72,7 +72,8 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> History:
         for key, lease_id in ((b"/a", 0), (b"/a", 0), (b"/leased", lease), (b"/b", 0)):
             cluster.call(cluster.client.put(key, b"wanted", lease_id=lease_id))
             cluster.sync()
-        page, at = cluster.call(cluster.client.read_page(limit=100)), datetime.now(UTC)
+        page = cluster.call(cluster.client.read_page(limit=100))
+        at = datetime.now(UTC)
         cluster.call(cluster.client.delete(b"/a"))
         cluster.call(cluster.client.put(b"/b", b"unwanted"))
         cluster.sync()
@@ -181,7 +182,8 @@ def test_point_that_store_lacks_is_refused(
 
 
 def test_newest_state_behind_a_gap_needs_nearest(history: History, tmp_path: Path, capsys: Capture) -> None:
-    store, file = history.copy_to(tmp_path).store, tmp_path / "snapshot.db"
+    store = history.copy_to(tmp_path).store
+    file = tmp_path / "snapshot.db"
     sorted(path for path in (store / "deltas").rglob("*") if path.is_file())[1].unlink()
 
     assert export(capsys, store, file)["code"] == "time-not-covered"
@@ -195,7 +197,8 @@ def test_newest_state_needs_nearest_if_no_backup_names_the_cluster(
     history: History, tmp_path: Path, capsys: Capture
 ) -> None:
     """0.4.0 wrote such manifests through etcd's gRPC proxy."""
-    store, file = history.copy_to(tmp_path).store, tmp_path / "snapshot.db"
+    store = history.copy_to(tmp_path).store
+    file = tmp_path / "snapshot.db"
     for path in store.glob(f"*/{MANIFEST}"):
         manifest = json.loads(path.read_text())
         del manifest["clusterId"]
@@ -209,7 +212,8 @@ def test_newest_state_of_a_store_whose_backups_stopped_has_a_warning(
     history: History, tmp_path: Path, capsys: Capture
 ) -> None:
     (backup,) = history.store.glob("*Z-??????")
-    store, file = tmp_path / "store", tmp_path / "snapshot.db"
+    store = tmp_path / "store"
+    file = tmp_path / "snapshot.db"
     name = f"{datetime.now(UTC) - timedelta(days=9):%Y-%m-%dT%H:%M:%S}Z-000001"
     old = shutil.copytree(backup, store / name, ignore=shutil.ignore_patterns("*.ext.json", "*.meta"))
     meta = BackupStore(LocalStore(history.store)).read_meta(backup.name)
@@ -222,7 +226,8 @@ def test_newest_state_of_a_store_whose_backups_stopped_has_a_warning(
 
 
 def test_histories_that_a_restore_separated_are_not_confused(history: History, tmp_path: Path, capsys: Capture) -> None:
-    copy, file = history.copy_to(tmp_path), tmp_path / "snapshot.db"
+    copy = history.copy_to(tmp_path)
+    file = tmp_path / "snapshot.db"
     (old,) = DeltaStore(LocalStore(copy.store)).list()
     copy.add_chain(history.revision)
     copy.add_chain(3_000_000_000)
@@ -253,7 +258,8 @@ def test_restore_commands_are_for_the_members_of_the_newest_backup(tmp_path: Pat
 def test_file_is_replaced_only_on_request_and_only_by_a_verified_snapshot(
     history: History, tmp_path: Path, capsys: Capture
 ) -> None:
-    store, file = history.copy_to(tmp_path).store, tmp_path / "snapshot.db"
+    store = history.copy_to(tmp_path).store
+    file = tmp_path / "snapshot.db"
     file.write_text("mine")
     (link := tmp_path / "link").symlink_to(file)
 

@@ -43,7 +43,8 @@ class WakeupRecordingLoop(VirtualLoop):
 
 
 def test_idle_loops_share_their_wakeups_even_if_they_start_at_different_times() -> None:
-    loop, store = WakeupRecordingLoop(), MemoryStore()
+    loop = WakeupRecordingLoop()
+    store = MemoryStore()
     backups = BackupStore(store)
     dependencies = make_isolated_dependencies(backups)
     leader = LeaderLoop(
@@ -89,7 +90,9 @@ def test_polling_certificate_expiry_reads_no_private_key(tmp_path: Path) -> None
     CertificateIssuer(LocalHost(), policy).ensure_manager_certificates(
         load_ca(LocalHost(), config.pki_dir, MANAGER_CA), pki_dir=config.pki_dir, peer_id="etcd-a", now=START
     )
-    loop, host, sources = VirtualLoop(), ReadRecordingHost(), IdleFollower().sources()
+    loop = VirtualLoop()
+    host = ReadRecordingHost()
+    sources = IdleFollower().sources()
     sources.identity = ManagerIdentity(peer_id="etcd-a", address="127.0.0.1", data_dir=str(tmp_path))
     sources.restarter = None
     observer = ManagerObserver(config, host, VirtualClock(loop), sources)

@@ -152,7 +152,8 @@ def test_leader_suspended_for_one_minute_discards_its_pending_actions(tmp_path: 
 def test_lost_member_is_replaced_while_store_is_unavailable(tmp_path: Path) -> None:
     port = free_ports(1)[0]
     with s3_server(port=port) as s3:
-        url, environment = f"{s3.url}/backups/etcd/main", dict(s3.environment)
+        url = f"{s3.url}/backups/etcd/main"
+        environment = dict(s3.environment)
         with manager_group(tmp_path, 3, store_url=url, environment=environment) as group:
             asyncio.run(replace_member_during_store_outage(group, port, s3.stop))
 

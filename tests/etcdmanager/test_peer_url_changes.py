@@ -50,7 +50,8 @@ async def change_peer_urls_under_load(group: ManagerGroup, *, scheme: str, befor
     await group.until_healthy()
     async with run_write_load(group) as running:
         await until_written(running, 50)
-        running.longest_pause, running.pauses = 0.0, []
+        running.longest_pause = 0.0
+        running.pauses = []
         if not before:
             (group.peer_port,) = free_ports(1)
         group.extra = ()

@@ -44,12 +44,14 @@ COMMAND = (sys.executable, "-m", "etcdmanager.cli")
 def test_history_recorded_beside_upstream_serves_undelete_etcdutl_and_upstream_restore(tmp_path: Path) -> None:
     ctl = require_upstream_binary(CTL)
     require_program(PROGRAM, "Kubernetes' API server")
-    store, file = tmp_path / "history", tmp_path / "snapshot.db"
+    store = tmp_path / "history"
+    file = tmp_path / "snapshot.db"
     finder = RestorePointFinder(BackupStore(LocalStore(store)))
     with single_member_cluster(tmp_path / "upstream", GO) as mixed:
         group = mixed.group
         asyncio.run(start_cluster(mixed))
-        url, files = f"https://{group.address(MEMBER)}:{group.client_port}", write_certificates(group, tmp_path)
+        url = f"https://{group.address(MEMBER)}:{group.client_port}"
+        files = write_certificates(group, tmp_path)
         with running_recorder(url, files, store):
             wait_until(lambda: store.exists() and finder.list_windows())
             check_undelete(url, files, store, tmp_path / "kubernetes")

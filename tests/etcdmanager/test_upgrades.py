@@ -80,7 +80,8 @@ async def upgrade_under_load(group: ManagerGroup, old: str, new: str) -> WriteLo
     await group.until_healthy()
     async with run_write_load(group) as running:
         await until_written(running, 50)
-        running.longest_pause, running.pauses = 0.0, []
+        running.longest_pause = 0.0
+        running.pauses = []
         request_version(group, new)
         elapsed = await wait_until_all_run_version(group, new)
         await until_written(running, running.written + 50)
@@ -135,10 +136,8 @@ def test_upgrade_that_fails_on_last_member_is_undone_and_its_backup_restores(tmp
             await wait_until((tmp_path / "failed").exists, group, within=120)
             group.control.request_backup(BackupRequest(id="r1", requested_by="test", requested_at=datetime.now(UTC)))
             await wait_until(lambda: group.control.read_backup_response("r1") is not None, group)
-            response, spec = (
-                group.control.read_backup_response("r1"),
-                ClusterSpec(member_count=3, etcd_version="3.4.23"),
-            )
+            response = group.control.read_backup_response("r1")
+            spec = ClusterSpec(member_count=3, etcd_version="3.4.23")
             assert response is not None
             group.control.write_spec(spec)
             await wait_until_all_run_version(group, "3.4.23")

@@ -42,7 +42,8 @@ from tests.support.upstream_store import write_upstream_store
 
 pytestmark = [pytest.mark.etcd, pytest.mark.upstream, pytest.mark.timeout(900)]
 
-NAME, MEMBER = "demo.example.com", "etcd-a"
+NAME = "demo.example.com"
+MEMBER = "etcd-a"
 CONFIRM = ("--yes", "--cluster", NAME)
 
 
@@ -84,7 +85,8 @@ class Cluster:
     def run(self, *words: str, code: int = 0) -> str:
         """Run a command with read-only credentials, check that it attempts no write, and return its output."""
         self.bucket.denied.clear()
-        started, process = time.monotonic(), self.start(*words)
+        started = time.monotonic()
+        process = self.start(*words)
         output = process.communicate(timeout=300)[0]
         print(f"$ etcd-manager {' '.join(words)}  ({time.monotonic() - started:.1f} s)\n{output[:3000]}")
         # Some commands look for deleted backups, and must succeed without permission to list versions.
@@ -127,7 +129,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     controllers = Path(require_program(PROGRAM, "Kubernetes' API server")).with_name("kube-controller-manager")
     directory = tmp_path_factory.mktemp("upstream")
     with ExitStack() as stack:
-        bucket, patch = stack.enter_context(read_only_bucket()), stack.enter_context(pytest.MonkeyPatch.context())
+        bucket = stack.enter_context(read_only_bucket())
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
         for name, value in bucket.server.environment.items():
             patch.setenv(name, value)
         url = f"{bucket.server.url}/{NAME}/backups/etcd/main"
@@ -233,10 +236,8 @@ def test_replacement_is_refused_in_the_plan(cluster: Cluster) -> None:
 
 
 def test_stateful_set_is_undeleted_with_its_claim_although_no_deletion_is_recorded(cluster: Cluster) -> None:
-    sets, claim = (
-        "/apis/apps/v1/namespaces/blog/statefulsets",
-        "/api/v1/namespaces/blog/persistentvolumeclaims/data-db-0",
-    )
+    sets = "/apis/apps/v1/namespaces/blog/statefulsets"
+    claim = "/api/v1/namespaces/blog/persistentvolumeclaims/data-db-0"
     template = {"metadata": {"name": "data"}, "spec": samples.claim_spec("disk")}
     cluster.api.create(sets, samples.workload("StatefulSet", "db", "blog", volumeClaimTemplates=[template]))
     wait_until(lambda: cluster.find(claim))
@@ -276,7 +277,8 @@ def test_store_is_recognized_after_a_migration_and_after_its_rollback(cluster: C
 
 
 def test_restore_waits_for_upstream_to_be_restarted_and_reports_its_result(cluster: Cluster) -> None:
-    group, backup = cluster.mixed.group, cluster.wait_for_backup()
+    group = cluster.mixed.group
+    backup = cluster.wait_for_backup()
     asyncio.run(group.until_written(MEMBER, b"later", b"value"))
 
     with cluster.start("restore-backup", backup, *CONFIRM, "--discard-newer", may_write=True) as restore:
@@ -304,7 +306,8 @@ def read_restored_keys(cluster: Cluster) -> list[bool]:
 
 
 def test_restore_that_timed_out_is_still_finished_by_upstream(cluster: Cluster) -> None:
-    group, backup = cluster.mixed.group, cluster.wait_for_backup()
+    group = cluster.mixed.group
+    backup = cluster.wait_for_backup()
     words = ("restore-backup", backup, *CONFIRM, "--discard-newer", "--timeout", "1s")
     asyncio.run(group.until_written(MEMBER, b"later", b"value"))
 

@@ -12,7 +12,8 @@ from tests.support.etcd_binaries import ROOT
 from tests.support.go_program import MixedGroup, mixed_group
 from tests.support.managers import ManagerGroup
 
-OURS, GO = "ours", "go"
+OURS = "ours"
+GO = "go"
 
 
 async def start_cluster(mixed: MixedGroup) -> None:

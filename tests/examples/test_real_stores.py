@@ -86,10 +86,8 @@ def test_example_store_has_same_objects_and_document_fields_as_real_store(
     for key in sorted(set(real) & set(example)):
         if key.startswith("addons/"):
             continue
-        real_values, example_values = (
-            set(iter_key_paths(load_yaml(real[key], where=key))),
-            set(iter_key_paths(load_yaml(example[key], where=key))),
-        )
+        real_values = set(iter_key_paths(load_yaml(real[key], where=key)))
+        example_values = set(iter_key_paths(load_yaml(example[key], where=key)))
         only_real = {path for path in real_values - example_values if not is_known_difference(key, path, ONLY_REAL)}
         only_example = {
             path for path in example_values - real_values if not is_known_difference(key, path, ONLY_EXAMPLE)

@@ -135,7 +135,8 @@ def test_every_keyset_has_self_signed_ca_with_matching_key(keysets: dict[str, Ke
 
 
 def test_newer_keysets_have_larger_ids() -> None:
-    earlier, later = make_keysets(NOW)["kubernetes-ca"], make_keysets(NOW + timedelta(seconds=1))["kubernetes-ca"]
+    earlier = make_keysets(NOW)["kubernetes-ca"]
+    later = make_keysets(NOW + timedelta(seconds=1))["kubernetes-ca"]
 
     assert int(earlier.primary_id) < int(later.primary_id)
 
@@ -264,7 +265,8 @@ def test_assets_are_listed_in_kops_order_with_content_hashes(tmp_path: Path) -> 
 
 
 def test_stub_assets_are_reproducible(tmp_path: Path) -> None:
-    first, second = tmp_path / "1", tmp_path / "2"
+    first = tmp_path / "1"
+    second = tmp_path / "2"
     write_stub_assets(first)
     write_stub_assets(second)
 

@@ -39,7 +39,8 @@ ETCD_CHECKS = {
     "etcd-readiness": "etcd-readiness",
     "etcd-override-readiness-0": "etcd-readiness",
 }
-_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)
+_BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
+_END = datetime(2040, 1, 1, tzinfo=UTC)
 
 
 class ApiServers:
@@ -47,7 +48,8 @@ class ApiServers:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        certificate, key = directory / "ca.crt", directory / "ca.key"
+        certificate = directory / "ca.crt"
+        key = directory / "ca.key"
         if not key.exists():
             made = generate_rsa_key()
             certificate.write_bytes(create_self_signed_ca("kubernetes-ca", key=made, not_before=_BEGIN, not_after=_END))

@@ -27,7 +27,8 @@ from tests.fakes.issued_certificates import get_test_ca, leaf
 from tests.support.http import FakeResponse, Request
 
 START_URL = "https://login.example.com"
-FUTURE, PAST = "2099-01-01T00:00:00Z", "2020-01-01T00:00:00Z"
+FUTURE = "2099-01-01T00:00:00Z"
+PAST = "2020-01-01T00:00:00Z"
 _OBJECT_HEADERS = {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
 
 
@@ -126,7 +127,8 @@ class AwsLogin:
 
     def _assume_role(self, form: dict[str, str], caller: str) -> FakeResponse:
         self.assumed.append(form)
-        action, role = form["Action"], form["RoleArn"].rpartition("/")[2].upper()
+        action = form["Action"]
+        role = form["RoleArn"].rpartition("/")[2].upper()
         if role == "DENIED":
             error = b"<ErrorResponse><Error><Code>AccessDenied</Code><Message>no</Message></Error></ErrorResponse>"
             return FakeResponse(status=403, body=error)

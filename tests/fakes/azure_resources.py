@@ -61,7 +61,8 @@ class AzureGroup:
     def instance(self, zone: str) -> str:
         """Start a machine and return its identifier."""
         name = f"control-plane-eastus-{zone}.masters.{self.cluster}/{len(self.machines)}"
-        self.machines[name], self.luns[name] = zone, {}
+        self.machines[name] = zone
+        self.luns[name] = {}
         return name
 
     def address_of(self, instance: str) -> str:
@@ -70,7 +71,8 @@ class AzureGroup:
 
     def volume(self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "") -> str:
         """Create a disk as kops does, and return its name."""
-        cluster, zone = cluster or self.cluster, zone or self.zones[0]
+        cluster = cluster or self.cluster
+        zone = zone or self.zones[0]
         # kops names members after their zones, but tests may create members with the same name in two zones.
         name = f"{member}.etcd-{etcd}.{cluster}" if zone == self.zones[0] else f"{member}.{zone}.etcd-{etcd}.{cluster}"
         self.disks[name] = {

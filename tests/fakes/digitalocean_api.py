@@ -68,7 +68,8 @@ class DigitalOceanAccount:
         self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "", index: str = "etcd-1"
     ) -> str:
         """Create a volume as kops does, and return its UUID."""
-        volume_id, cluster = str(uuid.uuid4()), cluster or self.cluster
+        volume_id = str(uuid.uuid4())
+        cluster = cluster or self.cluster
         self.volumes[volume_id] = {
             "id": volume_id,
             "name": f"kops-{member}-etcd-{etcd}-{cluster}",
@@ -177,7 +178,8 @@ class DigitalOceanAccount:
 
     def _list(self, parameters: Mapping[str, str]) -> FakeResponse:
         items = [item for item in self.volumes.values() if parameters.get("region") in {None, item["region"]["slug"]}]
-        number, size = int(parameters.get("page", 1)), min(self.page, int(parameters.get("per_page", 20)), 200)
+        number = int(parameters.get("page", 1))
+        size = min(self.page, int(parameters.get("per_page", 20)), 200)
         # The SDK derives the current page from the link to the previous one.
         pages = {
             name: f"https://api.digitalocean.com/v2/volumes?{urlencode({**parameters, 'page': other})}"
@@ -190,7 +192,8 @@ class DigitalOceanAccount:
         )
 
     def _attach(self, volume: str, body: Mapping[str, Any]) -> FakeResponse:
-        droplet, region = str(body["droplet_id"]), self.volumes[volume]["region"]["slug"]
+        droplet = str(body["droplet_id"])
+        region = self.volumes[volume]["region"]["slug"]
         if body["type"] != "attach" or not region == body.get("region", region) == self.droplets.get(droplet):
             return _error_response(422, "unprocessable_entity", "The volume is in another region.")
         if self.volumes[volume]["droplet_ids"]:

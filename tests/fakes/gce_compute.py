@@ -78,7 +78,8 @@ class GceProject:
     def volume(self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "") -> str:
         """Create a disk as kops does, and return its identifier."""
         zone = zone or self.zones[0]
-        name, encoded = f"{member}-etcd-{etcd}-{cluster or self.cluster}", member.replace("-", "-2d")
+        name = f"{member}-etcd-{etcd}-{cluster or self.cluster}"
+        encoded = member.replace("-", "-2d")
         self.disks[f"{zone}/{name}"] = {
             "name": name,
             "selfLink": f"{_ROOT}/zones/{zone}/disks/{name}",
@@ -206,7 +207,8 @@ class GceProject:
             if all(label in disk["labels"] and value in {"", disk["labels"][label]} for label, value in conditions)
             and name.partition("/")[0] not in self.silent
         ]
-        start, size = int(parameters.get("pageToken", "0")), min(self.page, int(parameters["maxResults"]))
+        start = int(parameters.get("pageToken", "0"))
+        size = min(self.page, int(parameters["maxResults"]))
         items: dict[str, Any] = {f"zones/{zone}": {"warning": {"code": "NO_RESULTS_ON_PAGE"}} for zone in self.zones}
         items |= {f"zones/{zone}": {"warning": {"code": "UNREACHABLE"}} for zone in self.silent}
         for name, disk in matching[start : start + size]:

@@ -91,7 +91,8 @@ class GoPeer:
 
     @property
     def node(self) -> EtcdNode:
-        group, host = self.group, self.group.address(self.name)
+        group = self.group
+        host = self.group.address(self.name)
         return EtcdNode(
             name=self.name,
             peer_urls=(f"https://{host}:{group.peer_port}",),
@@ -110,7 +111,8 @@ class GoPeer:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Serve and ping peers until the block exits, then kill this peer's etcd."""
-        host, pki = LocalHost(), str(self.group.directory / f"pki-{self.name}")
+        host = LocalHost()
+        pki = str(self.group.directory / f"pki-{self.name}")
         issuer = CertificateIssuer(
             host, CertificatePolicy(lifetime=timedelta(days=2), renew_before=timedelta(0), key_kind=KeyKind.EC)
         )
@@ -118,7 +120,8 @@ class GoPeer:
             load_ca(host, pki, MANAGER_CA), pki_dir=pki, peer_id=self.name, now=datetime.now(UTC)
         )
         server = grpc.aio.server()
-        cluster, manager = cluster_pb2.DESCRIPTOR.services_by_name, manager_pb2.DESCRIPTOR.services_by_name
+        cluster = cluster_pb2.DESCRIPTOR.services_by_name
+        manager = manager_pb2.DESCRIPTOR.services_by_name
         server.add_generic_rpc_handlers(
             (
                 build_service_handler(cluster["ClusterService"], _ClusterService(self)),
@@ -227,7 +230,8 @@ class GoPeer:
         """Start etcd according to `state`, with the environment variables that upstream sets."""
         cluster = self.state.cluster
         assert cluster is not None
-        host, pki = LocalHost(), str(self.group.directory / f"pki-{self.name}")
+        host = LocalHost()
+        pki = str(self.group.directory / f"pki-{self.name}")
         issuer = CertificateIssuer(
             host, CertificatePolicy(lifetime=timedelta(days=2), renew_before=timedelta(0), key_kind=KeyKind.EC)
         )
@@ -321,7 +325,8 @@ class _ManagerService:
             await context.abort(grpc.StatusCode.UNKNOWN, "LeadershipToken in request is not current leader")
 
     async def GetInfo(self, request: manager_pb2.GetInfoRequest, context: Context) -> manager_pb2.GetInfoResponse:  # noqa: N802
-        peer, state = self._peer, self._peer.state
+        peer = self._peer
+        state = self._peer.state
         etcd_state = (
             m.EtcdState(cluster=state.cluster, etcd_version=state.version, quarantined=state.quarantined)
             if state.cluster
@@ -342,7 +347,8 @@ class _ManagerService:
     async def JoinCluster(  # noqa: N802
         self, request: manager_pb2.JoinClusterRequest, context: Context
     ) -> manager_pb2.JoinClusterResponse:
-        peer, join = self._peer, from_wire(m.JoinRequest, request)
+        peer = self._peer
+        join = from_wire(m.JoinRequest, request)
         await self._authorize(request.header, context, f"JoinCluster {join.phase.name}")
         if peer.etcd is not None:
             await context.abort(grpc.StatusCode.UNKNOWN, "etcd process already running")
@@ -354,7 +360,8 @@ class _ManagerService:
         new = join.phase is m.JoinPhase.INITIAL_CLUSTER
         cluster = m.EtcdCluster(token=join.cluster_token, nodes=join.nodes)
         peer.state = GoState(cluster=cluster, version=join.etcd_version, quarantined=new, new=new)
-        peer.touched, peer.prepared = True, ""
+        peer.touched = True
+        peer.prepared = ""
         peer.start_etcd()
         peer.state.new = False
         return manager_pb2.JoinClusterResponse()
@@ -373,7 +380,8 @@ class _ManagerService:
 
     async def StopEtcd(self, request: manager_pb2.StopEtcdRequest, context: Context) -> manager_pb2.StopEtcdResponse:  # noqa: N802
         await self._authorize(request.header, context, "StopEtcd")
-        peer, cluster = self._peer, self._peer.state.cluster
+        peer = self._peer
+        cluster = self._peer.state.cluster
         if cluster is None:
             await context.abort(grpc.StatusCode.UNKNOWN, "cluster not running")
             raise AssertionError

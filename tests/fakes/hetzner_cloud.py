@@ -164,7 +164,8 @@ class HetznerProject:
         items = list(self.volumes.values()) if kind == "volumes" else [self._server(number) for number in self.servers]
         conditions = parameters["label_selector"].split(",") if "label_selector" in parameters else []
         matching = [item for item in items if all(_matches_selector(item["labels"], one) for one in conditions)]
-        number, size = int(parameters.get("page", 1)), min(self.page, int(parameters.get("per_page", 25)), 50)
+        number = int(parameters.get("page", 1))
+        size = min(self.page, int(parameters.get("per_page", 25)), 50)
         following = number + 1 if number * size < len(matching) else None
         pagination = {"page": number, "per_page": size, "next_page": following, "total_entries": len(matching)}
         return _json_response({kind: matching[(number - 1) * size : number * size], "meta": {"pagination": pagination}})

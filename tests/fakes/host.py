@@ -154,7 +154,9 @@ class FakeHost:
         if existing is not None and existing.kind is FileKind.DIRECTORY:
             raise ConflictError(f"cannot write {path}: it is a directory")
         node = self._new_node(FileKind.FILE, mode)
-        node.content, node.owner, node.group = bytes(content), owner or "root", group or "root"
+        node.content = bytes(content)
+        node.owner = owner or "root"
+        node.group = group or "root"
         self._put(path, node)
 
     def write_in_place(self, path: str, content: bytes) -> None:

@@ -86,7 +86,8 @@ class Signer:
     """Signs certificates with one CA, which is parsed only once because parsing the key is slow."""
 
     def __init__(self, ca: Keypair) -> None:
-        self._certificate, self._key = load_certificate(ca.certificate_pem), load_private_key(ca.key)
+        self._certificate = load_certificate(ca.certificate_pem)
+        self._key = load_private_key(ca.key)
 
     def sign(
         self,

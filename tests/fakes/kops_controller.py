@@ -164,7 +164,8 @@ class KopsController:
         response: dict[str, object] = {"Certs": {}}
         if request.get("includeNodeConfig"):
             response["nodeConfig"] = self._node_config(identity)
-        certs, keypair_ids = request.get("certs") or {}, request.get("keypairIDs") or {}
+        certs = request.get("certs") or {}
+        keypair_ids = request.get("keypairIDs") or {}
         if isinstance(certs, dict) and isinstance(keypair_ids, dict):
             response["Certs"] = {name: self._issue(name, pem, identity, keypair_ids) for name, pem in certs.items()}
         return response
@@ -205,7 +206,8 @@ class KopsController:
         profile = CERTIFICATES.get(name)
         if profile is None or profile.signer not in self.signers:
             raise RefusedError(400, f'failed to issue "{name}": key name not enabled')
-        expected, found = keypair_ids.get(profile.signer, ""), self.keypair_ids.get(profile.signer, "")
+        expected = keypair_ids.get(profile.signer, "")
+        found = self.keypair_ids.get(profile.signer, "")
         if keypair_ids and expected != found:
             # Clients that predate the keypairIDs field send an empty map.
             raise RefusedError(

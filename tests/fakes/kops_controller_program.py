@@ -50,7 +50,8 @@ class FileBackedController(KopsController):
             self.keypair_ids[CILIUM_CA] = cilium.primary.id
         self.server_names = (*self.server_names, *addresses)
         self.node_config_of = self._config_in_store
-        self._store, self._world = store, world
+        self._store = store
+        self._world = world
 
     def reply(self, token: str, body: bytes, remote: str = "") -> Reply:
         world = json.loads(self._world.read_text())

@@ -111,7 +111,8 @@ class KubeCluster:
 
     def _dispatch(self, request: Request) -> tuple[int, Document]:
         parts = urlsplit(request.path)
-        path, query = parts.path, {name: values[0] for name, values in parse_qs(parts.query).items()}
+        path = parts.path
+        query = {name: values[0] for name, values in parse_qs(parts.query).items()}
         if path in self.refusals:
             raise _ApiStatusError(*self.refusals[path])
         if request.method == "GET" and (listed := self._discovery(path)) is not None:

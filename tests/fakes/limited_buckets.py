@@ -63,7 +63,8 @@ def limited_bucket(kind: str) -> Iterator[tuple[str, dict[str, str]]]:
 def _handle_s3_request(
     kind: str, application: Application, environ: dict[str, object], start_response: Callable[..., object]
 ) -> Iterable[bytes]:
-    request, error = Request(environ), None
+    request = Request(environ)
+    error = None
     if kind == "object-lock":
         error = _LOCKED if request.method == "DELETE" and "versionId" in request.args else None
     elif request.method == "PUT" and [environ.pop(name) for name in _CONDITIONS if name in environ]:

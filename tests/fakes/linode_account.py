@@ -61,7 +61,8 @@ class LinodeAccount:
 
     def volume(self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "", group: str = GROUP) -> str:
         """Create a volume as kops does, and return its number."""
-        number, label = 9001 + len(self.volumes), f"{member}-etcd-{etcd}-{9001 + len(self.volumes)}"
+        number = 9001 + len(self.volumes)
+        label = f"{member}-etcd-{etcd}-{9001 + len(self.volumes)}"
         self.volumes[str(number)] = {
             "id": number,
             "label": label,
@@ -175,7 +176,8 @@ class LinodeAccount:
         requested_size = int(parameters.get("page_size", 100))
         if not 25 <= requested_size <= 500:
             return _error_response(400, "Must be 25-500")
-        number, items = int(parameters.get("page", 1)), list(self.volumes.values())
+        number = int(parameters.get("page", 1))
+        items = list(self.volumes.values())
         size = min(self.page, requested_size)
         pages = max(1, -(-len(items) // size))
         if number > pages:

@@ -29,12 +29,14 @@ class Server(socketserver.ThreadingTCPServer):
     def __init__(self, handler: type, *, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> None:
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, 0), handler)
-        self.port, self.tls = self.server_address[1], tls
+        self.port = self.server_address[1]
+        self.tls = tls
         self.seen: list[Login] = []
         #: For an API server: whether a login is valid.
         self.accepts: Callable[[Login], bool] = lambda _: True
         #: For a proxy: the port of the API server, and the required "USER:PASSWORD" if it is not empty.
-        self.target_port, self.password = 0, ""
+        self.target_port = 0
+        self.password = ""
         if tls:
             tls.sni_callback = lambda stream, name, _: setattr(stream, "sni", name)
 
@@ -115,7 +117,8 @@ class HttpProxyHandler(ApiHandler):
 
 class SocksProxyHandler(socketserver.StreamRequestHandler):
     def handle(self) -> None:
-        read, write = self.rfile.read, self.wfile.write
+        read = self.rfile.read
+        write = self.wfile.write
         assert read(1) == b"\5"
         method = 2 if self.server.password else 0
         if method not in self._read_field():

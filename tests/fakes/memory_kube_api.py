@@ -110,7 +110,8 @@ class MemoryKubeApi:
             with cluster.changed:
                 if position == len(cluster.events) and not cluster.is_closed:
                     cluster.changed.wait()
-                batch, position = cluster.events[position:], len(cluster.events)
+                batch = cluster.events[position:]
+                position = len(cluster.events)
 
     def create(self, path: str, document: Document) -> Document:
         self._count("create", path)

@@ -243,10 +243,8 @@ class Inventory:
 
     def _parse_claim(self, document: object, body: bytes) -> tuple[dict[str, str], bytes, bytes]:
         envelope = _require_mapping(document)
-        signature, data = (
-            base64.b64decode(_require_string(envelope["signature"])),
-            base64.b64decode(_require_string(envelope["data"])),
-        )
+        signature = base64.b64decode(_require_string(envelope["signature"]))
+        data = base64.b64decode(_require_string(envelope["data"]))
         claim = json.loads(data)
         if claim["audience"] != "kops.k8s.io/node-bootstrap":
             raise InvalidTokenError("the claim has the wrong audience")

@@ -62,7 +62,8 @@ class OpenStackCloud:
 
     def volume(self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "") -> str:
         """Create a volume as kops does, and return its UUID."""
-        resource_id, cluster = str(uuid.uuid4()), cluster or self.cluster
+        resource_id = str(uuid.uuid4())
+        cluster = cluster or self.cluster
         self.volumes[resource_id] = {
             "id": resource_id,
             "name": f"{member}.etcd-{etcd}.{cluster}",
@@ -165,7 +166,8 @@ class OpenStackCloud:
         return _error_response(404, "itemNotFound", "it could not be found")
 
     def _sign_in(self, body: Mapping[str, Any], base_url: str) -> FakeResponse:
-        identity, scope = body["auth"]["identity"], body["auth"].get("scope")
+        identity = body["auth"]["identity"]
+        scope = body["auth"].get("scope")
         user = identity.get("password", {}).get("user", {})
         credential = identity.get("application_credential", {})
         by_password = (user.get("name"), user.get("password"), scope) == (

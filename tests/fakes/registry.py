@@ -11,7 +11,8 @@ import tarfile
 from tests.support.http import FakeResponse, Request
 
 IMAGE = "registry.example.com/library/etcd:3.5.16-0"
-ETCD, ETCDCTL = b"the etcd binary", b"the etcdctl binary"
+ETCD = b"the etcd binary"
+ETCDCTL = b"the etcdctl binary"
 
 
 def make_layer(files: dict[str, bytes], *, compressed: bool = True) -> bytes:

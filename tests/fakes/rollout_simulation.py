@@ -27,7 +27,9 @@ class SimulatedCoordinator:
     """A Reconciler whose Node cache may lag, and which may crash at any request. It ignores the Lease."""
 
     def __init__(self, cluster: MemoryCluster, clock: FakeClock) -> None:
-        self._cluster, self._clock, self._api = cluster, clock, MemoryKubeApi(cluster)
+        self._cluster = cluster
+        self._clock = clock
+        self._api = MemoryKubeApi(cluster)
         self._reconciler: Reconciler | None = None
         self._position = 0
 
@@ -61,7 +63,8 @@ class Simulation:
     """`groups` holds the size and the maxUnavailable of each group. Nodes are named GROUP-0, GROUP-1 and so on."""
 
     def __init__(self, groups: dict[str, tuple[int, str]], **rollout_fields: Any) -> None:
-        self.cluster, self.clock = MemoryCluster(), FakeClock(START)
+        self.cluster = MemoryCluster()
+        self.clock = FakeClock(START)
         self.api = MemoryKubeApi(self.cluster)
         self.agents = SimulatedAgents(self.api)
         self.coordinator = SimulatedCoordinator(self.cluster, self.clock)

@@ -70,7 +70,8 @@ class ScalewayProject:
     def volume(self, member: str, *, etcd: str = "main", zone: str = "", cluster: str = "", group: str = GROUP) -> str:
         """Create a volume as kops does, and return its UUID."""
         assert zone in {"", ZONE}
-        volume_id, cluster = str(uuid.uuid4()), cluster or self.cluster
+        volume_id = str(uuid.uuid4())
+        cluster = cluster or self.cluster
         self.volumes[volume_id] = {
             "id": volume_id,
             "name": f"{member}.etcd-{etcd}.{cluster}",
@@ -175,7 +176,8 @@ class ScalewayProject:
         )
 
     def _describe_volume(self, name: str) -> dict[str, Any]:
-        volume, owner = self.volumes[name], self.owned.get(name)
+        volume = self.volumes[name]
+        owner = self.owned.get(name)
         if name not in self.moved:
             state = "attaching" if name in self.tasks else "available"
             return volume | {
@@ -204,10 +206,8 @@ class ScalewayProject:
             for name, volume in self.volumes.items()
             if (name in self.moved) == (api == "block") and required_tags <= set(volume["tags"])
         ]
-        size, number = (
-            min(self.page, int(parameters.get("per_page" if api == "instance" else "page_size", 50)), 100),
-            int(parameters["page"]),
-        )
+        size = min(self.page, int(parameters.get("per_page" if api == "instance" else "page_size", 50)), 100)
+        number = int(parameters["page"])
         document: dict[str, Any] = {"volumes": matching[(number - 1) * size : number * size]}
         if api == "instance":
             return _json_response(document, headers={"X-Total-Count": str(len(matching))})

@@ -83,7 +83,8 @@ class FakeSystemd:
             return self._execute(argv)
 
     def _execute(self, argv: tuple[str, ...]) -> CommandResult:  # noqa: C901, PLR0911 - one case for each verb
-        verb, name = argv[1], argv[-1]
+        verb = argv[1]
+        name = argv[-1]
         match verb:
             case "list-jobs":
                 jobs = (f"7 {one} start {unit.job}\n" for one, unit in self.units.items() if unit.job)

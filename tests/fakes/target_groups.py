@@ -41,7 +41,8 @@ class FakeTargetGroups:
         self.requests = 0
 
     def get_states(self, name: str) -> dict[str, str]:
-        now, states = self._clock.monotonic(), {}
+        now = self._clock.monotonic()
+        states = {}
         for instance, target in self.groups.get(format_arn(name), {}).items():
             if now >= target.deregistered + DEREGISTRATION_SECONDS:
                 continue

@@ -150,7 +150,8 @@ def program(tmp_path: Path) -> Iterator[tuple[str, Path, Path, bytes]]:
     subprocess.run(
         [*argv, "--boot-config-dir", str(tmp_path / "boot")], cwd=ROOT, check=True, capture_output=True, timeout=60
     )
-    world, log = tmp_path / "world.json", tmp_path / "log.jsonl"
+    world = tmp_path / "world.json"
+    log = tmp_path / "log.jsonl"
     world.write_text("{}")
     argv = [
         sys.executable,

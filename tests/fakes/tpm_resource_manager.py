@@ -17,7 +17,8 @@ import struct
 from nodeup.bootstrap.tpm import Tpm
 
 _HEADER_BYTES = 10
-_CREATE_PRIMARY, _FLUSH = 0x131, 0x165
+_CREATE_PRIMARY = 0x131
+_FLUSH = 0x165
 #: The number of handles of each supported command (TPM 2.0 Library, part 3). The kernel also treats the parameter of
 #: FlushContext as a handle.
 _HANDLE_COUNTS = {_CREATE_PRIMARY: 1, 0x14E: 2, 0x15D: 1, _FLUSH: 1, 0x169: 1, 0x17D: 0}

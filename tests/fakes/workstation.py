@@ -44,7 +44,8 @@ class Issued:
 @functools.cache
 def issue(name: str, signer: Issued | None = None, *, names=(), is_ca=False, key=None, hours=24) -> Issued:
     """Issue a certificate without key identifiers, like kops 1.18. Python 3.13 rejects such a chain by default."""
-    key, now = key or ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    now = datetime.now(UTC)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     builder = x509.CertificateBuilder(
         signer.certificate.subject if signer else subject,
@@ -60,8 +61,10 @@ def issue(name: str, signer: Issued | None = None, *, names=(), is_ca=False, key
     return Issued(builder.sign(signer.private_key if signer else key, SHA256()), key)
 
 
-CA, OTHER_CA = issue("kubernetes-ca", is_ca=True), issue("other-ca", is_ca=True)
-SERVING, ADMIN = issue("kubernetes-master", CA, names=SERVER_NAMES), issue("admin", CA)
+CA = issue("kubernetes-ca", is_ca=True)
+OTHER_CA = issue("other-ca", is_ca=True)
+SERVING = issue("kubernetes-master", CA, names=SERVER_NAMES)
+ADMIN = issue("admin", CA)
 
 
 def build_server_context(serving: Issued = SERVING, *chain: Issued) -> ssl.SSLContext:

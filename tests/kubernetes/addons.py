@@ -9,7 +9,8 @@ from agents.codec.documents import dump_yaml
 from examples.state_store import addons as example
 from tests.kubernetes.assets import HELLO
 
-RBAC, WEB = "kubelet-api.rbac.addons.k8s.io", "hello.addons.example.com"
+RBAC = "kubelet-api.rbac.addons.k8s.io"
+WEB = "hello.addons.example.com"
 #: The Service's cluster IP, which is reachable only through kube-proxy.
 SERVICE_ADDRESS = "100.64.7.7"
 APP = {"app": "hello"}

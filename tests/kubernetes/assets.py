@@ -20,7 +20,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 #: Each tuple is a Debian suite followed by packages. kops installs containerd 2, which only sid has, but runc needs the
 #: libraries of the machines' own suite.
-CONTAINERD, RUNTIME = ("sid", "containerd"), ("bookworm", "runc", "containernetworking-plugins")
+CONTAINERD = ("sid", "containerd")
+RUNTIME = ("bookworm", "runc", "containernetworking-plugins")
 #: The binaries are dynamically linked against libc. The kube-proxy image also contains iptables, conntrack and their
 #: libraries.
 LIBRARIES = ("bookworm", "libc6")
@@ -34,7 +35,8 @@ REGISTRY = "registry.k8s.io"
 #: The example cluster's sandbox image.
 PAUSE = f"{REGISTRY}/pause:3.10.1"
 HELLO = f"{REGISTRY}/hello:1"
-HEALTHCHECK, CHANNELS = "kube-apiserver-healthcheck", "channels"
+HEALTHCHECK = "kube-apiserver-healthcheck"
+CHANNELS = "channels"
 
 
 def kubernetes_version(programs: Path | None = None) -> str:
@@ -49,10 +51,8 @@ def make_assets(directory: Path, etcd_binaries: Path | None, programs: Path | No
     get etcd from its image.
     """
     archives = add_kubernetes_release(directory, programs or kubernetes_programs())
-    containerd, runtime = (
-        containerd_programs() or unpack_debian_packages(*CONTAINERD) / "usr/bin",
-        unpack_debian_packages(*RUNTIME),
-    )
+    containerd = containerd_programs() or unpack_debian_packages(*CONTAINERD) / "usr/bin"
+    runtime = unpack_debian_packages(*RUNTIME)
     shims = {f"bin/{name}": containerd / name for name in ("containerd", "containerd-shim-runc-v2", "ctr")}
     pack(directory / f"containerd-{containerd_version(containerd)}-linux-amd64.tar.gz", shims)
     plugins = {f"./{plugin.name}": plugin for plugin in sorted((runtime / "usr/lib/cni").iterdir())}

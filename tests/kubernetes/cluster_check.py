@@ -31,7 +31,8 @@ from tests.machines.harness.shell import HarnessError, eventually, host
 
 #: The check covers every Service, Deployment and claim in this namespace.
 NAMESPACE = "application"
-CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
+CORE = f"/api/v1/namespaces/{NAMESPACE}"
+APPS = f"/apis/apps/v1/namespaces/{NAMESPACE}"
 _SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
 _DAEMON_SET = "everywhere"
 #: kube-proxy picks a pod at random. With this many requests per pod, it misses one in fewer than 1 of 20,000 tries.
@@ -44,7 +45,9 @@ class ClusterCheck:
     def __init__(
         self, bed: Bed, kubeconfig: Path, machines: Callable[[], Iterable[Machine]], *, is_kubenet: bool = True
     ) -> None:
-        self._network, self._kubeconfig, self._machines = bed.network, kubeconfig, machines
+        self._network = bed.network
+        self._kubeconfig = kubeconfig
+        self._machines = machines
         self._is_kubenet = is_kubenet
         #: The UIDs of the claims that must exist, by name.
         self.claims: dict[str, str] = {}
@@ -72,7 +75,8 @@ class ClusterCheck:
 
     def add_server(self, resource: str, name: str, pod_fields: Document | None = None, **spec: object) -> None:
         """Create a workload of web servers, and its Service."""
-        labels, metadata = {"app": name}, {"name": name}
+        labels = {"app": name}
+        metadata = {"name": name}
         pod = {
             "containers": [CONTAINER],
             "automountServiceAccountToken": False,
@@ -87,7 +91,8 @@ class ClusterCheck:
 
     def add_claim(self, name: str, source: Document | None = None, **metadata: object) -> None:
         """Create a claim and its volume, and expect the claim from now on. The default source is a host path."""
-        size, common = {"storage": "1Gi"}, {"accessModes": ["ReadWriteOnce"], "storageClassName": f"{NAMESPACE}-{name}"}
+        size = {"storage": "1Gi"}
+        common = {"accessModes": ["ReadWriteOnce"], "storageClassName": f"{NAMESPACE}-{name}"}
         source = source or {"hostPath": {"path": f"/var/lib/{NAMESPACE}/{name}"}}
         volume = {**common, "capacity": size, **source}
         self._create("/api/v1/persistentvolumes", {"metadata": {"name": f"{NAMESPACE}-{name}"}, "spec": volume})
@@ -97,7 +102,8 @@ class ClusterCheck:
     def assert_works(self, *, within: float = 240) -> float:
         """Wait until all conditions hold together and return that monotonic time, or fail with the problems."""
         assert self.claims, "call install() before the operation under test"
-        name, problems = f"new-{time.time_ns()}", []
+        name = f"new-{time.time_ns()}"
+        problems = []
 
         def works() -> bool:
             try:
@@ -187,7 +193,8 @@ def _select_pods(pods: Iterable[Document], app: str) -> list[Document]:
 
 
 def _check_deployment(deployment: Document, pods: Sequence[Document]) -> Iterator[str]:
-    name, status = deployment["metadata"]["name"], deployment["status"]
+    name = deployment["metadata"]["name"]
+    status = deployment["status"]
     counts = {len(_select_pods(pods, name)), *map(status.get, ("replicas", "updatedReplicas", "readyReplicas"))}
     is_current = status.get("observedGeneration") == deployment["metadata"]["generation"]
     if not is_current or counts != {deployment["spec"]["replicas"]}:

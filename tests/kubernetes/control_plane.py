@@ -34,7 +34,8 @@ class KubernetesSite(Site):
     def __init__(
         self, bed: Bed, executable: Path, addresses: Sequence[str] = (ADDRESS,), *, programs: Path | None = None
     ) -> None:
-        self._addresses, self._programs = addresses, programs
+        self._addresses = addresses
+        self._programs = programs
         super().__init__(bed, executable, etcd_binaries(VERSION))
 
     @property
@@ -75,7 +76,8 @@ class ControlPlane(ControlPlaneNode):
     def __init__(
         self, bed: Bed, site: KubernetesSite, name: str = "cp-a", number: int = 11, group: str = "control-plane-main"
     ) -> None:
-        self.site, self._group = site, group
+        self.site = site
+        self._group = group
         self.machine = bed.machine(name, number)
         self._volumes = {device: bed.volume(f"{name}-{etcd}", serial=etcd) for device, etcd in DISKS.items()}
         self._began = time.monotonic()

@@ -78,12 +78,15 @@ def add_all(archive: tarfile.TarFile, members: Members) -> None:
     """Add files and symlinks, owned by root, together with their parent directories."""
     for directory in sorted({str(parent) for name in members for parent in Path(name).parents} - {"."}):
         entry = tarfile.TarInfo(directory)
-        entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+        entry.type = tarfile.DIRTYPE
+        entry.mode = 0o755
         archive.addfile(entry)
     for name, source in members.items():
         entry = tarfile.TarInfo(name)
         if isinstance(source, str):
-            entry.type, entry.linkname, entry.mode = tarfile.SYMTYPE, source, 0o777
+            entry.type = tarfile.SYMTYPE
+            entry.linkname = source
+            entry.mode = 0o777
             archive.addfile(entry)
             continue
         entry.size, entry.mode = source.stat().st_size, source.stat().st_mode & 0o777

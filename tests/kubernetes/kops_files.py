@@ -17,7 +17,9 @@ from tests.kubernetes.images import Image, Members, pack, save, tree_members
 from tests.kubernetes.programs import containerd_programs, kops_programs, kubernetes_programs, stand_ins
 from tests.support.etcd_binaries import VERSION, etcd_binaries, versions_present
 
-CONTAINERD, RUNC, PLUGINS = "containerd-linux-amd64.tar.gz", "runc.amd64", "cni-plugins-linux-amd64.tgz"
+CONTAINERD = "containerd-linux-amd64.tar.gz"
+RUNC = "runc.amd64"
+PLUGINS = "cni-plugins-linux-amd64.tgz"
 #: The image archives at kops' base URL, and the program that each contains.
 KOPS_IMAGE_ARCHIVES = {
     "kops-controller": "kops-controller",
@@ -78,7 +80,8 @@ def write_base(directory: Path, version: str, executable: Path, ca_file: Path | 
 
     The images trust the CA in `ca_file`. The arm64 files are links to the amd64 files and are never run.
     """
-    programs, images = directory / "linux/amd64", directory / "images"
+    programs = directory / "linux/amd64"
+    images = directory / "images"
     programs.mkdir(parents=True)
     images.mkdir()
     # Some kops releases also look up the hash of protokube.
@@ -91,7 +94,8 @@ def write_base(directory: Path, version: str, executable: Path, ca_file: Path | 
         assert found is not None, f"KOPS_PROGRAMS has no {program}"
         if ca_file is not None:
             found = with_ca(found, ca_file)
-        tar, packed = images / f"{archive}.tar", images / f"{archive}-amd64.tar.gz"
+        tar = images / f"{archive}.tar"
+        packed = images / f"{archive}-amd64.tar.gz"
         save(tar, found)
         with gzip.open(packed, "wb", compresslevel=1) as out, tar.open("rb") as content:
             shutil.copyfileobj(content, out)
@@ -104,7 +108,8 @@ def write_base(directory: Path, version: str, executable: Path, ca_file: Path | 
 def write_kubernetes(directory: Path, source: Path | None = None) -> None:
     """Write the files for a `kubernetesVersion` that is a URL. The arm64 files are links and are never run."""
     source = source or kubernetes_programs()
-    programs, version = directory / "bin/linux/amd64", kubernetes_version(source)
+    programs = directory / "bin/linux/amd64"
+    version = kubernetes_version(source)
     programs.mkdir(parents=True)
     for name in ("kubelet", "kubectl"):
         (programs / name).symlink_to(source / name)

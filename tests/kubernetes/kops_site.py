@@ -60,7 +60,8 @@ class KopsSite:
     """The services that kops needs. They stop when the test bed is closed."""
 
     def __init__(self, bed: Bed, kops: Path, executable: Path) -> None:
-        self._bed, self._kops = bed, kops
+        self._bed = bed
+        self._kops = kops
         version = host(kops, "version", "--short").stdout.split()[-1]
         self._settings = {
             **S3_ENVIRONMENT,
@@ -89,14 +90,16 @@ class KopsSite:
         self._start_services()
 
     def _start_services(self) -> None:
-        serve, run = self._bed.network.serve, self._bed.network.run
+        serve = self._bed.network.serve
+        run = self._bed.network.run
         serve(
             sys.executable, "-m", "tests.machines.harness.services", GATEWAY, S3_PORT, WEB_PORT, self._web,
             log="services.log", environment={"PYTHONPATH": str(ROOT)},
         )  # fmt: skip
         self._crane = conda_forge(CACHE / "crane", ("crane",)) / "bin/crane"
         serve(self._crane, "registry", "serve", "--address", REGISTRY, log="registry.log")
-        key, agent = self._bed.directory / "key", self._settings["SSH_AUTH_SOCK"]
+        key = self._bed.directory / "key"
+        agent = self._settings["SSH_AUTH_SOCK"]
         host("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
         serve("ssh-agent", "-D", "-a", agent, log="agent.log")
         eventually(

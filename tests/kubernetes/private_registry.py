@@ -33,7 +33,8 @@ HOSTS = f"""\
   ca = "ca.pem"
   client = "client.pem"
 """
-OCI, MANIFEST = "application/vnd.oci.image", "manifest.v1+json"
+OCI = "application/vnd.oci.image"
+MANIFEST = "manifest.v1+json"
 
 
 def start(bed: Bed, binaries: Path, archives: Sequence[Path] = ()) -> None:
@@ -82,7 +83,8 @@ def make_handler(
     files = {f"usr/local/bin/{file.name}": file.read_bytes() for file in binaries.iterdir()}
     layer = make_layer(files, compressed=False)
     settings = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest(layer)]}}
-    etcd, tags = store_image(json.dumps(settings).encode(), layer), {}
+    etcd = store_image(json.dumps(settings).encode(), layer)
+    tags = {}
     for path in archives:
         with tarfile.open(path) as archive:
             (entry,) = json.load(archive.extractfile("manifest.json"))

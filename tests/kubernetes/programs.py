@@ -16,7 +16,9 @@ from tests.machines.harness.shell import HarnessError, host
 from tests.support.conda_forge import conda_forge
 
 CACHE = Path(os.environ.get("NODE_AGENTS_CACHE", Path(__file__).resolve().parents[2] / ".cache")) / "kubernetes"
-KUBERNETES_VARIABLE, KOPS_VARIABLE, CONTAINERD_VARIABLE = "KUBERNETES_PROGRAMS", "KOPS_PROGRAMS", "CONTAINERD_PROGRAMS"
+KUBERNETES_VARIABLE = "KUBERNETES_PROGRAMS"
+KOPS_VARIABLE = "KOPS_PROGRAMS"
+CONTAINERD_VARIABLE = "CONTAINERD_PROGRAMS"
 PACKAGES = ("kubernetes-server=1.34.3", "kubernetes-node=1.34.3", "kubernetes-client=1.34.3", "go=1.26")
 OLDER_VERSION = "1.33.4"
 STAND_INS = Path(__file__).with_name("stand_ins.go")

@@ -42,7 +42,8 @@ class SteadyClient:
     """Starts the client process and reads its log."""
 
     def __init__(self, network: Network, machine: Machine, api: str, credentials: Path, log: Path) -> None:
-        self.name, self._log = f"{api} from {machine.name}", log
+        self.name = f"{api} from {machine.name}"
+        self._log = log
         log.touch()
         network.serve(
             sys.executable, "-m", __name__, api, credentials, SERVICE_ADDRESS, log,
@@ -73,7 +74,9 @@ class _Client:
     """The client that runs in the machine's network namespace."""
 
     def __init__(self, api: str, credentials: Path, service: str) -> None:
-        self._api, self._service, self._turn = api, service, 0
+        self._api = api
+        self._service = service
+        self._turn = 0
         self._tls = ssl.create_default_context(cafile=str(credentials / "ca.crt"))
         self._tls.load_cert_chain(credentials / "client.crt", credentials / "client.key")
         self._object = f"steady-{time.time_ns()}"
@@ -96,7 +99,8 @@ class _Client:
             connection.close()
 
     def _write_on_persistent_connection(self) -> None:
-        connection, self._kept = self._kept or self._connect(), None
+        connection = self._kept or self._connect()
+        self._kept = None
         try:
             self._write_and_read(connection)
         except BaseException:
@@ -139,7 +143,8 @@ def main(api: str, credentials: str, service: str, log: str) -> None:
         while True:
             round_start = time.monotonic()
             for what, act in client.next_round().items():
-                start, error = time.monotonic(), ""
+                start = time.monotonic()
+                error = ""
                 try:
                     act()
                 except (OSError, http.client.HTTPException, ValueError) as failure:

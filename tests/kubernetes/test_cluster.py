@@ -67,7 +67,8 @@ def cluster(executable: Path) -> Iterator[Cluster]:
 
 
 def test_two_machines_form_cluster_from_user_data_alone(cluster: Cluster) -> None:
-    control_plane, machine = cluster.control_plane, cluster.control_plane.machine
+    control_plane = cluster.control_plane
+    machine = cluster.control_plane.machine
 
     assert (
         json.loads(control_plane.kubectl("version -o json"))["serverVersion"]["gitVersion"]
@@ -138,7 +139,8 @@ def test_apply_restores_deleted_manifest_and_its_pod(cluster: Cluster) -> None:
 
 def test_rollout_changes_settings_in_place(cluster: Cluster) -> None:
     """The other cases are in test_rollout.py. The next test also searches the logs of this rollout for secrets."""
-    control_plane, workstation = cluster.control_plane, Workstation(cluster.bed, cluster.control_plane.site)
+    control_plane = cluster.control_plane
+    workstation = Workstation(cluster.bed, cluster.control_plane.site)
     eventually(lambda: all(read_revisions(workstation).values()), within=120, what="both nodes to report", every=1)
     before = list_processes(cluster.machines)
     workstation.update_cluster(set_kubelet(logLevel=3))

@@ -78,7 +78,8 @@ class MigrationSite(KubernetesSite):
 
     def publish_upstream_nodeup(self) -> Path:
         """Put upstream nodeup on the web server below kops/, and return that directory."""
-        directory, program = self._web / "kops", (kops_programs() or Path()) / "nodeup"
+        directory = self._web / "kops"
+        program = (kops_programs() or Path()) / "nodeup"
         directory.mkdir()
         content = program.read_bytes()
         (directory / "nodeup.xz").write_bytes(lzma.compress(content, preset=0))
@@ -163,7 +164,8 @@ def test_migration_from_upstream_and_back_keeps_api_available(
     steps = (("Migrate a control-plane node", (2, 0, 1)), ("Roll back to the upstream agents", (1, 2, 0)))
     for heading, order in steps:
         for index in order:
-            member, started = machines[index], time.time()
+            member = machines[index]
+            started = time.time()
             member.start_clock()
             member.run_documented_commands(heading, cut_off_after=POWER_CUT_AFTER_SECONDS if index == order[1] else 0)
             member.wait_for_api(400)

@@ -161,7 +161,8 @@ def make_control_plane(site: KopsSite, machine: Machine) -> None:
         every=0.5,
     )
     machine.run(f"kubectl apply --server-side --filename - <<'EOF'\n{HOSTS.read_text()}\nEOF")
-    pods, label = "kubectl --namespace kube-system", "k8s-app=kops-controller"
+    pods = "kubectl --namespace kube-system"
+    label = "k8s-app=kops-controller"
     eventually(
         lambda: machine.run(f"{pods} get daemonset kops-controller", check=False).returncode == 0,
         within=400,

@@ -150,7 +150,8 @@ def test_worker_clients_fail_over_when_api_server_machine_is_lost(
     cluster: ThreeNodeCluster, client: SteadyClient
 ) -> None:
     index = cluster.find_worker_api_server()
-    lost, survivor = cluster.members[index], cluster.members[index - 1]
+    lost = cluster.members[index]
+    survivor = cluster.members[index - 1]
 
     started = time.time()
     lost.machine.power_cut()
@@ -205,7 +206,8 @@ def test_kubelet_setting_restarts_only_the_kubelets(
 def test_api_server_setting_restarts_only_the_api_servers(
     cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient
 ) -> None:
-    before, started = list_processes(cluster.machines), time.time()
+    before = list_processes(cluster.machines)
+    started = time.time()
     workstation.update_cluster(set_api_server(maxRequestsInflight=500))
 
     roll_out(workstation, client)
@@ -217,7 +219,8 @@ def test_api_server_setting_restarts_only_the_api_servers(
 
 
 def test_rehearsal_catches_bad_api_server_flag(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
-    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+    before = list_processes(cluster.machines)
+    revisions = read_revisions(workstation)
 
     with workstation.trying(set_api_server(featureGates={"NoSuchGate": "true"})):
         code, output = workstation.run_nodeup(*APPROVE)
@@ -231,7 +234,8 @@ def test_rehearsal_catches_bad_api_server_flag(cluster: ThreeNodeCluster, workst
 def test_control_plane_node_rolls_back_without_its_api_server(
     cluster: ThreeNodeCluster, workstation: Workstation
 ) -> None:
-    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+    before = list_processes(cluster.machines)
+    revisions = read_revisions(workstation)
 
     with workstation.trying(set_api_server(featureGates={"NoSuchGate": "true"})):
         code, output = workstation.run_nodeup(*APPROVE, "--skip-rehearsal")
@@ -248,7 +252,8 @@ def test_control_plane_node_rolls_back_without_its_api_server(
 def test_canary_rolls_back_bad_kubelet_setting_and_no_other_node_is_touched(
     cluster: ThreeNodeCluster, workstation: Workstation
 ) -> None:
-    before, revisions = list_processes(cluster.machines), read_revisions(workstation)
+    before = list_processes(cluster.machines)
+    revisions = read_revisions(workstation)
 
     with workstation.trying(set_worker_kubelet(featureGates={"NoSuchGate": "true"})):
         code, output = workstation.run_nodeup(*APPROVE)
@@ -268,7 +273,8 @@ def test_canary_rolls_back_bad_kubelet_setting_and_no_other_node_is_touched(
 def test_minor_upgrade_drains_nodes_and_keeps_client_writing(
     cluster: ThreeNodeCluster, workstation: Workstation, client: SteadyClient
 ) -> None:
-    pods, version = list_web_pods(workstation), f"v{kubernetes_version()}"
+    pods = list_web_pods(workstation)
+    version = f"v{kubernetes_version()}"
     workstation.upgrade_kubernetes(kubernetes_programs())
     started = time.time()
 
@@ -291,7 +297,9 @@ def abort(workstation: Workstation) -> None:
 
 def test_configuration_without_approval_is_refused(cluster: ThreeNodeCluster, workstation: Workstation) -> None:
     """Write access to the state store and a kubelet's identity change no node, not even after a reboot."""
-    worker, member, revisions = cluster.workers[1], cluster.members[2], read_revisions(workstation)
+    worker = cluster.workers[1]
+    member = cluster.members[2]
+    revisions = read_revisions(workstation)
     as_kubelet = "kubectl --kubeconfig /var/lib/kubelet/kubeconfig"
 
     def read_status() -> TaskPhase | None:
@@ -369,7 +377,8 @@ def test_restoring_the_backup_of_a_rehearsal_does_not_restart_its_rollout(
 
 
 def test_drift_appears_on_the_node_and_clears_after_an_apply(cluster: ThreeNodeCluster) -> None:
-    worker, kubectl = cluster.workers[1], cluster.members[0].kubectl
+    worker = cluster.workers[1]
+    kubectl = cluster.members[0].kubectl
     drop_in = {"apiVersion": "node-agents/v1", "kind": "ProtokubeConfig", "health": {"interval": "5s"}}
     worker.run(
         f"mkdir -p /etc/node-agents/protokube.d && echo {shlex.quote(json.dumps(drop_in))} "

@@ -55,7 +55,9 @@ def cluster(executable: Path) -> Iterator[tuple[Cluster, list[SteadyClient]]]:
 
 
 def test_certificate_renewal_causes_no_client_errors(cluster: tuple[Cluster, list[SteadyClient]]) -> None:
-    machines, clients, started = cluster[0].machines, cluster[1], time.time()
+    machines = cluster[0].machines
+    clients = cluster[1]
+    started = time.time()
 
     eventually(
         lambda: time.time() > started + 60 * MINUTES, within=60 * MINUTES + 60, what="the test period to end", every=5

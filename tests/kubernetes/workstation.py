@@ -33,7 +33,9 @@ class Workstation:
     """Runs `nodeup` and the equivalent of `kops update cluster`. It has no access to the machines."""
 
     def __init__(self, bed: Bed, site: KubernetesSite) -> None:
-        self._bed, self._site, self._kubeconfig = bed, site, bed.directory / "workstation.kubeconfig"
+        self._bed = bed
+        self._site = site
+        self._kubeconfig = bed.directory / "workstation.kubeconfig"
         write_kubeconfig(self._kubeconfig, ADDRESS, site.administrator)
 
     def start_nodeup(self, *arguments: str) -> subprocess.Popen[str]:
@@ -54,7 +56,8 @@ class Workstation:
     def run_nodeup(self, *arguments: str) -> tuple[int, str]:
         """Run nodeup while printing its output with times, and return its exit code and output."""
         print(f"\n$ nodeup {' '.join(arguments)}", flush=True)
-        started, lines = time.monotonic(), []
+        started = time.monotonic()
+        lines = []
         with self.start_nodeup(*arguments) as process:
             try:
                 assert process.stdout is not None
@@ -103,7 +106,8 @@ class Workstation:
 
     def upgrade_kubernetes(self, programs: Path) -> None:
         """Publish a Kubernetes release, and change the stored configurations to use it."""
-        assets, new = self._bed.directory / "web/assets", kubernetes_version(programs)
+        assets = self._bed.directory / "web/assets"
+        new = kubernetes_version(programs)
         add_kubernetes_release(assets, programs)
 
         def locate(url: str) -> Path:

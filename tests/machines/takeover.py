@@ -11,7 +11,8 @@ from tests.machines.harness.shell import eventually
 from tests.support.upstream_manager_stub import PROGRAM, UPSTREAM_FILES
 
 POD = "/etc/kubernetes/manifests/etcd-main-control-plane-main.manifest"
-NATIVE_MOUNT_POINT, UPSTREAM_MOUNT_POINT = "/mnt/master-main", "/mnt/master-vol-0123456789abcdef0"
+NATIVE_MOUNT_POINT = "/mnt/master-main"
+UPSTREAM_MOUNT_POINT = "/mnt/master-vol-0123456789abcdef0"
 POD_UNIT = """\
 [Service]
 RootDirectory=/srv/pod

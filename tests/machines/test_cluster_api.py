@@ -35,7 +35,8 @@ def encode_like_go(document: dict[str, Any]) -> str:
 def test_cluster_api_worker_joins_and_reboots_without_kops_controller(executable: Path) -> None:
     with Bed("capi") as bed:
         worker = Worker(bed, executable)
-        site, machine = worker.site, worker.machine
+        site = worker.site
+        machine = worker.machine
         boot_file = bed.directory / f"boot/{GROUP}/kube_env.yaml"
         boot = yaml.safe_load(boot_file.read_text())
         boot |= {"ConfigBase": f"file://{CONFIG_BASE}", "InstanceGroupName": "placeholder-ig-name"}

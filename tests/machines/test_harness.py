@@ -34,7 +34,8 @@ def test_machine_runs_user_data_once_and_survives_reboot_and_power_cut() -> None
 
 def test_closing_machine_twice_does_not_affect_its_replacement() -> None:
     with Bed("place") as bed:
-        former, latter = bed.machine("former", 11), bed.machine("latter", 11)
+        former = bed.machine("former", 11)
+        latter = bed.machine("latter", 11)
         former.close()
         latter.boot(user_data="#!/bin/sh\n")
         latter.wait_for_boot()

@@ -17,7 +17,8 @@ from tests.machines.worker_node import NODEUP, Worker
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
 
-FLAGS, TOML = "/etc/sysconfig/kubelet", "/etc/containerd/config.toml"
+FLAGS = "/etc/sysconfig/kubelet"
+TOML = "/etc/containerd/config.toml"
 #: Every hook appends without checking, so an edit that is made twice shows.
 HOOKS = [
     {
@@ -42,7 +43,8 @@ HOOKS = [
 
 
 def _add_hooks(worker: Worker, bed: Bed) -> None:
-    config, boot = worker.site.node_config(), bed.directory / f"boot/{GROUP}/kube_env.yaml"
+    config = worker.site.node_config()
+    boot = bed.directory / f"boot/{GROUP}/kube_env.yaml"
     without = re.sub(r"^Hooks:.*\n(?:[- ].*\n)*", "", config.read_text(), flags=re.MULTILINE)
     config.write_text(f"{without}Hooks: {json.dumps([HOOKS, None])}\n")
     digest = base64.b64encode(hashlib.sha256(config.read_bytes()).digest()).decode()

@@ -58,7 +58,8 @@ KUBELET = (
 
 
 def _connected_host(machine: Machine) -> FakeHost:
-    host, copied = FakeHost(), set[str]()
+    host = FakeHost()
+    copied = set[str]()
 
     def systemctl(argv: tuple[str, ...]) -> CommandResult:
         for path in (f"{UNITS}/{argv[-1]}", f"{UNITS}/each@.service", "/etc/flags"):

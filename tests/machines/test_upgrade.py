@@ -90,7 +90,9 @@ def test_control_plane_upgrades_from_earlier_release_and_downgrades_again(
     etcdctl(machine, "main", "put /kept/released yes")
     etcd_manager(machine, "backup-now main")
     etcd_manager(machine, "keep latest")
-    member, issued, backups = read_etcd_ids(machine), certificates(machine), list_backups(machine)
+    member = read_etcd_ids(machine)
+    issued = certificates(machine)
+    backups = list_backups(machine)
     light.site.serve(executable)
     pids_before = list_running_pids(machine)
 
@@ -114,7 +116,9 @@ def test_control_plane_upgrades_from_earlier_release_and_downgrades_again(
     light.wait_until_running()
     etcdctl(machine, "main", "put /kept/today yes")
     etcd_manager(machine, "backup-now main")
-    member, backups, pids_before = read_etcd_ids(machine), list_backups(machine), list_running_pids(machine)
+    member = read_etcd_ids(machine)
+    backups = list_backups(machine)
+    pids_before = list_running_pids(machine)
 
     run_documented_commands(machine, "Roll back to the previous version")
 
@@ -133,7 +137,8 @@ def test_worker_upgrades_from_earlier_release_and_downgrades_again(released: Pat
         machine = worker.machine
         worker.boot()
         worker.wait_until_joined()
-        issued, pids_before = digests(machine), list_running_pids(machine)
+        issued = digests(machine)
+        pids_before = list_running_pids(machine)
         worker.site.serve(executable)
 
         run_documented_commands(machine, "Upgrading")

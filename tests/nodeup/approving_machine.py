@@ -28,7 +28,8 @@ from nodeup.session.options import SessionOptions
 from nodeup.spec.boot import BootConfig
 from tests.support.node_directory import OS_RELEASE
 
-CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
+CONTROL_PLANE = "control-plane-main"
+WORKERS = "nodes-main"
 
 
 @dataclass(frozen=True)

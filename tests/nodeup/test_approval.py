@@ -94,7 +94,8 @@ def test_changed_user_data_ends_the_approval_for_good(machine: Machine, has_hash
 
 
 def test_enrolled_machine_needs_no_access_to_the_state_store(machine: Machine) -> None:
-    store, local = machine.directory / "store", machine.directory / "enrolled"
+    store = machine.directory / "store"
+    local = machine.directory / "enrolled"
     shutil.copytree(store, local)
     copy = local / machine.stored_file.relative_to(store)
     copy.write_text(copy.read_text().replace(str(store), str(local)))

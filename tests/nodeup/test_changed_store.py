@@ -93,7 +93,8 @@ def test_changed_manifest_is_used_and_saved_while_node_config_hash_still_matches
 def test_rollout_pins_the_saved_config_only_if_the_hash_would_accept_the_candidate(
     cluster: Cluster, changes_hash: bool
 ) -> None:
-    host, source = FakeHost(), ConfigSource(boot=cluster.boot, environment=cluster.environment)
+    host = FakeHost()
+    source = ConfigSource(boot=cluster.boot, environment=cluster.environment)
     _, saved = cluster.load()
     save_config_copy(host, cluster.boot, saved, now=FakeClock().now())
     cluster.store.write("manifests/etcd/main.yaml", b"members: 3\n")

@@ -122,7 +122,9 @@ def test_control_plane_without_a_hash_is_pinned_before_a_manifest_is_tried(machi
 @pytest.fixture
 def enrolled(machine: Machine, keysets: dict[str, Keyset]) -> Iterator[tuple[Machine, KopsController]]:
     """A worker without a hash that has joined through kops-controller."""
-    worker, key, ca = replace(machine, group=WORKERS), generate_ec_key(), keysets["kubernetes-ca"].primary
+    worker = replace(machine, group=WORKERS)
+    key = generate_ec_key()
+    ca = keysets["kubernetes-ca"].primary
     worker.host.write(MACHINE_KEY, key.reveal())
     controller = KopsController(
         cluster_name="demo.example.com",

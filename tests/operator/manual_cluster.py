@@ -87,7 +87,8 @@ def manual_cluster(directory: Path) -> Iterator[ManualCluster]:
     """Start the cluster. Its shells download etcd and kube-apiserver from a mirror on loopback."""
     api_server = Path(require_program(PROGRAM, "Kubernetes' API server"))
     version = subprocess.check_output([api_server, "--version"], text=True).split()[-1].removeprefix("v")
-    state, home = directory / "state", directory / "home"
+    state = directory / "state"
+    home = directory / "home"
     (home / "bin").mkdir(parents=True)
     (home / "bin/kubectl").symlink_to(api_server.with_name("kubectl"))
     with ExitStack() as stack:
@@ -101,7 +102,8 @@ def manual_cluster(directory: Path) -> Iterator[ManualCluster]:
         mirror = stack.enter_context(http_server(serve_files(files | build_etcd_files(VERSION, PLATFORM, tools))))
         asyncio.run(group.until_healthy(within=120))
 
-        url, (ca, certificate, key) = f"https://127.0.0.1:{group.client_port}", _write_client_files(group)
+        url = f"https://127.0.0.1:{group.client_port}"
+        (ca, certificate, key) = _write_client_files(group)
         flags = [f"--etcd-cafile={ca}", f"--etcd-certfile={certificate}", f"--etcd-keyfile={key}"]
         kubeconfig = stack.enter_context(running_api_server_on(directory, url, flags))
         kubeconfig.write_text(

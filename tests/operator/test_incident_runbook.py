@@ -44,7 +44,8 @@ CLUSTER = "demo.example.com"
 #: The page's example of a backup name.
 BACKUP = r"\d{4}-\S+Z-\d{6}"
 #: On a busy machine, the doctor warns about a slow disk even if the cluster is healthy.
-DOCTOR_RAN, NOTHING_SEVERE = (ExitCode.OK, ExitCode.FINDING), r"(?s)\A(?!.*!!)"
+DOCTOR_RAN = (ExitCode.OK, ExitCode.FINDING)
+NOTHING_SEVERE = r"(?s)\A(?!.*!!)"
 
 #: The commands that this test does not run, by reason. Those of the agents are still parsed.
 NOT_RUN = {
@@ -360,7 +361,8 @@ def the_store_is_gone(
     copy_from_spool: Command,
 ) -> None:
     old_backups = sorted(list_names(group))
-    secondary, spool = group.directory / "second", group.directory / "spool"
+    secondary = group.directory / "second"
+    spool = group.directory / "spool"
     store_path(group).rename(secondary)
     store_path(group).mkdir(exist_ok=True)
     spool.mkdir()

@@ -26,7 +26,8 @@ from tests.fakes.kube_api import KubeCluster
 from tests.nodeup.cluster.rollout.client.simulated_cluster import write_store
 from tests.support.http import http_server
 
-CLUSTER, OTHER = "demo.example.com", "other.example.com"
+CLUSTER = "demo.example.com"
+OTHER = "other.example.com"
 GROUP = "nodes-us-east-1a"
 
 
@@ -86,7 +87,8 @@ def test_etcd_manager_announces_the_cluster_from_the_context(home: Path, caplog:
     write_kubeconfig(home, "announced.example.com")
 
     with caplog.at_level(logging.INFO):
-        target, _ = select("log"), select("log")
+        target = select("log")
+        _ = select("log")
 
     assert target.kops_config_base == f"file://{home}/state/announced.example.com"
     assert caplog.messages == ["using cluster from kubectl context: announced.example.com"]
@@ -221,7 +223,8 @@ def test_nodeup_command_line(
 def test_cluster_without_a_reported_name_must_be_verified(
     request: pytest.FixtureRequest, home: Path, command: str, context: str, authority: str, problem: str
 ) -> None:
-    cluster, capsys = request.getfixturevalue("cluster"), request.getfixturevalue("capsys")
+    cluster = request.getfixturevalue("cluster")
+    capsys = request.getfixturevalue("capsys")
     write_kubeconfig(home, context, request.getfixturevalue("server"))
     for name in (CLUSTER, OTHER):
         (home / "state" / name).mkdir(exist_ok=True)

@@ -32,7 +32,8 @@ class Node:
     """A directory with an installed nodeup, and a release whose nodeup exits with `plan_code`."""
 
     def __init__(self, directory, *, plan_code):
-        self.bin, self.new = directory / "bin", f"#!/bin/sh\nexit {plan_code}\n".encode()
+        self.bin = directory / "bin"
+        self.new = f"#!/bin/sh\nexit {plan_code}\n".encode()
         self.bin.mkdir()
         (self.bin / "nodeup").write_bytes(OLD)
         write_executable(directory, "amd64", self.new)

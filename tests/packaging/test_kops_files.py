@@ -75,7 +75,8 @@ def test_image_with_checksum_mismatch_is_discarded(url: str, kops: Path, tmp_pat
 
 
 def test_interrupted_download_keeps_existing_file(tmp_path: Path) -> None:
-    name, content = "images/kops-controller-arm64.tar.gz", b"the new one" * 1000
+    name = "images/kops-controller-arm64.tar.gz"
+    content = b"the new one" * 1000
     write_with_checksum(tmp_path / "out" / name, b"the former one")
 
     def half(request: Request) -> FakeResponse:

@@ -23,7 +23,8 @@ from etcdmanager.daemon.status.gauges import all_metric_names
 from tests.support.command_lines import find_parse_error
 
 MONITORING = Path(__file__).resolve().parents[2] / "packaging/monitoring"
-RULES, DASHBOARD = MONITORING / "etcd-manager.rules.yaml", MONITORING / "etcd-manager.dashboard.json"
+RULES = MONITORING / "etcd-manager.rules.yaml"
+DASHBOARD = MONITORING / "etcd-manager.dashboard.json"
 SCRAPE = MONITORING / "etcd-manager.scrape.yaml"
 PROMTOOL = os.environ.get("PROMTOOL") or shutil.which("promtool") or ""
 needs_promtool = pytest.mark.skipif(

@@ -73,7 +73,9 @@ class Container:
     """One architecture of the release's image, unpacked for runc."""
 
     def __init__(self, tools: Path, image: Path, architecture: str, directory: Path) -> None:
-        self.tools, self.architecture, self.bundle = tools, architecture, directory / "bundle"
+        self.tools = tools
+        self.architecture = architecture
+        self.bundle = directory / "bundle"
         libraries = {"LD_LIBRARY_PATH": ":".join(map(str, tools.glob("**/lib/*-linux-gnu")))}
         options = ("--insecure-policy", "--override-arch", architecture, "--tmpdir", directory)
         layout = f"{directory}/layout:image"
@@ -83,7 +85,8 @@ class Container:
 
     def run(self, *command, mounts=None, environment=None, uid=None, read_only=True, code=0):
         """Run a command without capabilities. It has a network only if `environment` is given."""
-        config, mounts = json.loads(self.config), dict(mounts or {})
+        config = json.loads(self.config)
+        mounts = dict(mounts or {})
         process = config["process"]
         command = command or process["args"]
         if self.architecture != get_host_architecture():

@@ -93,9 +93,11 @@ def build_payload() -> bytes:
             for member in map(tarfile.TarInfo, names):
                 content = Path(zstd_frames.__file__).read_bytes() if member.name == "zstd_frames.py" else LOADER
                 if member.name == "libexec/nodeup":
-                    member.type, member.linkname = tarfile.SYMTYPE, "../lib/ld-linux.so"
+                    member.type = tarfile.SYMTYPE
+                    member.linkname = "../lib/ld-linux.so"
                 else:
-                    member.size, member.mode = len(content), 0o755
+                    member.size = len(content)
+                    member.mode = 0o755
                 archive.addfile(member, io.BytesIO(content))
         parts.append(buffer.getvalue())
     return lzma.compress(parts[0]) + lzma.compress(parts[1]) + zstd_frames.compress(parts[2])

@@ -40,7 +40,9 @@ def main() -> int:
     signal.signal(signal.SIGALRM, _raise_timeout)
     names = [name for name in PARSERS if arguments.only in {"", name}]
     samples = {name: PARSERS[name].sample() for name in names}
-    deadline, failures, tried = time.monotonic() + arguments.seconds, set[str](), 0
+    deadline = time.monotonic() + arguments.seconds
+    failures = set[str]()
+    tried = 0
     for number in itertools.count(arguments.first):
         if time.monotonic() > deadline:
             break

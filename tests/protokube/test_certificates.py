@@ -39,7 +39,8 @@ def test_expiry_warning_starts_two_weeks_early_or_in_last_sixth_of_short_lifetim
 
 
 def test_only_newest_rotated_kubelet_certificate_is_monitored() -> None:
-    old, new = make_certificate(timedelta(days=1)), make_certificate(timedelta(days=300))
+    old = make_certificate(timedelta(days=1))
+    new = make_certificate(timedelta(days=300))
     pki = "/var/lib/kubelet/pki"
     files = {
         f"{pki}/kubelet-client-2025-12-31-08-00-00.pem": old,

@@ -42,7 +42,8 @@ class RunningProtokube:
     """A protokube process and the socket that receives its systemd notifications."""
 
     def __init__(self, process: subprocess.Popen[bytes], channel: socket.socket) -> None:
-        self.process, self._channel = process, channel
+        self.process = process
+        self._channel = channel
 
     def wait_for(self, message: str) -> str:
         """Return the next systemd notification that starts with `message`."""

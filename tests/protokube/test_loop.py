@@ -33,7 +33,8 @@ class FastClock(FakeClock):
 
 
 def test_status_file_keeps_updating_after_clock_is_set_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    clock, host = FastClock(), RootedHost(tmp_path)
+    clock = FastClock()
+    host = RootedHost(tmp_path)
     monkeypatch.setattr(loop, "SystemClock", lambda: clock)
 
     def updated() -> datetime | None:

@@ -169,8 +169,11 @@ class PeerNode:
     """An EC2 instance with a member's volume attached and a peer controller."""
 
     def __init__(self, region: Ec2Region, volume: str, address: str) -> None:
-        self.instance, self.volume, self.region = region.instance(address=address), volume, region
-        self.host, self.clock = FakeHost(), FakeClock()
+        self.instance = region.instance(address=address)
+        self.volume = volume
+        self.region = region
+        self.host = FakeHost()
+        self.clock = FakeClock()
         create_volumes_client("aws", region.environment(self.instance)).attach(CloudVolume(id=volume), timeout=TIMEOUT)
         self.controller = self.create_controller()
 
@@ -222,7 +225,8 @@ def test_nodes_discover_each_other_and_follow_replaced_node_to_new_address(regio
 def test_known_peers_survive_cloud_outage_and_protokube_restart(region: Ec2Region, call: str) -> None:
     a, _ = (PeerNode(region, region.volume(member), f"10.9.0.{number}") for number, member in enumerate("ab", start=1))
     a.controller.reconcile()
-    known, controller = a.host.read(PATH), a.create_controller()
+    known = a.host.read(PATH)
+    controller = a.create_controller()
 
     region.errors[call] = ["RequestLimitExceeded"] * 2
 
@@ -258,7 +262,8 @@ def test_fast_polling_for_unattached_volume_ends_after_time_limit(region: Ec2Reg
 
 
 def test_unsupported_cloud_writes_no_peers_file(region: Ec2Region) -> None:
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     (controller,) = build_peer_controllers(
         build_volume_controllers(build_config(region, "vsphere"), host, clock, {}), host, clock
     )
@@ -285,7 +290,8 @@ def test_no_peer_controller_is_built_for_non_cloud_volumes(region: Ec2Region) ->
     desired = DesiredVolume(
         cluster_name="c", etcd_cluster="main", find=VolumeSelector(by=VolumeLookupMethod.PATH, value="/dev/vdb")
     )
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     config = ProtokubeConfig(cluster_name="c", volumes=(desired,))
     assert build_peer_controllers(build_volume_controllers(config, host, clock, {}), host, clock) == ()
     assert region.asked == []

@@ -116,7 +116,8 @@ def test_nodeup_unit_does_not_restart_on_errors_that_need_operator() -> None:
 
 
 def test_drill_timers_run_one_drill_per_week_across_control_plane() -> None:
-    timer, service = read_directives("etcd-manager-drill@.timer"), read_directives("etcd-manager-drill@.service")
+    timer = read_directives("etcd-manager-drill@.timer")
+    service = read_directives("etcd-manager-drill@.service")
     assert (timer["Persistent"], timer["WantedBy"]) == ("yes", "timers.target")
     assert (timer["OnCalendar"], timer["RandomizedDelaySec"]) == ("Sun 20:00 UTC", "8h"), (
         "drills must run at night, and OnCalendar=weekly would mean Monday morning"

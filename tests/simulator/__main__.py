@@ -66,7 +66,8 @@ def _run_quietly(story: FaultScenario) -> ScenarioOutcome:
 
 def run_block(first: int, count: int, *, elections: bool = False) -> tuple[Counter[str], dict[str, str]]:
     """Run a range of seeds, and return the code counts for unhealed clusters and the invariant violations."""
-    told, broken = Counter[str](), {}
+    told = Counter[str]()
+    broken = {}
     for number in range(first, first + count):
         with _suppress_logging():
             outcome = (

@@ -60,7 +60,8 @@ class _SimulatedPeerGroup(KnownManagers):
     """The peers as one machine's manager sees them."""
 
     def __init__(self, world: SimulatedCluster, me: str) -> None:
-        self._world, self._me = world, me
+        self._world = world
+        self._me = me
 
     def list_peer_ids(self) -> tuple[str, ...]:
         return self._world.names
@@ -85,7 +86,8 @@ class _SimulatedEtcdConnections(EtcdConnections):
     """One machine's clients for all etcd members."""
 
     def __init__(self, world: SimulatedCluster, me: str) -> None:
-        self._world, self._me = world, me
+        self._world = world
+        self._me = me
 
     def get_client(self, node: Any, *, quarantined: bool) -> Any:
         return SimulatedEtcdClient(self._world, self._me, node.name, quarantined=quarantined)
@@ -103,7 +105,8 @@ class _MonitoredExecutor(ActionExecutor):
 
     def __init__(self, world: SimulatedCluster, me: str, around: LeaderDependencies) -> None:
         super().__init__(around, now=world.machines[me].clock.now)
-        self._world, self._me = world, me
+        self._world = world
+        self._me = me
 
     async def execute(self, order: ActionContext) -> None:
         order.authority.require_valid()
@@ -137,7 +140,9 @@ class SimulatedCluster:
         #: Directed (source, target) links that are cut, and links that lose, duplicate and delay requests.
         self.cuts: set[tuple[str, str]] = set()
         self.noisy: set[tuple[str, str]] = set()
-        self.backup_takes, self.restore_takes, self.defragment_takes = 1.0, 2.0, 2.0
+        self.backup_takes = 1.0
+        self.restore_takes = 2.0
+        self.defragment_takes = 2.0
         self.backups_taken = 0
         self.acked = 0
         #: Tokens of the restored clusters that are allowed to lose newer writes.
@@ -407,7 +412,8 @@ class SimulatedCluster:
         if etcd is None and is_new_cluster:
             if self.acked and (not self.disaster or self.control.is_created() or CachingBackupStore(self.store).list()):
                 self.broken.append("a new cluster was created although the previous one had acknowledged writes")
-            self.acked, self.disaster = 0, False
+            self.acked = 0
+            self.disaster = False
             rows = {n: MemberEntry(n, node.name, node.peer_urls) for node in disk.nodes if (n := self.next_id())}
             etcd = self.etcds[disk.token] = EtcdGeneration(disk.token, self.next_id(), rows)
         if etcd is None:
@@ -419,7 +425,8 @@ class SimulatedCluster:
         if is_new_cluster and named is not None:
             if named.has_run and etcd.revision > 1 and not self.disaster:
                 self.broken.append(f"{machine.id} votes under its old member ID without its raft log")
-            disk.member_id, named.has_run = named.id, True
+            disk.member_id = named.id
+            named.has_run = True
         elif unnamed is not None:
             unnamed.name, unnamed.has_run, disk.member_id, disk.revision = machine.id, True, unnamed.id, 0
 
@@ -449,13 +456,12 @@ class SimulatedCluster:
         if prepared.token in self._may_replace:
             self.acked = min(self.acked, self.etcds[prepared.token].keys)
         machine.move_data_to_trash()
-        etcd, disk = self.etcds[prepared.token], machine.disk
-        disk.token, disk.nodes, disk.version, disk.revision = (
-            prepared.token,
-            prepared.nodes,
-            prepared.version,
-            prepared.revision,
-        )
+        etcd = self.etcds[prepared.token]
+        disk = machine.disk
+        disk.token = prepared.token
+        disk.nodes = prepared.nodes
+        disk.version = prepared.version
+        disk.revision = prepared.revision
         disk.member_id = next((r.id for r in etcd.rows.values() if r.name == machine.id), 0)
         disk.prepared = None
         disk.quarantined = quarantined and not machine.is_released
@@ -507,7 +513,8 @@ class SimulatedCluster:
         self.store_away.clear()
         self.store_delays.clear()
         self.loop.jobs_block = False
-        self.store_trouble, self.loop.threads_take = "", 0.0
+        self.store_trouble = ""
+        self.loop.threads_take = 0.0
 
     def empty_store(self) -> None:
         """Delete everything in the store, including the leader lock, and rewrite the spec as kops does."""
@@ -535,7 +542,8 @@ class SimulatedCluster:
         machine = self.machines[name]
         if not machine.is_ours:
             return
-        store, lock = self.open_store_for(name), self.elections.start(name)
+        store = self.open_store_for(name)
+        lock = self.elections.start(name)
         dependencies = LeaderDependencies(
             cluster_name=NAME,
             me=name,
@@ -586,7 +594,8 @@ class SimulatedCluster:
         Passes are skipped while nothing changes, because they would reach the same decision.
         """
         self.rounds += 1
-        (loop, lock), started = self.leaders[name], self.loop.time()
+        (loop, lock) = self.leaders[name]
+        started = self.loop.time()
         seen = self._state_fingerprint(lock)
         before, since = self._seen.get(name, (None, started))
         since = since if before == seen else started
@@ -640,7 +649,10 @@ def make_running_cluster(
     world.control.record_cluster_token("token-1")
     for row in rows.values():
         disk = world.machines[row.name].disk
-        disk.token, disk.member_id, disk.version, disk.revision = "token-1", row.id, "3.5.16", 10
+        disk.token = "token-1"
+        disk.member_id = row.id
+        disk.version = "3.5.16"
+        disk.revision = 10
         disk.nodes = tuple(make_etcd_node(r.name) for r in rows.values())
     world.machines["etcd-a"].store_backup(etcd, 10, 9, "schedule")
     world.loop._now += STARTS_IN
@@ -651,7 +663,8 @@ def make_running_cluster(
 
 def add_old_backups(world: SimulatedCluster) -> None:
     """Add backups that are between one hour and two days old, as a long-running cluster would have."""
-    here, now = world.machines["etcd-a"], world.loop.time()
+    here = world.machines["etcd-a"]
+    now = world.loop.time()
     etcd = next(iter(world.etcds.values()))
     for hours in (50.2, 49.9, 26, 5.5, 5.25, 3.1, 2.9, 1.2):
         world.loop.set_time(now - hours * 3600)

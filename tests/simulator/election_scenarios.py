@@ -88,7 +88,8 @@ def list_leaders(world: SimulatedCluster) -> list[tuple[str, int]]:
 
 
 async def _apply_event(world: SimulatedCluster, what: str, name: str) -> None:  # noqa: C901 - one case per event
-    elections, process = world.elections, world.elections.processes.get(name)
+    elections = world.elections
+    process = world.elections.processes.get(name)
     match what:
         case "cut":  # Only the link to the last other machine fails.
             other = max(other for other in world.names if other != name)
@@ -108,7 +109,8 @@ async def _apply_event(world: SimulatedCluster, what: str, name: str) -> None:  
         case "unanswered" | "unwritable" | "slow-replies" | "stuck-replies":
             elections.write_faults[name] = what
         case "latency" | "peer-latency":
-            elections.store_latency, elections.peer_latency = 0.4 if what == "latency" else 0.0, 0.7
+            elections.store_latency = 0.4 if what == "latency" else 0.0
+            elections.peer_latency = 0.7
         case "downgrade" | "upgrade" | "misjudge" | "stranger":
             group = {"misjudge": elections.misjudging, "stranger": elections.strangers}.get(what, elections.released)
             (group.discard if what == "upgrade" else group.add)(name)

@@ -55,7 +55,9 @@ class ElectionStore:
     url = "sim://control"
 
     def __init__(self, world: SimulatedCluster, bucket: ElectionBucket, name: str) -> None:
-        self._world, self._bucket, self._name = world, bucket, name
+        self._world = world
+        self._bucket = bucket
+        self._name = name
         self.is_closed = False
 
     def read_versioned(self, key: str) -> VersionedBlob:

@@ -87,11 +87,14 @@ class SimulatedElections:
 
     def start(self, name: str) -> Election | LeaderLock:
         """Start the election in a new manager process, and return the manager's leadership."""
-        world, machine = self._world, self._world.machines[name]
+        world = self._world
+        machine = self._world.machines[name]
         disk = machine.disk.files.setdefault("id", b"%d" % world.next_id()).decode()
         me = LockCandidate(id=name, instance=str(world.next_id()), disk=disk)
-        store, reluctance = ElectionStore(world, self.bucket, name), partial(self._compute_reluctance, name)
-        control, check = cast("Store", store), partial(self._check_single_leader, name)
+        store = ElectionStore(world, self.bucket, name)
+        reluctance = partial(self._compute_reluctance, name)
+        control = cast("Store", store)
+        check = partial(self._check_single_leader, name)
         if name in self.released:
             lock = LeaderLock(control, me, now=machine.clock.now, elapsed=self.elapsed, reluctance=reluctance)
             process = _Process(lock, store, LockController(lock, machine.clock, stepped=check))
@@ -141,7 +144,8 @@ class SimulatedElections:
         loop = self._world.loop
         self._disturbed_at = loop.time()
         if self._paused_at is not None:
-            self._skipped, self._paused_at = self._skipped + loop.time() - self._paused_at, None
+            self._skipped = self._skipped + loop.time() - self._paused_at
+            self._paused_at = None
         loop.call_soon(self._start_tasks)
 
     def _start_tasks(self) -> None:
@@ -169,7 +173,8 @@ class SimulatedElections:
                 _cancel_tasks(process)
 
     def _is_settled(self) -> bool:
-        world, leader = self._world, self.processes.get(self.last_leader)
+        world = self._world
+        leader = self.processes.get(self.last_leader)
         lease = leader.leadership.lease if leader is not None else None
         return (
             lease is not None
@@ -213,10 +218,12 @@ class SimulatedElections:
 
     async def _send(self, name: str, peer: str, request: LeaseRequest) -> LeaseResponse | None:
         """Deliver a lease request. A suspended machine sends and handles it after it resumes."""
-        world, process = self._world, self.processes.get(peer)
+        world = self._world
+        process = self.processes.get(peer)
         if process is None or process.exchange is None or world.machines[peer].twin is not None:
             return None
-        exchange, is_noisy = process.exchange, (name, peer) in world.noisy
+        exchange = process.exchange
+        is_noisy = (name, peer) in world.noisy
 
         def deliver() -> LeaseResponse | None:
             is_running = self.processes.get(peer) is process and world.machines[peer].is_awake

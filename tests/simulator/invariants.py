@@ -96,7 +96,8 @@ class InvariantChecker:
         self._replaced_at: dict[str, set[str]] = {}
         #: The time at which the store was emptied, and the backups that it had. For a while, a leader assumes that a
         #: listing without its last backup is merely stale.
-        self._emptied, self._had = 0.0, dict[int, float]()
+        self._emptied = 0.0
+        self._had = dict[int, float]()
         #: The end of each machine's last store outage.
         self._without_store: dict[str, float] = {}
         #: The previous desired member count, and the time until which it applied.
@@ -130,7 +131,8 @@ class InvariantChecker:
 
     def check_serving_clusters(self) -> list[EtcdGeneration]:
         """Check that at most one cluster serves and that it has all acknowledged writes, and return it in a list."""
-        world, serving = self._world, self._world.list_serving_clusters()
+        world = self._world
+        serving = self._world.list_serving_clusters()
         if self._following is None or self._following[0] != world.changes:
             names = [name for etcd in serving for name in world.get_raft_group(etcd)[1]]
             self._following = world.changes, [world.machines[name].disk.member_id for name in names]
@@ -161,11 +163,13 @@ class InvariantChecker:
 
     def check_action_start(self, me: str, action: a.Action) -> None:
         """Check that a manager acts only while it leads, and starts no new operation during a pause."""
-        world, (loop, lock) = self._world, self._world.leaders[me]
+        world = self._world
+        (loop, lock) = self._world.leaders[me]
         self._began_under[me] = loop.news.epoch
         if lock.lease is None and lock.orphaned_epoch is None:
             self.record_violation(f"{me} acted after its leadership ended: {a.describe_action(action)}")
-        since, has_correct_clock = self.paused_since, not world.machines[me].clock.ahead
+        since = self.paused_since
+        has_correct_clock = not world.machines[me].clock.ahead
         holds = since is not None and _PAUSED_WITHIN < self._now - since < world.pauses_last - _PAUSED_WITHIN
         if holds and has_correct_clock and world.can_reach_store(me) and isinstance(action, _STARTING_ACTIONS):
             self.record_violation(f"an operation started during a pause: {a.describe_action(action)}")
@@ -328,8 +332,10 @@ class InvariantChecker:
 
     def record_store_emptied(self) -> None:
         """Record that the store has lost all backups and any pause."""
-        self._had, self._backed_up = self._known_backups(), {}
-        self._emptied, self.paused_since = self._now, None
+        self._had = self._known_backups()
+        self._backed_up = {}
+        self._emptied = self._now
+        self.paused_since = None
 
     def check_store_delete(self, key: str) -> None:
         """Check that neither the newest verified backups (rule S6) nor a backup being restored is deleted."""
@@ -356,7 +362,8 @@ class InvariantChecker:
 
         The restore must be past its point of no return, and no quorum may be left that could serve the old data.
         """
-        world, claim = self._world, self.find_claim(prepared.token)
+        world = self._world
+        claim = self.find_claim(prepared.token)
         if claim is None or claim.committing_at is None or claim.given_up is not None:
             self.record_violation("a restore was committed although it was aborted or not past its point of no return")
             return
@@ -452,10 +459,8 @@ class InvariantChecker:
         """
         control = self._world.control
         for receipt in control.list_receipts():
-            claim, response = (
-                control.read_claim(receipt.command),
-                control.read_backup_response(receipt.undo_request) if receipt.undo_request else None,
-            )
+            claim = control.read_claim(receipt.command)
+            response = control.read_backup_response(receipt.undo_request) if receipt.undo_request else None
             if claim is None or claim.document.replaces is None or response is None or not response.backup:
                 continue
             replaced = claim.document.replaces

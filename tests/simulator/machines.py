@@ -161,7 +161,9 @@ class SimulatedMachine:
     """A machine whose methods handle the leader's requests. `caller` is the ID of the requesting manager."""
 
     def __init__(self, world: SimulatedCluster, name: str, *, is_ours: bool = True) -> None:
-        self.world, self.id, self.is_ours = world, name, is_ours
+        self.world = world
+        self.id = name
+        self.is_ours = is_ours
         capabilities = (m.CAPABILITY, m.PROMISES) if is_ours else ()
         self.info = m.PeerInfo(id=name, endpoints=(f"{name}:3996",), capabilities=capabilities)
         self.clock = VirtualClock(world.loop)
@@ -311,11 +313,13 @@ class SimulatedMachine:
         """
         if not self.is_ours:
             return None
-        changes, revision = self.world.changes, self.disk.revision
+        changes = self.world.changes
+        revision = self.disk.revision
         if self._described is None or self._described[0] != changes or self._described[2].work:
             self._described = changes, revision, self._describe()
         elif self._described[1] != revision:
-            cached, etcd = self._described[2], self.etcd
+            cached = self._described[2]
+            etcd = self.etcd
             self._described = (
                 changes,
                 revision,
@@ -324,7 +328,8 @@ class SimulatedMachine:
         return self._described[2]
 
     def _describe(self) -> m.MemberDescription:
-        disk, etcd = self.disk, self.etcd
+        disk = self.disk
+        etcd = self.etcd
         prepared = disk.prepared
         life = self.world.etcds.get(disk.token)
         is_removed = life is not None and disk.member_id not in life.rows and not self.damaged
@@ -407,7 +412,8 @@ class SimulatedMachine:
 
     def join(self, request: m.JoinRequest, header: m.RequestHeader, caller: str) -> None:
         self._authorize(header, caller, "join")
-        now, disk = self.clock.monotonic(), self.disk
+        now = self.clock.monotonic()
+        disk = self.disk
         if request.phase is m.JoinPhase.CANCEL_PREPARE:
             self.preparation.cancel(request.cluster_token, now)
             return
@@ -419,12 +425,10 @@ class SimulatedMachine:
             self.preparation.reserve(request.cluster_token, now)
             return
         self.preparation.require_reserved(request.cluster_token, now)
-        disk.token, disk.nodes, disk.version, disk.revision = (
-            request.cluster_token,
-            request.nodes,
-            request.etcd_version,
-            1,
-        )
+        disk.token = request.cluster_token
+        disk.nodes = request.nodes
+        disk.version = request.etcd_version
+        disk.revision = 1
         disk.quarantined = request.phase is m.JoinPhase.INITIAL_CLUSTER and not request.start_open
         self.world.start_empty_member(self, is_new_cluster=request.phase is m.JoinPhase.INITIAL_CLUSTER)
         self.restart_etcd()
@@ -457,7 +461,10 @@ class SimulatedMachine:
             etcd = self.world.etcds[disk.token]
             disk.trash.append(disk.token)
             disk.kept[disk.token] = (disk.revision, etcd.keys - (etcd.revision - disk.revision))
-        disk.token, disk.member_id, disk.quarantined, disk.nodes = "", 0, False, ()
+        disk.token = ""
+        disk.member_id = 0
+        disk.quarantined = False
+        disk.nodes = ()
         self.world.record_change()
 
     def describe_replaced(self, token: str) -> m.LogEnd:
@@ -477,14 +484,13 @@ class SimulatedMachine:
             if request.replaced_token:
                 if request.replaced_token not in self.disk.kept:
                     raise NotFoundError("the trash holds no such data", code="replaced-data-gone")
-                life, (revision, keys) = (
-                    self.world.etcds[request.replaced_token],
-                    self.disk.kept[request.replaced_token],
-                )
+                life = self.world.etcds[request.replaced_token]
+                (revision, keys) = self.disk.kept[request.replaced_token]
             elif self.disk.token not in self.world.etcds or (self.etcd is None and not request.from_disk):
                 raise RefusedError("etcd not running", code="etcd-not-running")
             else:
-                life, revision = self.world.etcds[self.disk.token], self.disk.revision
+                life = self.world.etcds[self.disk.token]
+                revision = self.disk.revision
                 keys = life.keys - (life.revision - revision)
             if self.is_full:
                 raise RefusedError("there is no room for a copy", code="S10-no-room")
@@ -659,7 +665,9 @@ class SimulatedPeerClient:
     """The part of `PeerClient` that a leader uses, connecting one simulated manager to another."""
 
     def __init__(self, world: SimulatedCluster, me: str, peer: str) -> None:
-        self._world, self._me, self.id = world, me, peer
+        self._world = world
+        self._me = me
+        self.id = peer
 
     async def _send_quick_request(self, answer: Callable[[SimulatedMachine], _T], deadline: timedelta) -> _T:
         if self._world.has_instant_link(self._me, self.id):
@@ -753,7 +761,9 @@ class SimulatedEtcdClient:
     """The part of `EtcdClient` that a leader uses, connected to one simulated member."""
 
     def __init__(self, world: SimulatedCluster, me: str, peer: str, *, quarantined: bool = False) -> None:
-        self._world, self._me, self._peer = world, me, peer
+        self._world = world
+        self._me = me
+        self._peer = peer
         self._quarantined = quarantined
         self._guards: dict[bytes, bytes] = {}
 

@@ -66,15 +66,16 @@ class _OperatorCommand:
     """One operator command, run at the current simulated time."""
 
     def __init__(self, world: SimulatedCluster, store: SimulatedStore) -> None:
-        self._world, self._now = world, world.bucket.now()
-        self._backups, self._control, self._pause = (
-            BackupStore(store),
-            ControlStore(store),
-            PauseFile(store.child(CONTROL)),
-        )
+        self._world = world
+        self._now = world.bucket.now()
+        self._backups = BackupStore(store)
+        self._control = ControlStore(store)
+        self._pause = PauseFile(store.child(CONTROL))
 
     def run(self, what: str, whom: str) -> None:  # noqa: C901 - one case per command
-        world, control, now = self._world, self._control, self._now
+        world = self._world
+        control = self._control
+        now = self._now
         match what:
             case "members" | "upgrade":
                 self._configure(what, whom)
@@ -118,7 +119,9 @@ class _OperatorCommand:
 
     def _restore(self, what: str) -> None:
         """Queue a restore, or cancel or delete the first queued restore."""
-        world, control, now = self._world, self._control, self._now
+        world = self._world
+        control = self._control
+        now = self._now
         first = control.observe().open_commands[:1]
         if what == "cancel" and first and first[0].claim is None:
             command = first[0].command

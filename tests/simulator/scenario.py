@@ -279,7 +279,8 @@ def generate_scenario(seed: int) -> FaultScenario:
         event = ScenarioEvent(lasting.choice((0.0, 5.0, 90.0)), what, whom)
         events.insert(len(events) if what == "returns" else lasting.randint(0, len(events)), event)
     events = [_vary_slow_store(event, Random(f"overload {seed} {n}")) for n, event in enumerate(events)]
-    age, election = random.random(), lasting.random()
+    age = random.random()
+    election = lasting.random()
     story = FaultScenario(
         seed=seed,
         machines=machines,
@@ -401,7 +402,9 @@ async def _run_scenario(world: SimulatedCluster, story: FaultScenario) -> Scenar
 
 async def _wait_for_healing(world: SimulatedCluster) -> list[Wait | Notice] | None:
     """Run until the cluster is healed and return None, or until it stalls and return the leader's notices."""
-    end, notices, since = world.loop.time() + HEALS_WITHIN, list[Wait | Notice](), world.loop.time()
+    end = world.loop.time() + HEALS_WITHIN
+    notices = list[Wait | Notice]()
+    since = world.loop.time()
     while not world.broken and world.loop.time() < min(end, since + STALLED_AFTER):
         await world.run_for(30, hurry=5)
         if _is_healed(world):
@@ -567,11 +570,13 @@ def apply_event(world: SimulatedCluster, event: ScenarioEvent) -> None:  # noqa:
 def _apply_power_event(world: SimulatedCluster, what: str, name: str) -> None:
     if name in world.gone:
         return
-    machine, world.fault_at = world.machines[name], world.loop.time()
+    machine = world.machines[name]
+    world.fault_at = world.loop.time()
     if what != "boot" or not machine.up:
         world.kill_manager(name)
     if what == "wipe" and (world.disaster or _can_lose_disk(world, name)):
-        machine.disk, machine.damaged = MachineDisk(), ""
+        machine.disk = MachineDisk()
+        machine.damaged = ""
     starts_etcd = what == "wipe" or not machine.up
     machine.up = what != "die"
     if what in {"wipe", "kill"} or (what == "boot" and starts_etcd):
@@ -622,19 +627,24 @@ def _end_faults(world: SimulatedCluster) -> None:
     world.cuts.clear()
     world.noisy.clear()
     world.repair_store()
-    world.backup_takes, world.restore_takes = 1.0, 2.0
+    world.backup_takes = 1.0
+    world.restore_takes = 2.0
     world.ambush = None
     run_operator_command(world, "resume", "")
     for name, machine in world.machines.items():
         if machine.twin is not None:
             world.fault_at = world.loop.time()  # The duplicate's prepared data disappears with it.
-        machine.clock.ahead, machine.twin = timedelta(), None
+        machine.clock.ahead = timedelta()
+        machine.twin = None
         machine.stands_still_until = 0.0
         machine.disk_fault = ""
         if name in world.gone:
             continue  # This machine is never repaired.
         was_damaged = bool(machine.damaged)
-        machine.damaged, machine.ends, machine.is_full, machine.lies = "", False, False, False
+        machine.damaged = ""
+        machine.ends = False
+        machine.is_full = False
+        machine.lies = False
         if not machine.up:
             _apply_power_event(world, "boot", name)
         elif was_damaged:
@@ -676,7 +686,8 @@ def shrink_scenario(story: FaultScenario, law: str) -> FaultScenario:
     def breaks(events: tuple[ScenarioEvent, ...]) -> bool:
         return _violation_kind(run_scenario(replace(story, events=events)).broken) == _violation_kind(law)
 
-    events, at = story.events, 0
+    events = story.events
+    at = 0
     while at < len(events):
         fewer = events[:at] + events[at + 1 :]
         if breaks(fewer):

@@ -131,7 +131,8 @@ class SimulatedStore:
 
     def list(self, prefix: str = "") -> tuple[StoreEntry, ...]:
         blobs = self._get_visible_blobs()
-        below, own = self._prefix + (f"{prefix}/" if prefix else ""), len(self._prefix)
+        below = self._prefix + (f"{prefix}/" if prefix else "")
+        own = len(self._prefix)
         listed = self._bucket.listed.get((below, own)) if blobs is self._bucket.blobs else None
         if listed is None:
             found = sorted((key, blob) for key, blob in blobs.items() if key.startswith(below))

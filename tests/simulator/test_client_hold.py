@@ -32,7 +32,8 @@ def _measure_outage(*, has_controllers=True, before="", during="", seed=0, machi
 
     async def scenario():
         await world.run_for(25)
-        old, leader = world.etcds["token-1"], world.holder
+        old = world.etcds["token-1"]
+        leader = world.holder
         world.write()
         apply_event(world, ScenarioEvent(0, "discard"))
         if before:

@@ -137,7 +137,8 @@ def test_second_group_leads_only_after_the_first_is_gone(store: str) -> None:
 def test_idle_election_writes_every_75_seconds_and_only_a_majority_reads(machines: str, store: str) -> None:
     world = run_script("30", machines=machines, store=store)
     bucket = world.elections.bucket
-    writes, reads = bucket.writes, bucket.reads
+    writes = bucket.writes
+    reads = bucket.reads
     continue_script(world, "750.1")
     assert (bucket.writes - writes, bucket.reads - reads) == (10, 10 if store else 0)
 
@@ -254,7 +255,8 @@ def _list_functions(module: ModuleType) -> dict[str, FunctionType]:
 def _run_without_rule(name: str, rule: str, without: str, store: str, script: str) -> None:
     """Replace a module's functions with those of its mutated source, and run the script. Call it in a child process."""
     module = importlib.import_module(f"etcdmanager.daemon.election.{name}")
-    source, mutant = inspect.getsource(module), ModuleType(module.__name__)
+    source = inspect.getsource(module)
+    mutant = ModuleType(module.__name__)
     assert source.count(rule) == 1
     exec(source.replace(rule, without), vars(mutant))  # noqa: S102 - the project's own source
     mutated = _list_functions(mutant)

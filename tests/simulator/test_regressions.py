@@ -584,7 +584,8 @@ def test_backups_and_member_replacements_continue_while_restore_waits_for_peers(
         apply_event(world, ScenarioEvent(0, "discard"))
         await world.run_for(5)
         apply_event(world, ScenarioEvent(0, "wipe", "etcd-c"))
-        before, rounds = world.backups_taken, world.rounds
+        before = world.backups_taken
+        rounds = world.rounds
         await world.run_for(timedelta(minutes=20).total_seconds())
         decision = world.leaders[world.holder][0].news.decision
         assert decision is not None

@@ -26,7 +26,9 @@ class _CancellableCall:
     __slots__ = ("args", "callback", "is_cancelled")
 
     def __init__(self, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
-        self.callback, self.args, self.is_cancelled = callback, args, False
+        self.callback = callback
+        self.args = args
+        self.is_cancelled = False
 
     def __call__(self) -> None:
         if not self.is_cancelled:
@@ -117,7 +119,8 @@ class VirtualLoop:
             self.call_later(seconds, job.resume)
             job.pause()
             return
-        task, alarm = asyncio.current_task(), self.create_future()
+        task = asyncio.current_task()
+        alarm = self.create_future()
         assert task is not None
         self.call_later(seconds, alarm.set_result, None)
         asyncio._leave_task(self._itself, task)
@@ -127,7 +130,8 @@ class VirtualLoop:
             asyncio._enter_task(self._itself, task)
 
     def _run_until_done(self, future: asyncio.Future[Any]) -> None:
-        ready, timers = self._ready, self._timers
+        ready = self._ready
+        timers = self._timers
         while not future.done():
             if ready:
                 callback, args = ready.popleft()
@@ -135,7 +139,8 @@ class VirtualLoop:
                 when, _, callback = heapq.heappop(timers)
                 if callback.is_cancelled:
                     continue
-                args, self._now = (), max(self._now, when)
+                args = ()
+                self._now = max(self._now, when)
             try:
                 callback(*args)
             except Exception as error:  # noqa: BLE001 - the scenario reports every error

@@ -592,7 +592,8 @@ class ClusterModel:
                     self.maintenance, defragmented_for=self.maintenance.defragmented_for | {request}
                 )
                 self.defragmented.append(peer)
-                disk.db_bytes, disk.starting = disk.used_bytes, 1
+                disk.db_bytes = disk.used_bytes
+                disk.starting = 1
                 done = dict(self.maintenance.defragmented) | {peer: self.now}
                 self.maintenance = replace(self.maintenance, defragmented=tuple(sorted(done.items())))
             case a.Compact(revision=revision):
@@ -613,7 +614,8 @@ class ClusterModel:
         disk.listed_port = disk.configured_port
 
     def _update_listening_port(self, disk: PeerModel) -> None:
-        disk.listening_port, disk.starting = disk.configured_port, self.start_rounds
+        disk.listening_port = disk.configured_port
+        disk.starting = self.start_rounds
 
     def _maintain(self, action: a.ChangeVersion | a.EnableDowngrade | a.CancelDowngrade | a.CompareHashes) -> None:
         token = "" if isinstance(action, a.ChangeVersion) else self.open_to_clients()[0]
@@ -651,7 +653,8 @@ class ClusterModel:
         assert disk.crashes or all(d in self.serving(disk.token) for d in members if d is not disk), (
             "two members must never be down at once"
         )
-        before, after = get_major_minor(Version.parse(disk.version)), get_major_minor(Version.parse(to))
+        before = get_major_minor(Version.parse(disk.version))
+        after = get_major_minor(Version.parse(to))
         assert after[1] - before[1] <= 1, "an upgrade must never skip a minor version"
         if disk.crashes and after < self.cluster_versions.get(disk.token, (0, 0)):
             raise RefusedError("the member's data is already converted", code="downgrade-needs-restore")
@@ -660,7 +663,8 @@ class ClusterModel:
             assert all(Version.parse(d.version).at_least(3, 5, 26) for d in members), (
                 "removed members would reappear on etcd older than 3.5.26"
             )
-        disk.version, disk.crashes = to, to in self.broken_versions
+        disk.version = to
+        disk.crashes = to in self.broken_versions
         self._start(disk, disk.token, disk.member_id, quarantined=disk.quarantined)
         self.restarts.append((disk.id, to))
 
@@ -699,14 +703,18 @@ class ClusterModel:
         self._start(disk, formation.token, listed[disk.id][0], quarantined=False)
 
     def _start(self, disk: PeerModel, token: str, member_id: int, *, quarantined: bool) -> None:
-        disk.token, disk.member_id, disk.quarantined, disk.starting = token, member_id, quarantined, self.start_rounds
+        disk.token = token
+        disk.member_id = member_id
+        disk.quarantined = quarantined
+        disk.starting = self.start_rounds
         if not disk.version:
             running = [d.version for d in self.disks.values() if d.token == token and d.version]
             disk.version = min(running, default=self.spec.etcd_version if self.spec else "3.5.16")
 
     def _set_quarantine(self, disk: PeerModel, *, quarantined: bool) -> None:
         if disk.quarantined != quarantined:
-            disk.quarantined, disk.starting = quarantined, self.start_rounds
+            disk.quarantined = quarantined
+            disk.starting = self.start_rounds
 
     def _request_pre_restore_backup(self, claim: RestoreClaim) -> None:
         undo = f"undo-{claim.command}"

@@ -119,10 +119,13 @@ def test_random_faults_preserve_linearizability_and_acknowledged_writes(tmp_path
     async def scenario(group: ManagerGroup) -> None:
         group.start_all()
         await group.until_healthy(within=HEALED_WITHIN)
-        deadline, slowest, faults = time.monotonic() + 60 * MINUTES, 0.0, 0
+        deadline = time.monotonic() + 60 * MINUTES
+        slowest = 0.0
+        faults = 0
         async with run_write_load(group) as writes, recorded_clients(group, random.Random(seed)) as recorded:
             while time.monotonic() < deadline:
-                fault, victim = rng.choice(enabled_faults), rng.choice(group.names)
+                fault = rng.choice(enabled_faults)
+                victim = rng.choice(group.names)
                 print(f"  {fault.__name__} {victim}", flush=True)
                 await fault(group, victim)
                 slowest = max(slowest, await group.until_healthy(within=HEALED_WITHIN))

@@ -56,7 +56,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     The unit suite imports the files of the other suites too, so `make test` checks their tests.
     """
     selected = _get_selected_suites(config) or SUITES
-    kept, deselected = [], []
+    kept = []
+    deselected = []
     for item in items:
         in_file = _find_markers(item.path)
         if "compat" in in_file:

@@ -25,7 +25,8 @@ def print_summary(directory: Path, omitted: Mapping[str, str]) -> int:
     skips: Counter[str] = Counter()
     print("Suites that ran:")
     for suite, outcome in outcomes.items():
-        failed, skipped = outcome["failed"], outcome["skipped"]
+        failed = outcome["failed"]
+        skipped = outcome["skipped"]
         print(f"  {suite.target:20} {outcome['passed']} passed, {len(failed)} failed, {sum(skipped.values())} skipped")
         for test in failed:
             print(f"    FAILED {test}")

@@ -112,11 +112,14 @@ def _handle_batch(bucket: Bucket, request: Request) -> FakeResponse:
     for number, line in enumerate(re.findall(rb"\r\nDELETE (\S+) HTTP/1.1\r\n", request.body)):
         name = "/".join(unquote(part) for part in line.decode().split("?")[0].split("/")[2:])
         if bucket.is_retained(name):
-            status, code = f"409 {_IMMUTABLE}", "x-ms-error-code: BlobImmutableDueToPolicy\r\n"
+            status = f"409 {_IMMUTABLE}"
+            code = "x-ms-error-code: BlobImmutableDueToPolicy\r\n"
         elif not bucket.delete(name):
-            status, code = "404 The specified blob does not exist.", "x-ms-error-code: BlobNotFound\r\n"
+            status = "404 The specified blob does not exist."
+            code = "x-ms-error-code: BlobNotFound\r\n"
         else:
-            status, code = "202 Accepted", ""
+            status = "202 Accepted"
+            code = ""
         head = f"--b\r\nContent-Type: application/http\r\nContent-ID: {number}\r\n\r\n"
         responses.append(f"{head}HTTP/1.1 {status}\r\n{code}x-ms-version: 2023-11-03\r\n\r\n")
     return FakeResponse(
@@ -152,7 +155,8 @@ def _list(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeResponse:
 
 
 def _list_versions(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeResponse:
-    found, entries = bucket.list_versions(query.get("prefix", "")), []
+    found = bucket.list_versions(query.get("prefix", ""))
+    entries = []
     included = query["include"].split(",")
     for name, blob in found if bucket.keeps == "versions" and "versions" in included else dict(found).items():
         if bucket.keeps == "versions":
@@ -164,7 +168,8 @@ def _list_versions(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeR
             deleted = f"<DeletedTime>{format_datetime(blob.ended, usegmt=True)}</DeletedTime></Properties>"
             entries.append(_listing_entry(name, blob, "<Deleted>true</Deleted>").replace("</Properties>", deleted))
     start = int(query.get("marker", 0))
-    blobs, marker = "".join(entries[start : start + size]), start + size if len(entries) > start + size else ""
+    blobs = "".join(entries[start : start + size])
+    marker = start + size if len(entries) > start + size else ""
     text = f"<EnumerationResults><Blobs>{blobs}</Blobs><NextMarker>{marker}</NextMarker></EnumerationResults>"
     return FakeResponse(body=text.encode())
 

@@ -12,7 +12,10 @@ import pytest
 #: The environment variable that selects another image.
 IMAGE = "TEST_CEPH_IMAGE"
 _DEFAULT_IMAGE = "quay.io/ceph/demo:latest-quincy"
-_PORT, _BUCKET, _KEY, _SECRET = 8080, "state", "ceph-test-key", "ceph-test-secret"
+_PORT = 8080
+_BUCKET = "state"
+_KEY = "ceph-test-key"
+_SECRET = "ceph-test-secret"
 #: Ceph creates its pools at startup, on a disk that other tests also use.
 _START_SECONDS = 240
 

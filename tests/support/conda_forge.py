@@ -19,7 +19,8 @@ def conda_forge(place: Path, packages: tuple[str, ...]) -> Path:
             micromamba = shutil.which("micromamba")
             if not micromamba:
                 raise HarnessError(f"cannot download {packages[0]}: micromamba is not on PATH")
-            downloads, part = place.parent / "downloads", place.parent / "part"
+            downloads = place.parent / "downloads"
+            part = place.parent / "part"
             shutil.rmtree(part, ignore_errors=True)
             create = (
                 "create",

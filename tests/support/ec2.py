@@ -222,7 +222,8 @@ def _backend() -> Any:
 
 
 def _attach_error_code(parameters: Mapping[str, str]) -> str:
-    volume, instance = _backend().get_volume(parameters["VolumeId"]), _backend().get_instance(parameters["InstanceId"])
+    volume = _backend().get_volume(parameters["VolumeId"])
+    instance = _backend().get_instance(parameters["InstanceId"])
     if volume.attachment is not None:
         return "VolumeInUse"
     return "InvalidParameterValue" if parameters["Device"] in instance.block_device_mapping else ""

@@ -20,7 +20,8 @@ GARAGE = "TEST_GARAGE"
 def garage_server() -> Iterator[tuple[str, dict[str, str]]]:
     """Yield the URL of an empty bucket and the environment variables needed to access it."""
     rpc, api = free_ports(2)
-    key, secret = f"GK{secrets.token_hex(12)}", secrets.token_hex(32)
+    key = f"GK{secrets.token_hex(12)}"
+    secret = secrets.token_hex(32)
     with tempfile.TemporaryDirectory() as directory:
         config = Path(directory, "garage.toml")
         config.write_text(

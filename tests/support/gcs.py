@@ -128,7 +128,8 @@ def _list(bucket: Bucket, query: Mapping[str, str], size: int) -> FakeResponse:
         for name in bucket.objects
         if name.startswith(query.get("prefix", "")) and name > query.get("continuation-token", "")
     )
-    page, more = names[:size], len(names) > size
+    page = names[:size]
+    more = len(names) > size
     token = f"<NextContinuationToken>{escape(page[-1])}</NextContinuationToken>" if more else ""
     return FakeResponse(
         body=(

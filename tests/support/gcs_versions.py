@@ -14,10 +14,12 @@ from tests.support.objects import Bucket, Object, RequestTarget
 
 
 def handle_json_request(bucket: Bucket, method: str, target: RequestTarget, page: int) -> FakeResponse:
-    query, path = target.query, target.path[5:]
+    query = target.query
+    path = target.path[5:]
     if not path:
         return _list(bucket, query, page)
-    name, verb = path[0], path[1] if len(path) > 1 else ""
+    name = path[0]
+    verb = path[1] if len(path) > 1 else ""
     generation = int(query.get("sourceGeneration") or query["generation"])
     wants_soft_deleted = verb == "restore" or query.get("softDeleted") == "true"
     found = next((item for _, item in bucket.list_versions(name) if item.generation == generation), None)

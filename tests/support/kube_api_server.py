@@ -92,7 +92,9 @@ def running_api_server_on(directory: Path, etcd_url: str, arguments: Sequence[st
 
 
 def _kubeconfig(server: str) -> str:
-    ca, key, now = get_test_ca(), generate_rsa_key(), datetime.now(UTC)
+    ca = get_test_ca()
+    key = generate_rsa_key()
+    now = datetime.now(UTC)
     request = CertificateRequest(common_name="kops", organization=("system:masters",), usage=CertificateUsage.CLIENT)
     certificate = issue_certificate(
         request, signer=ca, key=key, not_before=now - timedelta(hours=1), not_after=now + timedelta(days=1)

@@ -53,7 +53,9 @@ def is_linearizable(operations: Sequence[Operation], start: int | None = None) -
             return True
         # An operation that starts after another has ended must be ordered after it. The first remaining operation is
         # the lowest zero bit of `done`.
-        at, first_end, candidates = (~done & (done + 1)).bit_length() - 1, math.inf, []
+        at = (~done & (done + 1)).bit_length() - 1
+        first_end = math.inf
+        candidates = []
         while at < len(history) and history[at].began <= first_end:
             if not done >> at & 1:
                 first_end = min(first_end, history[at].ended)

@@ -92,7 +92,8 @@ class MemberEnvironment:
 
     def authorities(self) -> EtcdCas:
         """Load etcd's CAs from their current files."""
-        host, pki = LocalHost(), str(self.directory / "pki")
+        host = LocalHost()
+        pki = str(self.directory / "pki")
         return EtcdCas(peers=load_ca(host, pki, PEERS_CA), clients=load_ca(host, pki, CLIENTS_CA))
 
     def setup(

@@ -48,7 +48,8 @@ def assign_member_users(group: ManagerGroup) -> None:
 @contextmanager
 def partition_member_traffic(group: ManagerGroup, name: str) -> Iterator[None]:
     """Drop all etcd peer and manager traffic between a member and the others. Clients can still reach the member."""
-    user, rules = _user(group, name), []
+    user = _user(group, name)
+    rules = []
     for port in (group.peer_port, group.grpc_port):
         rules += [
             ["to", group.address(name), "ipproto", "tcp", "dport", str(port)],

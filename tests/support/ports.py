@@ -11,7 +11,9 @@ import os
 import random
 import socket
 
-_FIRST, _EACH, _WORKERS = 20_000, 1_000, 10
+_FIRST = 20_000
+_EACH = 1_000
+_WORKERS = 10
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _WORKERS
 #: Start at a random offset, because another test run on this machine uses the same range.
 _NEXT = itertools.count(random.randrange(_EACH))

@@ -102,7 +102,8 @@ class TcpProxy:
     def _heal(self) -> None:
         lost = any(way.drops for way in self._ways.values())
         for way in self._ways.values():
-            way.drops, way.delay_seconds = False, 0.0
+            way.drops = False
+            way.delay_seconds = 0.0
             way.open.set()
         if lost:
             self._cut()

@@ -54,13 +54,13 @@ class RecordedClients:
             await asyncio.sleep(self._chance.uniform(0, 0.05))
 
     async def _run_operation(self, client: EtcdClient, key: bytes) -> Operation:
-        kind, value, deadline = (
-            self._chance.choice(["read", "write", "swap"]),
-            next(self._numbers),
-            timedelta(seconds=2),
-        )
+        kind = self._chance.choice(["read", "write", "swap"])
+        value = next(self._numbers)
+        deadline = timedelta(seconds=2)
         began = time.monotonic()
-        expected, swapped, ended = None, True, math.inf
+        expected = None
+        swapped = True
+        ended = math.inf
         try:
             if kind == "write":
                 await client.put(key, b"%d" % value, deadline=deadline)

@@ -37,7 +37,8 @@ class UnmanagedEtcd:
 
     def __init__(self, site: RecordingSite, name: str) -> None:
         self._site = site
-        self.name, self.data = name, site.directory / name
+        self.name = name
+        self.data = site.directory / name
         self.url, self.peer_url = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
         self.cluster = f"{name}={self.peer_url}"
         self.flags: list[str] = []
@@ -81,7 +82,9 @@ class RunningRecorder:
     """A recorder process with a metrics port."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int, log: Path) -> None:
-        self.process, self._port, self.log = process, port, log
+        self.process = process
+        self._port = port
+        self.log = log
 
     def metrics(self) -> dict[str, float]:
         """Return the samples by name without `etcd_manager_`, or nothing if the recorder is not listening yet."""
@@ -112,7 +115,8 @@ class RecordingSite:
     """A directory with a backup store, and the processes that were started in it."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.store = directory, directory / "store"
+        self.directory = directory
+        self.store = directory / "store"
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def spawn(self, command: list[str], name: str, variables: Mapping[str, str] = {}) -> subprocess.Popen[bytes]:

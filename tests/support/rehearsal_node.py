@@ -52,7 +52,9 @@ def create_node(
     directory: Path, edit: Edit = lambda _: None, secrets: Mapping[str, bytes] | None = None
 ) -> RehearsalNode:
     """Write the example cluster's state store, and apply its edited control-plane configuration to a directory."""
-    store, root, conf = LocalStore(directory / "state"), directory / "node", directory / "kube_env.yaml"
+    store = LocalStore(directory / "state")
+    root = directory / "node"
+    conf = directory / "kube_env.yaml"
     cluster = build_example_cluster("demo.example.com", base=f"file://{directory}/state", now=datetime.now(UTC))
     group = cluster.control_plane[0]
     boot = load_yaml(write_state_store(store, cluster)[group.name], where="boot")

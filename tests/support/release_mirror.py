@@ -22,7 +22,8 @@ def build_kubernetes_files(version: str, platform: str, binary: bytes) -> dict[s
 
 
 def build_etcd_files(version: str, platform: str, binaries: Mapping[str, bytes]) -> dict[str, bytes]:
-    stem, archive = f"etcd-v{version}-{platform}", io.BytesIO()
+    stem = f"etcd-v{version}-{platform}"
+    archive = io.BytesIO()
     members = {f"{stem}/{name}": content for name, content in {"README.md": b"etcd", **binaries}.items()}
     if platform.startswith("linux"):
         name = f"{stem}.tar.gz"

@@ -53,7 +53,8 @@ _GROUPS = {
     """,
 }
 #: SCMP_ACT_ALLOW and SCMP_ACT_ERRNO from seccomp.h.
-_ALLOW, _FAIL_WITH_ERRNO = 0x7FFF0000, 0x00050000
+_ALLOW = 0x7FFF0000
+_FAIL_WITH_ERRNO = 0x00050000
 
 
 def rhel8_prefix(unit: str) -> tuple[str, ...]:

@@ -30,7 +30,9 @@ def encode_public(key, encoding=serialization.Encoding.PEM):
 
 
 def write_keys(directory: Path, name: str = "signing") -> KeyFiles:
-    key, private, public = ec.generate_private_key(ec.SECP256R1()), directory / f"{name}.key", directory / f"{name}.pub"
+    key = ec.generate_private_key(ec.SECP256R1())
+    private = directory / f"{name}.key"
+    public = directory / f"{name}.pub"
     private.write_bytes(encode_private(key))
     public.write_bytes(encode_public(key))
     return KeyFiles(str(private), str(public))

@@ -106,7 +106,8 @@ def bolt_database(keys: int) -> bytes:
 
 
 def _leaf(page: int, pairs: list[tuple[int, bytes, bytes]]) -> bytes:
-    elements, content = b"", b""
+    elements = b""
+    content = b""
     for index, (flags, key, value) in enumerate(pairs):
         position = (len(pairs) - index) * 16 + len(content)
         elements += struct.pack("<IIII", flags, position, len(key), len(value))

@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey, RSAPublicNumbers
 
-OWNER, ENDORSEMENT = 0x40000001, 0x4000000B
+OWNER = 0x40000001
+ENDORSEMENT = 0x4000000B
 PASSWORD_SESSION = struct.pack(">IIHBH", 9, 0x40000009, 0, 0, 0)
 
 #: fixedTPM, fixedParent, sensitiveDataOrigin, userWithAuth, restricted, sign.

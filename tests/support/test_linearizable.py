@@ -57,11 +57,14 @@ def test_linearizability_checker_classifies_example_histories(history: list[Oper
 
 @pytest.mark.parametrize("seed", range(30))
 def test_linearizability_checker_accepts_valid_register_history_and_rejects_stale_read(seed: int) -> None:
-    rng, state, now = random.Random(seed), None, 0.0
+    rng = random.Random(seed)
+    state = None
+    now = 0.0
     history: list[Operation] = []
     for number in range(150):
         now += 1
-        began, ended = now - rng.uniform(0, 3), now + rng.uniform(0, 3)
+        began = now - rng.uniform(0, 3)
+        ended = now + rng.uniform(0, 3)
         if rng.random() < 0.5:
             state = number
             history.append(write(number, began, math.inf if rng.random() < 0.05 else ended))

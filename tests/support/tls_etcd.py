@@ -48,7 +48,8 @@ def write_keypair(
     days: tuple[int, int] = (-1, 1),
 ) -> tuple[Path, Path]:
     """Write a certificate whose common name is the file's name, and its key. `days` is its validity from now."""
-    key, (first, last) = generate_ec_key(), (datetime.now(UTC) + timedelta(days=each) for each in days)
+    key = generate_ec_key()
+    (first, last) = (datetime.now(UTC) + timedelta(days=each) for each in days)
     request = CertificateRequest(common_name=stem.name, alternate_names=tuple(names), usage=usage)
     pem = issue_certificate(request, signer=signer or get_test_ca("etcd-ca"), key=key, not_before=first, not_after=last)
     stem.with_suffix(".crt").write_bytes(pem)
@@ -73,7 +74,8 @@ def running_tls_etcd(
     tls = ("--client-cert-auth", f"--trusted-ca-file={ca}", f"--cert-file={server}", f"--key-file={server_key}")
     # One member needs no time for an election.
     fast = ("--heartbeat-interval=10", "--election-timeout=100")
-    binaries, peer = etcd_binaries("default"), f"http://127.0.0.1:{free_port()}"
+    binaries = etcd_binaries("default")
+    peer = f"http://127.0.0.1:{free_port()}"
     argv = [
         *(binaries / "etcd", "--name=one", f"--data-dir={directory}/data", f"--initial-cluster=one={peer}"),
         *(f"--listen-client-urls={url},{plain_url}", f"--advertise-client-urls={url}"),

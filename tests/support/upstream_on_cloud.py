@@ -88,7 +88,8 @@ class UpstreamMachine:
     def discover(self) -> Discovery:
         """Run etcd-manager until it has mounted a volume and has written its peers to /etc/hosts."""
         self.plug_in_disks()
-        log, hosts = self.root / "log", self.root / "etc/hosts"
+        log = self.root / "log"
+        hosts = self.root / "etc/hosts"
         deadline = time.monotonic() + _TIMEOUT.total_seconds()
         with log.open("wb") as output, subprocess.Popen(self._command(), stdout=output, stderr=output) as process:
             try:
@@ -124,7 +125,8 @@ class UpstreamMachine:
                     link.symlink_to(os.path.relpath(device, link.parent))
 
     def _command(self) -> list[str]:
-        query, environment = self.node.query, self.cloud.environment(self.node.instance)
+        query = self.node.query
+        environment = self.cloud.environment(self.node.instance)
         # If volumes have no name tag, kops passes the instance group's tag in that flag. nodeup appends it to the tags.
         *tags, name_tag = (*query.tags, query.name_tag) if query.name_tag else query.tags
         return [
@@ -228,8 +230,11 @@ def _write_cloud_config(machine: UpstreamMachine, url: str) -> None:
 
 def _create_tls_context(root: Path, host: str) -> ssl.SSLContext:
     """Issue a certificate for the API's host name, from a new CA that only this machine trusts."""
-    now, key, ca_key = datetime.now(UTC), generate_ec_key(), generate_ec_key()
-    begin, end = now - timedelta(hours=1), now + timedelta(days=1)
+    now = datetime.now(UTC)
+    key = generate_ec_key()
+    ca_key = generate_ec_key()
+    begin = now - timedelta(hours=1)
+    end = now + timedelta(days=1)
     ca = create_self_signed_ca("test", key=ca_key, not_before=begin, not_after=end)
     (root / "etc/ca.pem").write_bytes(ca)
     request = CertificateRequest(common_name=host, alternate_names=(host,), usage=CertificateUsage.SERVER)

@@ -15,7 +15,8 @@ from tests.support.snapshot import snapshot
 
 def write_upstream_store(store: Store, backup_times: Iterable[datetime], *, members: int = 3) -> list[str]:
     """Write the control files and one backup for each time, and return the backups' names."""
-    spec, names = {"memberCount": members, "etcdVersion": "3.5.16"}, []
+    spec = {"memberCount": members, "etcdVersion": "3.5.16"}
+    names = []
     store.write("control/etcd-cluster-spec", json.dumps(spec).encode())
     store.write("control/etcd-cluster-created", b'{"timestamp":1767225600000000000}')
     for number, time in enumerate(backup_times, start=1):

@@ -59,7 +59,8 @@ def remove_linux_calls() -> None:
 def _hide_linux_paths() -> None:
     events = {"open", "os.listdir", "os.scandir"}
     sys.addaudithook(lambda event, arguments: event in events and _refuse_linux_path(arguments[0]))
-    stat, access = os.stat, os.access
+    stat = os.stat
+    access = os.access
     os.stat = lambda path, **options: _refuse_linux_path(path) or stat(path, **options)
     os.access = lambda path, *more, **options: path != "/dev/shm" and access(path, *more, **options)
 

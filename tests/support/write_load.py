@@ -31,7 +31,9 @@ class WriteLoad:
     async def run(self) -> None:
         clients = [self.group.client(name) for name in self.group.names]
         try:
-            last, number, at = time.monotonic(), 0, 0
+            last = time.monotonic()
+            number = 0
+            at = 0
             while True:
                 try:
                     await clients[at].put(b"load/%06d" % number, b"%d" % number, deadline=timedelta(seconds=1))
@@ -43,7 +45,8 @@ class WriteLoad:
                 if now - last > 0.1:
                     self.pauses.append(round(now - last, 2))
                 self.longest_pause = max(self.longest_pause, now - last)
-                last, number = now, number + 1
+                last = now
+                number = number + 1
                 self.written = number
                 await asyncio.sleep(0.005)
         finally:

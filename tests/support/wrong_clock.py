@@ -65,9 +65,11 @@ def clock_library(directory: Path) -> Path:
 
 def start_with_clock(group: ManagerGroup, name: str, shim: Path, wrong: timedelta) -> None:
     """Start one manager whose wall clock is offset by `wrong`."""
-    usual, group.environment = (
-        group.environment,
-        {**group.environment, "LD_PRELOAD": str(shim), "TEST_CLOCK_SECONDS": str(int(wrong.total_seconds()))},
-    )
+    usual = group.environment
+    group.environment = {
+        **group.environment,
+        "LD_PRELOAD": str(shim),
+        "TEST_CLOCK_SECONDS": str(int(wrong.total_seconds())),
+    }
     group.start(name)
     group.environment = usual

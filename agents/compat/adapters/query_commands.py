@@ -81,7 +81,8 @@ def open_source(
     arguments: argparse.Namespace, source: data_source.DataSource, *, is_baseline: bool = False
 ) -> AbstractContextManager[KeyState]:
     """Open a source, and report on stderr how recent its data is."""
-    access, options = parse_backup_reading_options(arguments), get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
+    options = get_common_options(arguments)
     point_option = "--to" if "to" in arguments else "--at"
     return _notes.open_source_with_notes(access, source, options, is_baseline=is_baseline, point_option=point_option)
 

@@ -20,7 +20,9 @@ from etcdmanager.object_history.undelete._plan import adapt_candidates
 from etcdmanager.object_history.undelete.model import Action, Candidate, Document, LeftVolume, LiveObjects, Step
 
 TRANSIENT_RESOURCES = frozenset(Transient.resources)
-choose_status, plan_volume, may_be_erased = CustomResource().choose_status, Volume().plan, Volume().may_be_erased
+choose_status = CustomResource().choose_status
+plan_volume = Volume().plan
+may_be_erased = Volume().may_be_erased
 
 
 def adapt_to_definitions(candidates: Sequence[Candidate], live: Mapping[ObjectKey, Document]) -> list[Candidate]:

@@ -91,7 +91,8 @@ def _export(
         read_upstream_spec(store)
         job = _prepare_job(arguments, find_target, backup)
         stored = export_to_upstream(job, store, overwrite=arguments.overwrite, anyway=arguments.anyway)
-        steps, content = plan_upstream_restore(store.url, stored.name), {"store": store.url, "name": stored.name}
+        steps = plan_upstream_restore(store.url, stored.name)
+        content = {"store": store.url, "name": stored.name}
         _print_export(arguments, job, stored.snapshot, f"backup {stored.name} to {store.url}", steps, dict(content))
         return job
     require_usable_path(file, overwrite=arguments.overwrite)
@@ -106,7 +107,8 @@ def _export(
 
 def _parse_backup_and_file(arguments: argparse.Namespace) -> tuple[str, Path | None]:
     """Return the backup's name or "", and the file, which is None with --to-upstream."""
-    words, is_to_file = [str(word) for word in arguments.words], arguments.to_upstream is None
+    words = [str(word) for word in arguments.words]
+    is_to_file = arguments.to_upstream is None
     # An unset shell variable must not select the newest state.
     if any(value is not None and not value.strip() for value in (*words, arguments.at, arguments.to_upstream)):
         raise SpecError("an argument or the value of --at or --to-upstream is empty", code="usage")
@@ -134,7 +136,8 @@ def _is_backup_name(file: str) -> bool:
 def _prepare_job(arguments: argparse.Namespace, find_target: Callable[[], Target], backup: str) -> ExportJob:
     request = parse_point_in_time_options(arguments) or PointRequest(at="", nearest=arguments.nearest)
     target = find_target()
-    backups, directories = target.backups, tuple[str, ...]()
+    backups = target.backups
+    directories = tuple[str, ...]()
     source = choose_export_source(target, backup, request, history=arguments.history)
     if source.path is not None:
         places = find_binary_directories(tuple(arguments.binaries), target.etcd, config_path=target.config_path)
@@ -158,7 +161,9 @@ def _print_export(
     steps: NextSteps,
     destination: dict[str, object],
 ) -> None:
-    contents, source, warnings = snapshot.contents, job.source, list_warnings(snapshot)
+    contents = snapshot.contents
+    source = job.source
+    warnings = list_warnings(snapshot)
     lines = [
         f"wrote and verified {written}",
         (

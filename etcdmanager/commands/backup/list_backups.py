@@ -220,7 +220,8 @@ def _format_empty_listing(listing: _Listing) -> str:
 
 def _format_cells(row: BackupDetails, number: int | str, now: datetime) -> list[object]:
     """Return the table cells for `_COLUMNS` followed by `_WIDE_COLUMNS`."""
-    manifest, listed = row.manifest, row.listed
+    manifest = row.manifest
+    listed = row.listed
     return [
         number,
         listed.text,

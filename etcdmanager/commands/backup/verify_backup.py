@@ -82,7 +82,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if arguments.deep
         else None
     )
-    steps, should_record = StepReporter(), find_upstream_cluster(target.store, target.etcd) is None
+    steps = StepReporter()
+    should_record = find_upstream_cluster(target.store, target.etcd) is None
     outcomes = [
         verify_stored_backup(
             backups,

@@ -48,7 +48,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = resolve_target(arguments, arguments.etcd)
     require_managed_store(target.store)
     change = plan_spec_change(target, member_count=arguments.member_count, etcd_version=arguments.etcd_version)
-    before, after, refused = change.before, change.after, change.refused
+    before = change.before
+    after = change.after
+    refused = change.refused
     code = refused.code if refused is not None else ""
     document = {
         **target.identity_fields,

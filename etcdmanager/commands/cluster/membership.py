@@ -80,7 +80,8 @@ def _run(arguments: argparse.Namespace, verb: MemberOperation) -> ExitCode:
         plan = _build_move_plan(report, member)
     else:
         removal = plan_member_removal(report, verb, name, datetime.now(UTC))
-        member, plan = removal.member, _build_removal_plan(target, verb, removal)
+        member = removal.member
+        plan = _build_removal_plan(target, verb, removal)
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
     timeout = parse_human_duration(arguments.timeout)

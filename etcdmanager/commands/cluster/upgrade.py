@@ -89,7 +89,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     if exit_code is not None:
         return exit_code
-    options, timeout = get_common_options(arguments), parse_human_duration(arguments.timeout)
+    options = get_common_options(arguments)
+    timeout = parse_human_duration(arguments.timeout)
     text = start_upgrade(plan, reason=arguments.reason)
     content = {**target.identity_fields, "to": str(plan.desired), "done": False}
     blocked = plan.upgrade_path.blocked

@@ -51,11 +51,13 @@ def parse_point_in_time_options(arguments: argparse.Namespace) -> PointRequest |
     Raises:
         SpecError: If the value of --before is invalid.
     """
-    at, before_revision = arguments.at or "", 0
+    at = arguments.at or ""
+    before_revision = 0
     if arguments.before is not None:
         before = _parse_before(arguments.before)
         if isinstance(before, int):
-            at, before_revision = str(before - 1), before
+            at = str(before - 1)
+            before_revision = before
         else:
             at = format_timestamp(before - MICROSECOND)
     if not at:

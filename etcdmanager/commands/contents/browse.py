@@ -54,7 +54,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the key count and size of each group, and the totals."""
-    options, access = get_common_options(arguments), parse_backup_reading_options(arguments)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
     namespaces = parse_namespace_options(arguments)
     positionals = split_positionals(access, [arguments.backup, arguments.prefix, *arguments.names])
     source = choose_source(positionals.backups, at=arguments.at, revision=arguments.rev)

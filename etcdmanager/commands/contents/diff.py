@@ -73,8 +73,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare two states and exit with code 2 if they differ."""
-    options, access = get_common_options(arguments), parse_backup_reading_options(arguments)
-    namespaces, as_yaml = parse_namespace_options(arguments), bool(arguments.output)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
+    namespaces = parse_namespace_options(arguments)
+    as_yaml = bool(arguments.output)
     positionals, earlier, later = _parse_sides(arguments, access)
     finder = ApiServerFinder(parse_api_server_options(arguments), access, reads_file=is_snapshot_file(earlier))
     if as_yaml:

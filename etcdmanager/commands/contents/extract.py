@@ -60,7 +60,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Write the files. They are readable only by their owner, because they may contain Secrets."""
     out: Path = arguments.out
-    options, access = get_common_options(arguments), parse_backup_reading_options(arguments)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
     namespaces = parse_namespace_options(arguments)
     given = [arguments.backup, arguments.prefix, *arguments.names]
     positionals = split_positionals(access, given, min_words=0 if namespaces.is_given else 1)

@@ -70,7 +70,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print keys or objects. Binary values are only summarized unless --output or --print-value-only is given."""
-    options, access = get_common_options(arguments), parse_backup_reading_options(arguments)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
     namespaces = parse_namespace_options(arguments)
     given = [arguments.backup, arguments.key, *arguments.names]
     positionals = split_positionals(access, given, min_words=0 if namespaces.is_given else 1)
@@ -90,7 +91,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             names = require_objects(keys, selection, namespaces, access.format_selection)
             is_list = len(selectors) > 1 or len(names) > 1 or not selectors[0].name
         else:
-            is_list, key = arguments.prefix, selection.prefix
+            is_list = arguments.prefix
+            key = selection.prefix
             names = (
                 require_keys_with_prefix(keys, key) if is_list else (require_key(keys, key, access.format_selection),)
             )
@@ -142,7 +144,8 @@ def _print_objects(
 
 
 def _print_values(options: CommonOptions, values: Iterable[StoredValue], *, by_name: bool, keys_only: bool) -> None:
-    items, text = [], ""
+    items = []
+    text = ""
     if options.json:
         items = [_build_document(stored) for stored in values]
     elif by_name and not keys_only:
@@ -153,7 +156,8 @@ def _print_values(options: CommonOptions, values: Iterable[StoredValue], *, by_n
 
 
 def _build_row(stored: StoredValue) -> tuple[object, ...]:
-    name, metadata = parse_object_key(stored.key), read_metadata(stored.value)
+    name = parse_object_key(stored.key)
+    metadata = read_metadata(stored.value)
     created = format_timestamp(metadata.creation_time) if metadata and metadata.creation_time else None
     terminating = " (terminating)" if metadata and metadata.deletion_time else ""
     namespace = name.namespace if name and name.namespace else None

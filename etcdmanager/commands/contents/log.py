@@ -74,7 +74,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Print the selected changes while they are read. Notes and hints go to stderr."""
-    options, access = get_common_options(arguments), parse_backup_reading_options(arguments)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
     changes = resolve_range(access, arguments.since, arguments.until, whole_history=bool(arguments.objects))
     selection = resolve_change_selection(
         parse_namespace_options(arguments), arguments.objects, changes, is_prefix=arguments.prefix
@@ -90,7 +91,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     ):
         items = changes.timeline.changes(since=changes.since, until=changes.until, select=keys.select)
         written = stream_changes(items, output, differ, only_deletions=arguments.deleted)
-    shows_notes, first = not options.json and options.verbosity >= 0, written.first
+    shows_notes = not options.json and options.verbosity >= 0
+    first = written.first
     # A summary reads a full backup, which would slow down a plain list of all changes.
     wants_summary = arguments.deleted or (shows_notes and selection != ChangeSelection() and written.first_deletion)
     summary = _summarize(arguments, selection, changes, finder) if first and wants_summary else DeletionSummary()

@@ -129,7 +129,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Find the deletion, show the plan, and execute it after confirmation."""
-    selection, options = format_selection(arguments), format_undelete_options(arguments)
+    selection = format_selection(arguments)
+    options = format_undelete_options(arguments)
 
     helm_options = {"--kubeconfig": arguments.kubeconfig, "--kube-context": arguments.context}
     helm_selection = "".join(f" {name} {shlex.quote(str(value))}" for name, value in helm_options.items() if value)
@@ -143,8 +144,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _run(arguments: argparse.Namespace) -> ExitCode:
-    wanted, options = _parse_options(arguments), get_common_options(arguments)
-    access, open_api = parse_backup_reading_options(arguments), partial(open_live_api, arguments)
+    wanted = _parse_options(arguments)
+    options = get_common_options(arguments)
+    access = parse_backup_reading_options(arguments)
+    open_api = partial(open_live_api, arguments)
     target = access.find_target()
     open_decoder = partial(_open_decoder, parse_api_server_options(arguments), access, open_api, wanted.objects)
     open_history = partial(_open_history, target, open_decoder, access.scratch)
@@ -181,7 +184,8 @@ def _run(arguments: argparse.Namespace) -> ExitCode:
 
 def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
     """Reject invalid options before the slow search. An empty value must not select everything."""
-    now, filters = datetime.now(UTC), (arguments.selector, arguments.release, arguments.since)
+    now = datetime.now(UTC)
+    filters = (arguments.selector, arguments.release, arguments.since)
     if arguments.at:
         parse_bound(arguments.at, now=now)
     if arguments.selector is not None:
@@ -279,7 +283,8 @@ def _build_document(target: Target, proposal: Proposal) -> dict[str, object]:
 
 def _format_period(proposal: Proposal, *, is_done: bool = False) -> str:
     """Return the lines about deletions in the period that may have been intended, or "" if there are none."""
-    routine, incidents = proposal.found.routine, proposal.found.incidents
+    routine = proposal.found.routine
+    incidents = proposal.found.incidents
     lines: list[str] = []
     if routine:
         lines += ("", "Routine deletions by controllers, which are undone only if you name the objects:")

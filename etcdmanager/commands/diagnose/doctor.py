@@ -51,7 +51,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     with explaining_deletion(target):
         checkup = run_checkup(target, config, may_probe=not arguments.read_only, may_fix=arguments.fix, limit=limit)
-    diagnosis, fixed, not_fixed = checkup.diagnosis, checkup.fixed, checkup.not_fixed
+    diagnosis = checkup.diagnosis
+    fixed = checkup.fixed
+    not_fixed = checkup.not_fixed
     lines = [
         f"{target.cluster} {target.etcd}",
         *(f"fixed: {text}" for text in fixed),

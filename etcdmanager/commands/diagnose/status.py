@@ -122,7 +122,8 @@ def _build_status(cluster: str, reports: tuple[ClusterReport, ...]) -> tuple[dic
 def _build_recording_status(cluster: str, report: ClusterReport, now: datetime) -> tuple[dict[str, object], str, bool]:
     """Like `_build_status`, for a recorder's store. A recorder knows only the member that it reads."""
     problems = list_recording_problems(report, now)
-    members, point = report.members if is_recording(report, now) else (), report.deltas.current_at
+    members = report.members if is_recording(report, now) else ()
+    point = report.deltas.current_at
     row = (
         summarize_health(report, now),
         report.leader if members else None,
@@ -164,7 +165,8 @@ def _format_header(cluster: str, reports: tuple[ClusterReport, ...], now: dateti
 
 def _format_row(report: ClusterReport, now: datetime) -> tuple[object, ...]:
     cluster = report.cluster
-    serving, until = cluster.serving_members, cluster.certificates_until
+    serving = cluster.serving_members
+    until = cluster.certificates_until
     leader_time = now + report.clock_offset
     return (
         report.etcd,

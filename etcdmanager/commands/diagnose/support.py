@@ -53,7 +53,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     Sources that are unavailable do not stop the collection.
     """
-    host, now = LocalHost(), SystemClock().now()
+    host = LocalHost()
+    now = SystemClock().now()
     config = load_node_config(arguments.etcd, path=arguments.config)
     target = resolve_target(arguments, arguments.etcd, patience=STATUS_REQUEST_TIMEOUT)
     data_dir = find_data_directory(config) if config is not None else ""

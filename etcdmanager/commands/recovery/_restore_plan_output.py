@@ -65,7 +65,9 @@ def preview_point_in_time_restore(
 
 def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
     """Format the restore plan as text. `gone` names the members that the operator declared lost."""
-    target, contents, size = plan.target, plan.verified.contents, format_size(plan.verified.contents.size_bytes)
+    target = plan.target
+    contents = plan.verified.contents
+    size = format_size(plan.verified.contents.size_bytes)
     situation = plan.judgement.found
     stats = f"{format_count(contents.keys, 'key')}  {count_of(contents.leases, 'lease')}  revision {contents.revision}"
     members = count_of(situation.spec.member_count, "member")
@@ -116,7 +118,8 @@ def format_restore_plan(plan: RestorePlan, gone: Sequence[str]) -> str:
 
 def format_data_warnings(plan: RestorePlan) -> list[str]:
     """Return warnings about disk space, about upstream, and about backup contents that may block clients or change."""
-    survey, target = plan.verified.survey, plan.target
+    survey = plan.verified.survey
+    target = plan.target
     warnings = _find_space_shortages(plan)
     if plan.is_executor_unknown:
         warnings.append(UNKNOWN_EXECUTOR_WARNING)
@@ -142,7 +145,8 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
         lines.append(describe_newer_without_data(plan.without_data))
     live = plan.judgement.found.live
     if plan.own_store and (live is None or not is_leader_report_fresh(live, plan.judgement.found.now)):
-        name, target_url = plan.listed.text, plan.target.store.url
+        name = plan.listed.text
+        target_url = plan.target.store.url
         lines += [
             (
                 f"No leader is using {target_url}, and this node's manager uses {plan.own_store}. "
@@ -159,7 +163,8 @@ def format_store_warnings(plan: RestorePlan) -> list[str]:
 
 def build_restore_plan_document(plan: RestorePlan, gone: Collection[str] = ()) -> dict[str, object]:
     """Build the plan's document for --json output."""
-    contents, situation = plan.verified.contents, plan.judgement.found
+    contents = plan.verified.contents
+    situation = plan.judgement.found
     live = None
     if situation.live is not None:
         live = encode_attributes(situation.live, "reported_at", "leader", "has_quorum", "revision")
@@ -214,7 +219,9 @@ def format_confirm_options(
 
 def format_point_in_time_plan(plan: PointInTimePlan) -> list[str]:
     """Return the plan's lines that describe the full backup and the deltas of a point-in-time restore."""
-    path, at, now = plan.point.path, plan.point.at, plan.judgement.found.now
+    path = plan.point.path
+    at = plan.point.at
+    now = plan.judgement.found.now
     relation = f"the last one before {plan.before_revision}," if plan.before_revision else "the latest revision"
     return [
         f"Revision {path.revision}, {relation} as of {format_timestamp(at)} ({format_age(now - at)} ago)",
@@ -261,7 +268,9 @@ def _find_space_shortages(plan: RestorePlan) -> list[str]:
 
 def _describe_data_loss(plan: RestorePlan) -> str:
     """Describe the data that the restore loses, and how to lose less if deltas follow the backup."""
-    chosen, live, now = plan.judgement.chosen, plan.judgement.found.live, plan.judgement.found.now
+    chosen = plan.judgement.chosen
+    live = plan.judgement.found.live
+    now = plan.judgement.found.now
     taken_at = format_timestamp(chosen.taken_at)
     beyond = plan.beyond
     if (
@@ -321,7 +330,8 @@ def _describe_newer_data(checks: RestoreCheckResult, live: LeaderReport) -> str:
 
 
 def _compare_with_live_cluster(plan: RestorePlan) -> str:
-    live, now = plan.judgement.found.live, plan.judgement.found.now
+    live = plan.judgement.found.live
+    now = plan.judgement.found.now
     if live is None:
         return "no manager has ever reported the cluster's status, so it is unknown whether the cluster has newer data"
     age = format_age(now - live.reported_at)

@@ -58,7 +58,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     plan = plan_state_recovery(request)
     if (exit_code := show_plan_or_confirm(arguments, "", _preview(request, plan))) is not None:
         return exit_code
-    steps, total = StepReporter(), len(plan.selection.wanted)
+    steps = StepReporter()
+    total = len(plan.selection.wanted)
     result = recover_state(
         request, plan, on_progress=lambda done: steps.show(f"brought back {done} of {total} objects")
     )

@@ -40,7 +40,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     """Show the files that the state store lacks, and create them once the plan is confirmed."""
     if not arguments.backup_store:
         raise SpecError("no secondary store selected", code="usage", hint="pass its URL with --backup-store")
-    secondary, options = resolve_target(arguments, arguments.etcd), get_common_options(arguments)
+    secondary = resolve_target(arguments, arguments.etcd)
+    options = get_common_options(arguments)
     copies = read_copies(KeyCopyStore(secondary.store, secondary.backups.keys))
     if arguments.list:
         items = [_summarize(number, copy) for number, copy in copies.items()]
@@ -48,7 +49,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_result(options, "KeyCopyList", {"items": items}, format_table(("COPY", "TAKEN", "FILES", "CA"), rows))
         return ExitCode.OK if any(isinstance(copy, KeyCopy) for copy in copies.values()) else ExitCode.FINDING
     copy = choose_copy(copies, arguments.copy)
-    cluster, state = copy.state.cluster, _select_state_store(arguments, copy)
+    cluster = copy.state.cluster
+    state = _select_state_store(arguments, copy)
     directory = ClusterDirectory(f"{state}/{cluster}", os.environ)
     plan = plan_key_restore(copy.state, directory)
     notes = [*plan.notes, *describe_earlier_copies(copies, copy)]

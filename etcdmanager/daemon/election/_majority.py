@@ -44,7 +44,8 @@ _CAMPAIGN_SECONDS = 0.2
 _RESPONSE_SECONDS = 2.0
 #: A leader that cannot write steps down again after a delay in this range, which grows with the outage. Each time
 #: leaves the cluster briefly without a leader.
-_MIN_BACKOFF_SECONDS, _MAX_BACKOFF_SECONDS = 60.0, 600.0
+_MIN_BACKOFF_SECONDS = 60.0
+_MAX_BACKOFF_SECONDS = 600.0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -94,7 +95,8 @@ class MajorityElection(Elector):
 
     def release(self) -> None:
         """Give up the current epoch, and mark the record as released. The next round notifies the peers."""
-        term, was_leader = self._term, self.lease is not None
+        term = self._term
+        was_leader = self.lease is not None
         if term is not None:
             self.raise_epoch_above(term.record.epoch)
             if was_leader:
@@ -102,7 +104,8 @@ class MajorityElection(Elector):
 
     def get_takeover_delay(self) -> timedelta | None:
         """Return the time until a rival's long-lived record expires, or None if there is no such record."""
-        record, left = self._published.record, self._published.compute_rival_expiry() - self._elapsed()
+        record = self._published.record
+        left = self._published.compute_rival_expiry() - self._elapsed()
         return timedelta(seconds=left) if record is not None and record.is_long and left > 0 else None
 
     def next_step_delay(self) -> timedelta:
@@ -119,7 +122,8 @@ class MajorityElection(Elector):
 
     def next_round_delay(self) -> timedelta | None:
         """Return the time until the next request to the peers, or None if this manager may not campaign."""
-        term, now = self._term, self._elapsed()
+        term = self._term
+        now = self._elapsed()
         if term is not None:
             if self._is_over(term) or self._round_at < term.started or not term.leases:
                 return timedelta()
@@ -132,15 +136,20 @@ class MajorityElection(Elector):
 
     def start_round(self) -> LeaseRequest | None:
         """Return the next request for the peers, after handling it as a voter."""
-        term, self._round_at = self._term, self._elapsed()
+        term = self._term
+        self._round_at = self._elapsed()
         if term is None:
             if not self._may_campaign():
                 return None
-            kind, epoch = LeaseKind.PRE_VOTE, 0
+            kind = LeaseKind.PRE_VOTE
+            epoch = 0
         elif self._is_over(term):
-            kind, epoch, self._term = LeaseKind.RESIGN, term.record.epoch, None
+            kind = LeaseKind.RESIGN
+            epoch = term.record.epoch
+            self._term = None
         else:
-            kind, epoch = LeaseKind.VOTE, term.record.epoch
+            kind = LeaseKind.VOTE
+            epoch = term.record.epoch
         request = LeaseRequest(kind=kind, epoch=epoch, instance=self._me.instance, duration=PEER_LEASE)
         try:
             response = self.handle_request(self._me.id, request)
@@ -172,7 +181,8 @@ class MajorityElection(Elector):
 
     def _count_vote(self, term: _Term, peer: str, *, until: float) -> None:
         term.leases[peer] = max(until, term.leases.get(peer, 0.0))
-        expiries, quorum = sorted(term.leases.values(), reverse=True), self.quorum
+        expiries = sorted(term.leases.values(), reverse=True)
+        quorum = self.quorum
         if len(expiries) >= quorum:
             if not term.majority_until:
                 log.info("elected as the leader with epoch %d by %s", term.record.epoch, ", ".join(sorted(term.leases)))
@@ -196,7 +206,8 @@ class MajorityElection(Elector):
             disk=self._me.disk,
             by_majority=True,
         )
-        self._term, self._supporters = _Term(record=record, former=former, started=now), {}
+        self._term = _Term(record=record, former=former, started=now)
+        self._supporters = {}
 
     def _may_campaign(self) -> bool:
         now = self._elapsed()
@@ -260,7 +271,9 @@ class MajorityElection(Elector):
         if self._published.write(build_renewed_record(term.record, now=self._now(), ttl=lifetime)):
             if not term.is_published:
                 self.verify_store_soon()  # Another group may have elected its leader at the same moment.
-            term.is_published, self._unwritable_since, self._yielded_at = True, float("inf"), float("-inf")
+            term.is_published = True
+            self._unwritable_since = float("inf")
+            self._yielded_at = float("-inf")
             return
         delay = min(max(self._yielded_at - self._unwritable_since, _MIN_BACKOFF_SECONDS), _MAX_BACKOFF_SECONDS)
         term.is_published = is_backing_off = self._elapsed() - self._yielded_at < delay

@@ -98,7 +98,8 @@ def plan_renewal(
         group: The other managers, or None if they are not tracked. The lifetime is then always short.
         now: The local monotonic time.
     """
-    record, written = tenure.confirmed.record, tenure.confirmed.started
+    record = tenure.confirmed.record
+    written = tenure.confirmed.started
     # The lease of a new witness must outlast every action that has already started.
     chosen = {
         peer: token

@@ -22,7 +22,8 @@ class Alarm:
 
     async def wait(self) -> None:
         """Return when no time is left. It always yields to the event loop, so a caller in a loop cannot starve it."""
-        loop, delay = asyncio.get_running_loop(), self._delay()
+        loop = asyncio.get_running_loop()
+        delay = self._delay()
         while True:
             seconds = _MAX_SLEEP_SECONDS if delay is None else min(max(delay.total_seconds(), 0), _MAX_SLEEP_SECONDS)
             self._waiter = loop.create_future()

@@ -41,8 +41,10 @@ class Voter:
 
     def handle_request(self, sender: str, request: LeaseRequest) -> LeaseResponse:
         """Grant or refuse a request. A new epoch is on disk before the vote is granted."""
-        setup, vote = self._setup, self._vote
-        now, record = setup.elapsed(), vote.record
+        setup = self._setup
+        vote = self._vote
+        now = setup.elapsed()
+        record = vote.record
         is_same_process = record is not None and (record.holder, record.instance) == (sender, request.instance)
         is_same_epoch = is_same_process and record is not None and record.epoch == request.epoch
         is_free = is_same_process or now >= vote.until
@@ -52,7 +54,8 @@ class Voter:
         elif request.kind is LeaseKind.RESIGN and is_same_epoch:
             self._vote = _Vote(record=record, until=min(vote.until, now))
         elif request.kind is LeaseKind.VOTE and is_free and setup.accept_epoch(sender, request.epoch):
-            granted, until = True, setup.elapsed() + request.duration.total_seconds()
+            granted = True
+            until = setup.elapsed() + request.duration.total_seconds()
             self._vote = _Vote(record=record if is_same_epoch else self._describe(sender, request), until=until)
         return LeaseResponse(granted=granted, highest_epoch=setup.highest_epoch())
 

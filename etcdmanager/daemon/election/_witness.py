@@ -62,7 +62,9 @@ class LockWitness:
         with self._mutex:
             if self._granted_until is not None and self._elapsed() > self._granted_until:
                 self._retired.append(self._token)
-                self._token, self._granted_until, self._named_in_epoch = _generate_token(), None, 0
+                self._token = _generate_token()
+                self._granted_until = None
+                self._named_in_epoch = 0
             return tuple(self._retired)
 
 

@@ -80,7 +80,8 @@ class LeaseExchange:
                     await asyncio.gather(*(self._send(peer, request) for peer in self._election.list_healthy_peers()))
 
     async def _exchange(self, peer: str, request: LeaseRequest) -> None:
-        elector, sent_at = self._election.current, self._election.elapsed()
+        elector = self._election.current
+        sent_at = self._election.elapsed()
         if (response := await self._send(peer, request)) is not None:
             elector.handle_response(peer, request, response, sent_at=sent_at)
             self._handle_change()

@@ -133,7 +133,9 @@ class LeaderLock(Elector):
 
     def start_round(self) -> LeaseRequest | None:
         """Return the holder's request for leases, a resignation if the lock was just lost, or None."""
-        tenure, last, self._requested_at = self._tenure, self._last_request, self._elapsed()
+        tenure = self._tenure
+        last = self._last_request
+        self._requested_at = self._elapsed()
         if tenure is None or self.lease is None:
             self._last_request = None
             return None if last is None else replace(last, kind=LeaseKind.RESIGN)
@@ -152,7 +154,8 @@ class LeaderLock(Elector):
 
         A holder whose write has failed requests no leases, so that they expire together with its own authority.
         """
-        tenure, last = self._tenure, self._last_request
+        tenure = self._tenure
+        last = self._last_request
         if tenure is None or self.lease is None:
             # Wait for the release, or the peers would read the record too early.
             is_releasing = self._observed is not None and is_held_by(self._observed.record, self._me)
@@ -179,7 +182,8 @@ class LeaderLock(Elector):
             self.raise_epoch_above(response.highest_epoch)
         self._should_recheck |= not response.granted
         if response.granted:
-            expiry, now = sent_at + request.duration.total_seconds(), self._elapsed()
+            expiry = sent_at + request.duration.total_seconds()
+            now = self._elapsed()
             current = {token: until for token, until in self._leases.items() if until > now}
             self._leases = current | {response.token: max(expiry, current.get(response.token, 0.0))}
             self._tokens = self._tokens | {peer: response.token}
@@ -188,7 +192,8 @@ class LeaderLock(Elector):
         tenure = self._tenure
         if tenure is None:
             return None
-        record, expiry = tenure.confirmed.record, compute_lease_expiry(tenure, self._leases)
+        record = tenure.confirmed.record
+        expiry = compute_lease_expiry(tenure, self._leases)
         return LeaderLease(epoch=record.epoch, valid_until=expiry, acquired_at=record.acquired_at, former=tenure.former)
 
     def _is_peer_leading(self) -> bool:
@@ -223,7 +228,8 @@ class LeaderLock(Elector):
         if (watch_expiry := self._get_watch_expiry()) is not None:
             return watch_expiry
         later = self._stepped_at + IDLE_POLL_INTERVAL.total_seconds()
-        seen, reluctance = self._observed, self._reluctance()
+        seen = self._observed
+        reluctance = self._reluctance()
         if seen is None or reluctance is None or self._store_unavailable or self._elapsed() < self._abstains_until:
             return later
         # A short-lived record is polled often, because the wait for its expiry starts when a renewal is first seen.
@@ -272,7 +278,8 @@ class LeaderLock(Elector):
         # The token is retired before the write, so the old holder gets no further lease even if the outcome is unknown.
         retired = self._witness.retire_expired_token()
         self._read_record()
-        started, reluctance = self._elapsed(), self._reluctance()
+        started = self._elapsed()
+        reluctance = self._reluctance()
         if started < self._abstains_until or reluctance is None:
             self._write_release()
             return
@@ -287,7 +294,8 @@ class LeaderLock(Elector):
         )
         if (confirmed := self._write_record(LockWrite(record=record, started=started))) is not None:
             log.info("acquired the leader lock with epoch %d", record.epoch)
-            self._tenure, self._should_recheck = Tenure(confirmed=confirmed, since=started, former=former), True
+            self._tenure = Tenure(confirmed=confirmed, since=started, former=former)
+            self._should_recheck = True
 
     def _write_record(self, write: LockWrite, *, earlier: tuple[LockWrite, ...] = ()) -> LockWrite | None:
         """Write a record if the stored version is unchanged, and return the write that the store now holds.
@@ -301,7 +309,8 @@ class LeaderLock(Elector):
             self._read_record()
             stored = next((one for one in (*earlier, write) if one.record == self.last_seen_record), None)
         else:
-            self._observed, stored = ObservedLock(record=write.record, version=version, seen_since=write.started), write
+            self._observed = ObservedLock(record=write.record, version=version, seen_since=write.started)
+            stored = write
         # If the lease is still valid, the write arrived before any other manager could have seen the record expire.
         if stored is not None and self.lease is None:
             self._require_lock_in_use()

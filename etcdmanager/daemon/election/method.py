@@ -195,4 +195,5 @@ class Election:
             "%s cannot hold the leader lock, so a majority of the managers must be running to elect a leader",
             self._setup.control.url,
         )
-        self.current, self._retry_at = self._majority, 0.0
+        self.current = self._majority
+        self._retry_at = 0.0

@@ -97,7 +97,10 @@ class ConditionalWriteCheck:
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         """Initialize the check. `path` is the file that records a successful check."""
-        self._store, self._host, self._path, self._elapsed = store, host, path, elapsed
+        self._store = store
+        self._host = host
+        self._path = path
+        self._elapsed = elapsed
         self._sleep = sleep
         service = {name: environment[name] for name in _SERVICE_VARIABLES if environment.get(name)}
         self._success_record = dump_json({"trial": _CHECK_VERSION, "store": store.url, "service": service})
@@ -150,7 +153,8 @@ class ConditionalWriteCheck:
             log.warning("no manager can acquire the leader lock, and the store check failed: %s", error)
             if isinstance(error, SpecError) and error.code == STORE_UNFIT:
                 self._host.remove(self._path)
-                self._has_passed, self._refusal = False, error
+                self._has_passed = False
+                self._refusal = error
 
     def _check_until_confirmed(self) -> None:
         retry(

@@ -149,7 +149,8 @@ class EtcdConnections:
 
     async def close(self) -> None:
         """Close all cached clients."""
-        clients, self._clients = self._clients, {}
+        clients = self._clients
+        self._clients = {}
         for cached in clients.values():
             await cached.client.close()
 

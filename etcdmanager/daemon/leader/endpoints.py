@@ -44,7 +44,8 @@ class EndpointBroadcaster:
             return
         results = await asyncio.gather(*(self._send_endpoints(peer.id, entries) for peer in view.peers))
         if all(results):
-            self._sent, self.sent_at = entries, view.now
+            self._sent = entries
+            self.sent_at = view.now
 
     def _get_peer_addresses(self, peer: str) -> tuple[str, ...]:
         """Return a peer's current addresses or, if it has none, only its last known address.

@@ -195,7 +195,8 @@ class LeaderLoop:
         if self._backup is None or self._backup.done() or not self._backup_yields_to_restore:
             return
         log.info("canceling the running backup because a restore is starting")
-        backup, self._backup = self._backup, None
+        backup = self._backup
+        self._backup = None
         backup.cancel()
         await asyncio.wait({backup})
 
@@ -236,7 +237,8 @@ class LeaderLoop:
     def _reap_finished_backup(self) -> None:
         """Clear a finished backup task. An unexpected exception in the task is re-raised and terminates the loop."""
         if self._backup is not None and self._backup.done():
-            backup, self._backup = self._backup, None
+            backup = self._backup
+            self._backup = None
             backup.result()
 
     def _handle_clock_step(self, term: _LeadershipTerm) -> None:
@@ -245,7 +247,8 @@ class LeaderLoop:
         Without this correction, a member that was down briefly could appear to have been down for hours, or a dead
         member might never be replaced.
         """
-        before, self._pass_started = self._pass_started, (self._now(), self._elapsed())
+        before = self._pass_started
+        self._pass_started = (self._now(), self._elapsed())
         by = self._pass_started[0] - before[0] - timedelta(seconds=self._pass_started[1] - before[1])
         if abs(by) > CLOCK_STEP_THRESHOLD:
             log.warning("the system clock was stepped by %+.0f s", by.total_seconds())

@@ -50,7 +50,8 @@ def is_superseded_by_overwrite(key: str) -> bool:
 async def sweep_old_versions(control: Store, *, is_leader: Callable[[], bool]) -> None:
     """Sweep the control directory whenever this manager is the leader, until canceled."""
     sweep = create_version_sweep(control, is_manager_document)
-    delay, level = _INITIAL_DELAY, logging.WARNING
+    delay = _INITIAL_DELAY
+    level = logging.WARNING
     while True:
         await asyncio.sleep(delay.total_seconds())
         delay = _INITIAL_DELAY
@@ -68,4 +69,5 @@ async def sweep_old_versions(control: Store, *, is_leader: Callable[[], bool]) -
                 control.url,
                 error,
             )
-            delay, level = _PASS_INTERVAL, logging.DEBUG
+            delay = _PASS_INTERVAL
+            level = logging.DEBUG

@@ -52,8 +52,11 @@ class SettingsRestarter:
         find_peer: Callable[[str], PeerClient | None],
         tls: Callable[[], ClientTls | None],
     ) -> None:
-        self._member, self._describer, self._etcd = member, describer, local_etcd
-        self._find_peer, self._tls = find_peer, tls
+        self._member = member
+        self._describer = describer
+        self._etcd = local_etcd
+        self._find_peer = find_peer
+        self._tls = tls
         #: Why the outdated etcd is still running, or "" if nothing prevents its restart.
         self.obstacle = ""
         #: True if the obstacle is a setting that would harm the cluster, so that waiting does not help.
@@ -67,7 +70,9 @@ class SettingsRestarter:
         while True:
             record = self._member.process.record
             if record is None or not (outdated := await self._member.list_outdated_settings(record.pid)):
-                self.obstacle, self.is_refused, self._leaderless_since = "", False, None
+                self.obstacle = ""
+                self.is_refused = False
+                self._leaderless_since = None
                 await sleep_until_tick(_IDLE_INTERVAL)
                 continue
             refusal = ""
@@ -78,7 +83,8 @@ class SettingsRestarter:
                 obstacle = str(error)
             if obstacle and obstacle != self.obstacle:
                 log.info("not yet restarting etcd for a change of %s: %s", ", ".join(outdated), obstacle)
-            self.obstacle, self.is_refused = obstacle, bool(refusal)
+            self.obstacle = obstacle
+            self.is_refused = bool(refusal)
             await asyncio.sleep(_RETRY_INTERVAL.total_seconds() * random.uniform(1, 3))  # noqa: S311 - not a secret
 
     async def list_outdated_settings(self, pid: int) -> tuple[str, ...]:
@@ -103,7 +109,8 @@ class SettingsRestarter:
     async def _find_obstacle(self) -> str:
         if obstacle := await self._find_local_obstacle():
             return obstacle
-        address, now = await self._describer.find_client_address(), self._member.setup.clock.monotonic()
+        address = await self._describer.find_client_address()
+        now = self._member.setup.clock.monotonic()
         own = None if address is None else await self._etcd.status(address)
         if address is None or own is None or not own.leader_id:
             self._leaderless_since = self._leaderless_since or now

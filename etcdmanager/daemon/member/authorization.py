@@ -104,7 +104,8 @@ class LeaderTracker:
         if not refusal:
             if view.leadership_token != self.accepted.token:
                 self._last_request_number = 0
-            leader, epoch = view.leader, max(view.epoch, self.accepted.epoch)
+            leader = view.leader
+            epoch = max(view.epoch, self.accepted.epoch)
             self._accept_leader(
                 AcceptedLeader(leader_id=leader.id, token=view.leadership_token, epoch=epoch, is_ours=leader.is_ours)
             )
@@ -167,7 +168,8 @@ class LeaderTracker:
         self._last_request_number = max(self._last_request_number, header.number)
 
     def _accept_leader(self, accepted: AcceptedLeader) -> None:
-        before, self.accepted = self.accepted, accepted
+        before = self.accepted
+        self.accepted = accepted
         if _is_same_claim(before, accepted):
             # The leader has not changed, so skip writing it to disk, unless the previous write failed on a full disk.
             if _is_same_claim(self._persisted, accepted):

@@ -141,7 +141,8 @@ class MemberDescriber:
         """
         now = self._member.setup.clock.monotonic()
         if self._binaries_listed_at is None or now - self._binaries_listed_at >= BINARIES_CACHE_TTL.total_seconds():
-            self._cached_binaries, self._binaries_listed_at = self._member.binaries.find_all(), now
+            self._cached_binaries = self._member.binaries.find_all()
+            self._binaries_listed_at = now
         return self._cached_binaries
 
     async def read_live_status(self) -> m.LiveStatus | None:
@@ -200,7 +201,8 @@ class MemberDescriber:
 
     def _build_process_report(self) -> m.ProcessReport:
         process = self._member.process
-        record, last_exit = process.record, process.last_exit
+        record = process.record
+        last_exit = process.last_exit
         return m.ProcessReport(
             running=record is not None,
             pid=record.pid if record else 0,

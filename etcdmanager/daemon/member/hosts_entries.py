@@ -36,7 +36,8 @@ class MemberHostsEntries:
     """Manages the block of /etc/hosts that belongs to one etcd cluster."""
 
     def __init__(self, setup: MemberSetup) -> None:
-        self._host, self._clock = setup.host, setup.clock
+        self._host = setup.host
+        self._clock = setup.clock
         self._suffix = setup.config.dns_suffix
         self._address = setup.address
         peers_file = setup.config.peers_file

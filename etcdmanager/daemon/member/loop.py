@@ -185,7 +185,8 @@ class MemberController:
 
     async def list_outdated_settings(self, pid: int) -> tuple[str, ...]:
         """Return the names of the settings that the etcd with this PID would get only from a restart."""
-        record, is_adopted = self.process.record, self.process.is_adopted
+        record = self.process.record
+        is_adopted = self.process.is_adopted
         if record is not None and record.pid == pid != self._outdated[0]:
             try:
                 names = await asyncio.to_thread(
@@ -282,7 +283,8 @@ class MemberController:
         self.next_start = None
         match step:
             case steps.NothingToDo():
-                self._start_failures, self._failed_until = 0, None
+                self._start_failures = 0
+                self._failed_until = None
                 self._set_blocking_reason(None)
                 return (
                     _STARTUP_POLL_INTERVAL if _is_first_start_pending(observation.view.stored) else IDLE_POLL_INTERVAL
@@ -340,7 +342,8 @@ class MemberController:
 
     async def _apply_state_step(self, step: steps.MarkStarted | steps.ForgetArchive | steps.AdoptRestored) -> None:
         async with self.desire:
-            stored, intent = await self.read_state(), await asyncio.to_thread(self.intent_file.read)
+            stored = await self.read_state()
+            intent = await asyncio.to_thread(self.intent_file.read)
             match step, stored:
                 case steps.MarkStarted(), ParsedMemberState(state):
                     await self.write_state(replace(state, new_cluster=False, joining=False, restored=False))
@@ -364,8 +367,10 @@ class MemberController:
         stored = observation.view.stored
         if not isinstance(stored, ParsedMemberState) or stored.state.cluster is None:
             return
-        state, token = stored.state, stored.state.cluster.token
-        is_restart, crashed = self.process.last_exit_at is not None, self.process.consecutive_failures > 0
+        state = stored.state
+        token = stored.state.cluster.token
+        is_restart = self.process.last_exit_at is not None
+        crashed = self.process.consecutive_failures > 0
         binaries, command = await asyncio.to_thread(self._launch.prepare_command, state)
         if state.new_cluster:
             await asyncio.to_thread(self.disk.drop_data_without_log, token)
@@ -435,7 +440,8 @@ class MemberController:
         pause = restart_backoff(self.process.consecutive_failures)
         after_exit = exited_at + pause if exited_at is not None and pause else None
         fenced = compute_quarantine_downtime_end(stored, intent, ended=exited_at)
-        clock, until = self.setup.clock, self._failed_until
+        clock = self.setup.clock
+        until = self._failed_until
         after_failure = clock.now() + timedelta(seconds=until - clock.monotonic()) if until is not None else None
         return max((moment for moment in (after_exit, after_failure, fenced) if moment is not None), default=None)
 

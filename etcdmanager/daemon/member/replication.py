@@ -74,7 +74,9 @@ class BackupReplication:
         return self._secondary.news
 
     def _create_spool_controller(self) -> SpoolController:
-        setup, config, handlers = self._setup, self._setup.config, self._handlers
+        setup = self._setup
+        config = self._setup.config
+        handlers = self._handlers
         # Use a subdirectory, because a configured directory may be shared by several etcd clusters, and in tests by
         # several members.
         configured = (

@@ -36,7 +36,8 @@ async def stop_etcd_if_shutting_down(
 
     The member's control loop must have ended, because it would restart etcd.
     """
-    setup, process = member.setup, member.process
+    setup = member.setup
+    process = member.process
     try:
         if not await asyncio.to_thread(systemd.is_shutting_down, setup.host):
             return

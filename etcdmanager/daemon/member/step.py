@@ -393,7 +393,8 @@ def _reconcile_idle_member(view: MemberView) -> MemberStep | None:
 
 
 def _reconcile_running_etcd(view: MemberView) -> MemberStep | None:
-    state, process = _get_state_if_in_cluster(view), view.process
+    state = _get_state_if_in_cluster(view)
+    process = view.process
     if state is None or process is None or state.cluster is None:
         return None
     if process.token != state.cluster.token:

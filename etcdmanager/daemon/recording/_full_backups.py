@@ -137,7 +137,9 @@ class _GuardedSource:
     def __init__(self, client: EtcdClient, guard: Callable[[], Awaitable[None]]) -> None:
         self._client = client
         self._guard = guard
-        self.status, self.members, self.hash_kv = client.status, client.members, client.hash_kv
+        self.status = client.status
+        self.members = client.members
+        self.hash_kv = client.hash_kv
 
     async def snapshot(self) -> AsyncIterator[bytes]:
         async for chunk in self._client.snapshot():

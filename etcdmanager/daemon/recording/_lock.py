@@ -86,7 +86,8 @@ class RecorderLock:
         return build_acquired_record(previous, self._me, now=self._clock.now(), ttl=lifetime)
 
     def _write(self, record: LockRecord) -> bool:
-        content, seen = encode_lock_record(record), self._observed
+        content = encode_lock_record(record)
+        seen = self._observed
         try:
             version = (
                 self._control.create(LOCK_KEY, content)

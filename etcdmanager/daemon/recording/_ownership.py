@@ -100,7 +100,8 @@ def require_no_manager(store: Store) -> None:
 
 async def observe_cluster(client: EtcdClient) -> LiveCluster:
     """Read the properties that identify the connected cluster."""
-    namespace, members = await client.get(_SYSTEM_NAMESPACE), await client.members()
+    namespace = await client.get(_SYSTEM_NAMESPACE)
+    members = await client.members()
     metadata = read_metadata(namespace.value) if namespace else None
     uid = metadata.uid if metadata else ""
     return LiveCluster(

@@ -104,7 +104,8 @@ class RecordingSession:
 
         A chain that started earlier would take over a backup from before a restore.
         """
-        backups, state = self._parts.backups, self._parts.state
+        backups = self._parts.backups
+        state = self._parts.state
         state.backup = await asyncio.to_thread(lambda: next(iter_base_backups(backups), None))
         times = [chain.started_at for chain in await asyncio.to_thread(self._deltas.list)]
         times += [state.backup.taken_at] if state.backup else []
@@ -130,11 +131,13 @@ class RecordingSession:
         self._needs_base = True
 
     async def _take_backups(self) -> None:
-        state, clock = self._parts.state, self._parts.clock
+        state = self._parts.state
+        clock = self._parts.clock
         retry_at = polled_at = 0.0
         while True:
             await sleep_until_tick(_TICK)
-            chain, now = self._collector.news.lineage, self._collector.now()
+            chain = self._collector.news.lineage
+            now = self._collector.now()
             if chain is None or now < chain.started_at:
                 continue
             requests: tuple[BackupRequest, ...] = ()
@@ -157,7 +160,8 @@ class RecordingSession:
                 retry_at = clock.monotonic() + delay.total_seconds()
 
     def _forget_deleted_backup(self) -> None:
-        state, backups = self._parts.state, self._parts.backups
+        state = self._parts.state
+        backups = self._parts.backups
         if state.backup is not None and not backups.store.exists(f"{state.backup.name}/{SNAPSHOT}"):
             state.backup = next(iter_base_backups(backups), None)
 
@@ -181,7 +185,8 @@ class RecordingSession:
                 raise
             return False
         state.clear_problem("backup")
-        state.failed_backups, self._needs_base = 0, False
+        state.failed_backups = 0
+        self._needs_base = False
         return True
 
     async def _poll_member(self) -> None:
@@ -191,13 +196,15 @@ class RecordingSession:
             self._parts.state.etcd = await self._member.client.status()
 
     async def _publish_progress(self) -> None:
-        state, first_revision = self._parts.state, 0
+        state = self._parts.state
+        first_revision = 0
         while True:
             await sleep_until_tick(_TICK)
             news = self._collector.news
             if news.lineage is None:
                 continue
-            state.deltas, first_revision = news, first_revision or news.written_revision
+            state.deltas = news
+            first_revision = first_revision or news.written_revision
             if news.problem:
                 state.set_problem(
                     "recording", TransientError(news.problem, code=news.problem_code), self._parts.clock.now()
@@ -207,8 +214,10 @@ class RecordingSession:
                 state.clear_problem("recording")
 
     async def _renew_lock(self) -> None:
-        lock, clock = self._parts.lock, self._parts.clock
-        renewed_at, delay = clock.monotonic(), RENEW_INTERVAL
+        lock = self._parts.lock
+        clock = self._parts.clock
+        renewed_at = clock.monotonic()
+        delay = RENEW_INTERVAL
         while True:
             await asyncio.sleep(delay.total_seconds())
             started_at = clock.monotonic()
@@ -221,7 +230,8 @@ class RecordingSession:
                 continue
             if not is_held:
                 raise ConflictError("another recorder has taken over", code=LOCK_LOST)
-            renewed_at, delay = started_at, RENEW_INTERVAL
+            renewed_at = started_at
+            delay = RENEW_INTERVAL
 
 
 def has_raft_log_restarted(report: ClusterReport, chain: DeltaChainId, etcd: MemberStatus) -> bool:

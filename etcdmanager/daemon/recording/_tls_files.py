@@ -52,7 +52,8 @@ def load_client_tls(settings: TlsSettings, endpoint: str) -> ClientTls:
 
 
 def _load_keypair(settings: TlsSettings) -> tuple[bytes, Secret]:
-    certificate_file, key_file = settings.certificate_file, settings.key_file
+    certificate_file = settings.certificate_file
+    key_file = settings.key_file
     certificate = _read_pem(certificate_file, "client certificate", b"CERTIFICATE")
     key = Secret(_read_pem(key_file, "client key", b"PRIVATE KEY"))
     if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", key.reveal()):

@@ -82,7 +82,9 @@ def _read_api_server(manifest: Path, etcd: str, distribution: str) -> EtcdConnec
 
 def _detect_kubeadm_member(root: Path) -> EtcdConnection | None:
     """Detect a member without an API server: a dedicated machine, or one whose manifests a restore has moved away."""
-    manifest, ca_file, urls = root / MANIFESTS / "etcd.yaml", root / "etc/kubernetes/pki/etcd/ca.crt", _DEFAULT_URL
+    manifest = root / MANIFESTS / "etcd.yaml"
+    ca_file = root / "etc/kubernetes/pki/etcd/ca.crt"
+    urls = _DEFAULT_URL
     if (content := _read_if_exists(manifest)) is not None:
         member = parse_component(content, ("etcd",), where=str(manifest))
         urls = member.get_flag("--listen-client-urls") or urls
@@ -102,7 +104,8 @@ def _detect_kubeadm_member(root: Path) -> EtcdConnection | None:
 def _detect_kubespray(root: Path, etcd: str) -> EtcdConnection | None:
     path = root / ("etc/etcd.env" if etcd == "main" else f"etc/etcd-{etcd}.env")
     # Only the file of the main cluster has the settings for etcdctl.
-    member, client = _read_variables(path), _read_variables(root / "etc/etcd.env")
+    member = _read_variables(path)
+    client = _read_variables(root / "etc/etcd.env")
     if "ETCD_LISTEN_CLIENT_URLS" not in member or not client.keys() >= {"ETCDCTL_CERT", "ETCDCTL_KEY"}:
         return None
     return EtcdConnection(
@@ -132,7 +135,8 @@ def _detect_rancher(root: Path, program: str) -> EtcdConnection | None:
 
 def _reject_other_datastore(root: Path, program: str) -> None:
     """Raise SpecError if this machine is a server of k3s or RKE2 that has no etcd member."""
-    server, name = find_data_directory(program, root=root) / "server", _RANCHER_PROGRAMS[program]
+    server = find_data_directory(program, root=root) / "server"
+    name = _RANCHER_PROGRAMS[program]
     if _exists(server / "db/etcd/member/wal"):
         return
     if _exists(database := server / "db/state.db"):

@@ -175,7 +175,8 @@ def _normalize_endpoint(endpoint: str, *, is_secure: bool) -> str:
     )
     try:
         url = urlsplit(endpoint if "://" in endpoint else f"{'https' if is_secure else 'http'}://{endpoint}")
-        host, port = url.hostname or "", url.port
+        host = url.hostname or ""
+        port = url.port
     except ValueError:
         raise invalid from None
     if url.scheme not in {"http", "https"} or not re.fullmatch(r"[\w.:%-]+", host) or url.path.strip("/") or port == 0:

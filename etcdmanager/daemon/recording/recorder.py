@@ -149,12 +149,14 @@ class _Recorder:
                 self._report_error(error)
                 delay = await self._step_aside(error)
             finally:
-                self._state.endpoint, self._state.etcd = "", None
+                self._state.endpoint = ""
+                self._state.etcd = None
             await asyncio.sleep(delay.total_seconds())
 
     async def _step_aside(self, error: AgentError) -> timedelta:
         """Release the lock unless another member is worth a try, and return the delay before the next attempt."""
-        was_active, is_etcd_error = self._state.is_active, error.code.startswith("etcd-")
+        was_active = self._state.is_active
+        is_etcd_error = error.code.startswith("etcd-")
         self._state.etcd = None
         if was_active and is_etcd_error:
             return _TICK / 2
@@ -190,11 +192,14 @@ class _Recorder:
         self._state.clear_problem("recording")
 
     def _note_holder(self) -> None:
-        state, record = self._state, self._lock.record
+        state = self._state
+        record = self._lock.record
         holder = "" if self._is_lock_available or record is None else record.holder
         if holder and holder != state.holder:
             log.info("standing by: %s is recording", holder)
-            state.deltas, state.backup, state.problems = DeltaCollectorStatus(), None, {}
+            state.deltas = DeltaCollectorStatus()
+            state.backup = None
+            state.problems = {}
             self._checked_at = -math.inf
         state.holder = holder
 
@@ -210,7 +215,8 @@ class _Recorder:
 
     async def _check_ownership(self, member: ConnectedMember, *, may_update: bool) -> None:
         """Raise RefusedError unless the store is this cluster's. With `may_update`, also update the marker."""
-        store, live = self._backups.store, await _ownership.observe_cluster(member.client)
+        store = self._backups.store
+        live = await _ownership.observe_cluster(member.client)
 
         def check() -> None:
             _ownership.require_no_manager(store)
@@ -226,7 +232,9 @@ class _Recorder:
         await self._check_ownership(member, may_update=True)
         state = self._state
         log.log(logging.DEBUG if state.problems else logging.INFO, "recording from %s", member.endpoint)
-        state.endpoint, state.etcd, state.deltas = member.endpoint, member.status, DeltaCollectorStatus()
+        state.endpoint = member.endpoint
+        state.etcd = member.status
+        state.deltas = DeltaCollectorStatus()
         parts = RecorderParts(
             settings=self._settings,
             backups=self._backups,
@@ -245,10 +253,14 @@ class _Recorder:
             raise
 
     async def _publish_status(self, daemon: Daemon) -> None:
-        state, shown, published, published_at = self._state, "", "", -math.inf
+        state = self._state
+        shown = ""
+        published = ""
+        published_at = -math.inf
         while True:
             await sleep_until_tick(_TICK)
-            now, state.copies = self._clock.now(), self._copies.news
+            now = self._clock.now()
+            state.copies = self._copies.news
             if (summary := state.summarize()) != shown:
                 daemon.set_status(shown := summary)
             # Until etcd's history has been checked, the last status is needed to recognize a restore.
@@ -257,7 +269,8 @@ class _Recorder:
             content = f"{is_recording} {problems} {state.deltas.lineage} {state.backup} {not state.deltas.current_at}"
             if content == published and self._clock.monotonic() - published_at < _PUBLISH_INTERVAL.total_seconds():
                 continue
-            published, published_at = content, self._clock.monotonic()
+            published = content
+            published_at = self._clock.monotonic()
             state.certificates = await asyncio.to_thread(_upkeep.read_certificate_expiry, self._settings.connection)
             refusal = _ownership.STORE_IN_USE in problems
             try:

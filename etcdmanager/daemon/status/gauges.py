@@ -300,7 +300,8 @@ class LabelledGauges:
 
         Unknown label values are exported as "".
         """
-        etcd, view = _local_etcd_status(picture), picture.news.view
+        etcd = _local_etcd_status(picture)
+        view = picture.news.view
         desired_version = view.spec.etcd_version if view is not None and view.spec is not None else ""
         values = (desired_version, etcd.version, etcd.cluster_id, picture.cluster_token, picture.certificates)
         if values == self._last_values:

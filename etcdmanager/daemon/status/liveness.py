@@ -41,7 +41,8 @@ def check_report_against_lock(store: Store, report: ClusterReport) -> ClusterRep
     If upstream etcd-manager is the leader, the result describes that cluster instead. The check takes up to five
     seconds if the lock appears invalid.
     """
-    lock, now = report.lock, datetime.now(UTC)
+    lock = report.lock
+    now = datetime.now(UTC)
     if (upstream := recognize_upstream(store, report)) is not None:
         return build_upstream_report(report.etcd, upstream, now)
     if lock is None or report.told_at is None:

@@ -89,7 +89,9 @@ class ManagerObserver:
         """Collect and return the manager's current state."""
         await self._refresh_member()
         outdated, obstacle, is_refused = await self._read_pending_restart()
-        lock, leader, now = self._sources.lock, self._sources.leader, self._clock.now()
+        lock = self._sources.lock
+        leader = self._sources.leader
+        now = self._clock.now()
         # Track the time without a leader here, because the lock controller can block on the store for a minute.
         self._leaderless_since = None if lock.is_held else self._leaderless_since or now
         last_spec = self.picture.wanted if self.picture is not None else None
@@ -136,7 +138,8 @@ class ManagerObserver:
         """
         latest = self._sources.handlers.described
         if latest is not None and latest.at > self._described_at:
-            self._member, self._described_at = latest.description, latest.at
+            self._member = latest.description
+            self._described_at = latest.at
         now = self._clock.monotonic()
         if (
             self._member is None
@@ -146,7 +149,8 @@ class ManagerObserver:
             # Never report a finished restart together with the health of the previous process.
             or (self.picture is not None and self.picture.outdated_settings)
         ):
-            self._member, self._described_at = await self._describe_member(), now
+            self._member = await self._describe_member()
+            self._described_at = now
 
     def _has_just_started(self) -> bool:
         started = None if self._member is None else self._member.process.started
@@ -154,13 +158,18 @@ class ManagerObserver:
 
     async def poll_certificates_and_drill(self) -> None:
         """Poll the certificates and the last restore drill until canceled. Both change rarely and are slow to read."""
-        polled_at, polled_token, drill_read_at = -math.inf, "", -math.inf
+        polled_at = -math.inf
+        polled_token = ""
+        drill_read_at = -math.inf
         while True:
-            now, token = self._clock.monotonic(), self.picture.cluster_token if self.picture is not None else ""
+            now = self._clock.monotonic()
+            token = self.picture.cluster_token if self.picture is not None else ""
             if token != polled_token or now - polled_at >= SLOW_POLL_INTERVAL.total_seconds():
-                polled_at, polled_token = now, token
+                polled_at = now
+                polled_token = token
                 if self._sources.lock.lease is not None and now - drill_read_at >= _DRILL_POLL_INTERVAL.total_seconds():
-                    self._drill, drill_read_at = await asyncio.to_thread(self._read_drill), now
+                    self._drill = await asyncio.to_thread(self._read_drill)
+                    drill_read_at = now
                 locations = iter_expected_certificates(self._config, self._sources.identity, (token,) if token else ())
                 # The status reports only the expiry times.
                 inventory = await asyncio.to_thread(inspect_certificates, self._host, locations, verify=False)

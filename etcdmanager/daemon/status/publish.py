@@ -90,7 +90,8 @@ class StatusPublisher:
         publishing: asyncio.Task[None] | None = None
         with_report = False
         while True:
-            picture, now = await self._observer.observe(), self._clock.monotonic()
+            picture = await self._observer.observe()
+            now = self._clock.monotonic()
             if self._counters is not None and self._gauges is not None:
                 self._counters.looked(picture)
                 self._gauges.update_labels(picture)
@@ -101,7 +102,8 @@ class StatusPublisher:
             if summary != shown or now - written_at >= STATUS_FILE_INTERVAL.total_seconds():
                 await asyncio.to_thread(self._write_status_file, picture)
                 self._show(f"{headline.state}: {headline.message}")
-                shown, written_at = summary, now
+                shown = summary
+                written_at = now
             fingerprint = summary + _summarize_members(picture) + _summarize_data(picture)
             fingerprint += str(picture.cluster.running_backup if picture.cluster is not None else None)
             interval = _choose_publish_interval(picture, headline, has_changed=fingerprint != published_fingerprint)
@@ -119,13 +121,15 @@ class StatusPublisher:
                 publishing = asyncio.create_task(
                     asyncio.to_thread(self._write_to_control_store, picture, with_report=with_report)
                 )
-                published_fingerprint, published_at = fingerprint, now
+                published_fingerprint = fingerprint
+                published_at = now
             elif (
                 publishing is None
                 and _is_left_without_majority(picture)
                 and now - marked_at >= STATUS_FILE_INTERVAL.total_seconds()
             ):
-                publishing, marked_at = asyncio.create_task(asyncio.to_thread(self._mark_stored_report, picture)), now
+                publishing = asyncio.create_task(asyncio.to_thread(self._mark_stored_report, picture))
+                marked_at = now
             is_calm_follower = not picture.leads and not headline.waiting and is_member_ready(picture)
             if is_calm_follower:
                 await sleep_until_tick(_FOLLOWER_POLL_INTERVAL)
@@ -151,7 +155,8 @@ class StatusPublisher:
             data_dir=self._sources.identity.data_dir,
             scratch=tempfile.gettempdir(),
         )
-        self._gauges, self._counters = LabelledGauges(metrics), ManagerCounters(metrics)
+        self._gauges = LabelledGauges(metrics)
+        self._counters = ManagerCounters(metrics)
         self._sources.leader.add_listener(self._counters)
         self._sources.measurements.set_listener(self._counters.record_measurement)
         handlers: dict[str, Callable[[], EndpointResponse]] = {
@@ -171,10 +176,8 @@ class StatusPublisher:
 
     def _write_to_control_store(self, picture: ObservedState, *, with_report: bool) -> None:
         report = build_leader_report(picture) if with_report else None
-        control, content = (
-            self._sources.store.child(CONTROL),
-            dump_json(build_manager_status_document(build_status(picture))).encode(),
-        )
+        control = self._sources.store.child(CONTROL)
+        content = dump_json(build_manager_status_document(build_status(picture))).encode()
         try:
             try:
                 # Replace the status object conditionally instead of using `write`. Replacing also works if the store's
@@ -215,7 +218,8 @@ def _choose_publish_interval(picture: ObservedState, headline: AgentStatus, *, h
     """Return the time after the last write at which the status is written to the control store again."""
     if has_changed:
         return MIN_PUBLISH_INTERVAL
-    view, decision = picture.news.view, picture.news.decision
+    view = picture.news.view
+    decision = picture.news.decision
     is_idle = view is not None and decision is not None and is_cluster_idle(view, decision)
     return _IDLE_PUBLISH_INTERVAL if is_idle and not headline.waiting else MAX_PUBLISH_INTERVAL
 

@@ -26,7 +26,8 @@ def list_recording_problems(report: ClusterReport, now: datetime) -> tuple[Repor
         )
         reason = f"no-recorder: no recorder is recording; {detail or 'none has reached etcd yet'}"
         return (ReportedProblem(reason=reason, hint=RECORDER_HINT), *report.problems)
-    current_at, told_at = report.deltas.current_at, report.told_at
+    current_at = report.deltas.current_at
+    told_at = report.told_at
     if current_at and told_at and told_at - current_at > _MAX_RECOVERY_POINT_AGE:
         reason = f"recording-behind: the recorder is {format_age(told_at - current_at)} behind etcd"
         return (ReportedProblem(reason=reason, hint=RECORDER_HINT), *report.problems)

@@ -124,7 +124,8 @@ def build_status_details(picture: ObservedState) -> m.ManagerStatus:
     Every manager reports its peers, the current leader, its own member and its spool. Cluster-wide fields are added
     only if this manager has a cluster view, which it has while it is the leader.
     """
-    cluster, decision = picture.cluster, picture.news.decision
+    cluster = picture.cluster
+    decision = picture.news.decision
     status = m.ManagerStatus(
         peers=tuple(
             m.PeerStatus(id=s.id, healthy=s.healthy, endpoints=s.endpoints, last_error=s.last_error)
@@ -158,7 +159,8 @@ def _build_lock_status(picture: ObservedState) -> m.LockStatus | None:
 
 
 def _build_local_member_status(member: MemberDescription, token: str) -> m.LocalMemberStatus:
-    state, etcd = member.info.state, member.etcd
+    state = member.info.state
+    etcd = member.etcd
     status = m.LocalMemberStatus(
         id=member.peer_id,
         cluster=token,
@@ -186,7 +188,9 @@ def build_cluster_status(view: ClusterView, picture: ObservedState) -> m.Cluster
     """Build the status of the whole cluster from the leader's view."""
     phase = determine_phase(view)
     running = phase if isinstance(phase, Running) else None
-    newest, drill, hashes = view.backups[-1] if view.backups else None, picture.drill, view.maintenance.hashes
+    newest = view.backups[-1] if view.backups else None
+    drill = picture.drill
+    hashes = view.maintenance.hashes
     backed_up_at = view.newest_backup_at
     names = {member.id: member.name for member in view.members or ()}
     roles = {member.name: "learner" if member.is_learner else "voter" for member in view.members or ()}

@@ -52,7 +52,8 @@ def get_reported_end(report: ClusterReport) -> tuple[DeltaChainId, int] | None:
 
 
 def _describe_damage(backups: BackupStore, report: ClusterReport, *, reads_deltas: bool) -> str:
-    deltas, reported = DeltaStore(backups.store, backups.keys), get_reported_end(report)
+    deltas = DeltaStore(backups.store, backups.keys)
+    reported = get_reported_end(report)
     chains = deltas.list()
     ends = [(chain, span.last) for chain, spans in chains.items() for span in spans]
     chain, last = max([*ends, reported] if reported else ends, default=(None, 0))

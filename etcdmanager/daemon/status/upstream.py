@@ -96,7 +96,8 @@ def is_created_by_upstream(store: Store) -> bool:
 
 def find_rollback_evidence(store: Store, etcd: str) -> RollbackEvidence:
     """Return the signs of a rollback. Here doubt counts for upstream, because canceling its restore loses data."""
-    report, now = _read_report_if_needed(store, etcd), datetime.now(UTC)
+    report = _read_report_if_needed(store, etcd)
+    now = datetime.now(UTC)
     if report is None or not (report.is_leaderless(now) if report.lock else report.is_stale(now)):
         return RollbackEvidence.NONE
     from etcdmanager.stored.backups.storage.reader import BackupReader
@@ -150,7 +151,8 @@ def recognize_upstream(store: Store, report: ClusterReport) -> UpstreamCluster |
 
 def build_upstream_report(etcd: str, upstream: UpstreamCluster, now: datetime) -> ClusterReport:
     """Build the report for such a cluster, without any status or pause that is left from before a rollback."""
-    spec, newest = upstream.spec, upstream.backups.newest
+    spec = upstream.spec
+    newest = upstream.backups.newest
     cluster = ClusterStatus(
         wanted=DesiredClusterSpec(members=spec.member_count, version=spec.etcd_version) if spec else None,
         last_backup=LastBackup(name=newest.text, taken_at=newest.taken_at),

@@ -42,7 +42,8 @@ _VIEW_OUTDATED_AFTER = timedelta(minutes=1)
 
 def collect_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
     """Return all conditions that the manager is waiting for, omitting those that have lasted only briefly."""
-    now, leader_status = picture.now, picture.news
+    now = picture.now
+    leader_status = picture.news
     hold = picture.member.hold if picture.member is not None else None
     local_reasons = (
         *([WaitingEntry(reason=f"{hold.code}: {hold.reason}", since=now, hint=hold.hint)] if hold is not None else []),
@@ -136,7 +137,8 @@ def _election_wait_reasons(picture: ObservedState) -> tuple[WaitingEntry, ...]:
             "and restart this manager unless it recovers within four minutes"
         )
         return (WaitingEntry(reason=reason, since=picture.leaderless_since or picture.now, hint=hint),)
-    lock, delay = picture.lock, picture.takeover_delay
+    lock = picture.lock
+    delay = picture.takeover_delay
     if lock is None or delay is None or any(peer.id == lock.holder and peer.healthy for peer in picture.sights):
         return ()
     reason = (
@@ -197,7 +199,8 @@ def lock_wait_reasons(
 
 def delta_wait_reasons(news: DeltaCollectorStatus, now: datetime) -> tuple[WaitingEntry, ...]:
     """Report that deltas are not being collected or have no base backup, if the condition persists."""
-    paused, unanchored = news.problem_since, news.unanchored_since
+    paused = news.problem_since
+    unanchored = news.unanchored_since
     if paused is not None and now - paused > _DELTA_FAILURE_GRACE:
         reason = f"deltas-{news.problem_code}: deltas are not being collected: {news.problem}"
         return (

@@ -78,14 +78,16 @@ class DatabaseSizeHistory:
 
 
 def _hourly_growth(rows: tuple[tuple[datetime, int], ...]) -> int | None:
-    (first_at, first), (last_at, last) = rows[0], rows[-1]
+    (first_at, first) = rows[0]
+    (last_at, last) = rows[-1]
     elapsed = last_at - first_at
     return round((last - first) * (timedelta(hours=1) / elapsed)) if elapsed >= _MIN_RATE_SPAN else None
 
 
 def format_sample(title: str, look: ClusterSample) -> str:
     """Format a sample as a human-readable table."""
-    report, age = look.report, look.report.age(look.at) or timedelta()
+    report = look.report
+    age = look.report.age(look.at) or timedelta()
     source = (
         "queried just now"
         if report.told_by == QUERIED_DIRECTLY
@@ -121,11 +123,9 @@ def _format_member_row(look: ClusterSample, member: MemberStatus) -> tuple[objec
     if not member.serves:
         state = "unknown" if look.report.staleness_label(look.at) else "away"
         return (member.name, member.role or None, state, *[None] * 8, _describe_problem(member)[:_MAX_PROBLEM_LENGTH])
-    cluster, growth, latency = (
-        look.report.cluster,
-        look.growth_per_hour_bytes.get(member.name),
-        look.answered_in.get(member.name),
-    )
+    cluster = look.report.cluster
+    growth = look.growth_per_hour_bytes.get(member.name)
+    latency = look.answered_in.get(member.name)
     return (
         member.name,
         "leader" if member.name == cluster.raft_leader else member.role,

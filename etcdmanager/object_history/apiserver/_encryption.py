@@ -36,12 +36,14 @@ def omit_unreachable_kms(config: Secret) -> Secret:
     configuration is returned unchanged, for kube-apiserver to reject.
     """
     with suppress(SpecError, TypeError):
-        document, is_changed = as_mapping(load_yaml(config.reveal(), where=_WHERE), where=_WHERE), False
+        document = as_mapping(load_yaml(config.reveal(), where=_WHERE), where=_WHERE)
+        is_changed = False
         entries = [as_mapping(entry, where=_WHERE) for entry in as_list(document.get("resources"), where=_WHERE)]
         for entry in entries:
             providers = as_list(entry.get("providers"), where=_WHERE)
             if (usable := [each for each in providers if not _is_unreachable_kms(each)]) != providers:
-                entry["providers"], is_changed = usable or [{"identity": {}}], True
+                entry["providers"] = usable or [{"identity": {}}]
+                is_changed = True
         if is_changed:
             log.warning("the cluster's KMS plugin does not run on this machine, so its objects cannot be read")
             return Secret(json.dumps({**document, "resources": entries}))

@@ -97,8 +97,11 @@ def build_files(*, port: int, now: datetime, server_name: str = "") -> tuple[dic
 
     The certificate is valid for `server_name`, or else for the loopback address.
     """
-    not_before, not_after = now - timedelta(hours=1), now + timedelta(days=365)
-    ca_key, server_key, token = generate_ec_key(), generate_ec_key(), secrets.token_hex(32)
+    not_before = now - timedelta(hours=1)
+    not_after = now + timedelta(days=365)
+    ca_key = generate_ec_key()
+    server_key = generate_ec_key()
+    token = secrets.token_hex(32)
     ca = create_self_signed_ca("etcd-manager-view", key=ca_key, not_before=not_before, not_after=not_after)
     certificate = issue_certificate(
         CertificateRequest(

@@ -67,7 +67,10 @@ class ObjectDecoder:
     def __init__(
         self, find_setup: Callable[[], ApiServerSetup], scratch: Path, runner: asyncio.Runner, servers: AsyncExitStack
     ) -> None:
-        self._find_setup, self._scratch, self._runner, self._servers = find_setup, scratch, runner, servers
+        self._find_setup = find_setup
+        self._scratch = scratch
+        self._runner = runner
+        self._servers = servers
         self._setup: ApiServerSetup | None = None
         self._server: ScratchApiServer | None = None
         self._has_requested_keys = False
@@ -177,7 +180,8 @@ def _split_into_rounds(values: dict[int, StoredValue]) -> Iterator[dict[int, Sto
         for at, stored in layer.items():
             if size_bytes > _MAX_ROUND_BYTES:
                 yield batch
-                batch, size_bytes = {}, 0
+                batch = {}
+                size_bytes = 0
             batch[at] = stored
             size_bytes += len(stored.value)
         yield batch

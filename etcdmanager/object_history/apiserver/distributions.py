@@ -43,7 +43,8 @@ def find_admin_kubeconfig(*, root: Path = ROOT) -> Path | None:
 
 def find_data_directory(program: str, *, root: Path = ROOT) -> Path:
     """Return the data directory of "k3s" or "rke2" from its configuration files, or else the default."""
-    directory, config = f"/var/lib/rancher/{program}", root / "etc/rancher" / program / "config.yaml"
+    directory = f"/var/lib/rancher/{program}"
+    config = root / "etc/rancher" / program / "config.yaml"
     paths = [config]
     with suppress(OSError):
         paths += sorted(path for path in Path(f"{config}.d").iterdir() if path.suffix.lower() in {".yaml", ".yml"})

@@ -126,8 +126,10 @@ def locate_api_server(
     pod = None
     if manifest and os.access(manifest, os.R_OK):
         pod = parse_static_pod(manifest.read_bytes(), where=str(manifest))
-    cluster, cache = cluster or _UnknownCluster(), ProgramCache(os.environ)
-    given, may_download = options.kube_apiserver, options.may_download
+    cluster = cluster or _UnknownCluster()
+    cache = ProgramCache(os.environ)
+    given = options.kube_apiserver
+    may_download = options.may_download
     encryption_config = _find_encryption_config(options.encryption_config, pod, root)
     server = (
         _check_given_binary(given, PROGRAM)

@@ -51,7 +51,8 @@ def iter_changes(
         return
     chains = [reader.chain for reader in everything]
     for reader in readers:
-        is_first, is_last = reader is readers[0], reader is readers[-1]
+        is_first = reader is readers[0]
+        is_last = reader is readers[-1]
         evidence = Evidence(chain=reader.chain, revisions=reader.revisions, chains=chains, report=report or NO_REPORT)
         # A revision refers to one chain only, but a time applies to all chains.
         first = since if is_first else _as_time(since)

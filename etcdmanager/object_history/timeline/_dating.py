@@ -34,7 +34,9 @@ class DeltaTimes:
 
     def find_range(self, since: Bound, until: Bound) -> tuple[int, int]:
         """Return the first and last revision of the delta within two bounds. If there are none, first > last."""
-        first, last, moments = self._segment.first, self._segment.last, self._segment.moments
+        first = self._segment.first
+        last = self._segment.last
+        moments = self._segment.moments
         if isinstance(since, datetime):
             since = next((moment.revision + 1 for moment in reversed(moments) if moment.at < since), first)
         if isinstance(until, datetime):

@@ -46,9 +46,11 @@ class OverlaidKeyspace:
         if previous is None and change.key in self._base:
             previous = self._base.get(change.key)
         if previous is None or previous.value is None:
-            create_revision, version = change.revision, 1
+            create_revision = change.revision
+            version = 1
         else:
-            create_revision, version = previous.create_revision, previous.version + 1
+            create_revision = previous.create_revision
+            version = previous.version + 1
         return Change(
             revision=change.revision,
             key=change.key,

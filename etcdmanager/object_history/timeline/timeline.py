@@ -170,7 +170,9 @@ class Timeline:
         Raises:
             NotFoundError: If changes up to the last revision are missing.
         """
-        state, pending, changed = OverlaidKeyspace(base), deque(revisions), set[bytes]()
+        state = OverlaidKeyspace(base)
+        pending = deque(revisions)
+        changed = set[bytes]()
         items = self.changes(since=base.revision + 1, until=revisions[-1], select=select, chain=chain)
         for item in items if revisions[-1] > base.revision else ():
             if isinstance(item, HistoryGap):

@@ -100,7 +100,11 @@ class CandidateCollector:
         start: TimelinePoint,
         roots: Collection[ObjectKey],
     ) -> None:
-        self._reader, self._decoded, self._result, self._start, self._roots = reader, decoded, result, start, set(roots)
+        self._reader = reader
+        self._decoded = decoded
+        self._result = result
+        self._start = start
+        self._roots = set(roots)
         self.is_in_scope = build_scope(roots)
         self.index = DependentIndex()
         self._versions = LaterVersions(start)
@@ -121,7 +125,8 @@ class CandidateCollector:
         command: Sequence[Deletion],
     ) -> None:
         """Add the roots and the objects that belong to them. `command` is empty if the operator chose the state."""
-        result, snapshot = self._result, Snapshot(state, newer_values, self._decoded, self.index)
+        result = self._result
+        snapshot = Snapshot(state, newer_values, self._decoded, self.index)
         point = replace(command[0].start, revision=state.revision) if self._beginnings else self._start
         if not self._beginnings:
             self.index.stale.update(filter(self.is_in_scope, state.keys(REGISTRY)))
@@ -143,7 +148,8 @@ class CandidateCollector:
         first_times = _find_first_deletion_times(deletions, state.revision)
         began = min((first_times[key] for key in named if key in first_times), default=None)
         for candidate in candidates:
-            key, role = candidate.key, candidate.role
+            key = candidate.key
+            role = candidate.role
             is_earlier = role is Role.DEPENDENT and began is not None and first_times.get(key, began) < began
             is_undone = key in newer_values and key not in self._too_late
             if key not in result.candidates or not (role is Role.PREREQUISITE or is_terminating(candidate.document)):
@@ -162,7 +168,9 @@ class CandidateCollector:
 
     def finish(self, state: KeyState) -> None:
         """Add the cluster's identity, and the other deletions up to the end of the roots' finalizers."""
-        result, deletions, began = self._result, self._deletions, min(self._beginnings, default=self._start.time)
+        result = self._result
+        deletions = self._deletions
+        began = min(self._beginnings, default=self._start.time)
         own = [each for key in self._roots for each in deletions.get(key, ()) if each.time >= began]
         nearby = find_nearby_deletions(deletions, began, max((each.end.time for each in own), default=began))
         result.nearby = (result.nearby | nearby) - {*result.candidates, *result.unreadable, *result.excluded}

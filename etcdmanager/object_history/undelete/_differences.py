@@ -30,7 +30,8 @@ def list_differences(key: ObjectKey, manifest: Document, current: Document) -> l
     if not handler_for(key).is_comparable(manifest):
         return []
     old, new = (extract_content(each) for each in (build_replacement(key, manifest, current), current))
-    old, new = old.pop("metadata") | old, new.pop("metadata") | new
+    old = old.pop("metadata") | old
+    new = new.pop("metadata") | new
     return sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
 
 

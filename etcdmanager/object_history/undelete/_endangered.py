@@ -73,7 +73,8 @@ class _Ancestry:
 
     def iter_deleted(self, start: ObjectKey, start_uid: str) -> Iterator[tuple[ObjectKey, Document | None]]:
         """Yield those of an object and its ancestors that are gone or terminating."""
-        pending, seen = [(start, start_uid, "")], set()
+        pending = [(start, start_uid, "")]
+        seen = set()
         while pending:
             key, uid, api_version = entry = pending.pop()
             if entry in seen:

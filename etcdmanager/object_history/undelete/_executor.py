@@ -54,7 +54,9 @@ class Executor:
     """Runs the steps of one plan. `outcomes` is also valid after an interruption."""
 
     def __init__(self, client: ParallelClient, plan: Plan, *, report_progress: Callable[[str], None]) -> None:
-        self._client, self._plan, self._report_progress = client, plan, report_progress
+        self._client = client
+        self._plan = plan
+        self._report_progress = report_progress
         self._uids = dict(plan.uids)
         self._awaiting_owners: set[ObjectKey] = set()
         self.outcomes = {step.key: Outcome(step=step) for step in plan.steps}
@@ -128,7 +130,8 @@ class Executor:
                     raise
                 manifest = fallback[0]
                 notes.append(fallback[1])
-        outcome.is_created, outcome.notes = True, notes
+        outcome.is_created = True
+        outcome.notes = notes
         self._uids[step.old_uid] = get_uid(created)
         if is_pending:
             self._awaiting_owners.add(step.key)
@@ -220,5 +223,6 @@ def _record_errors(act: Callable[[Outcome], None], outcome: Outcome) -> bool:
 
 
 def _describe_error(error: AgentError, step: Step) -> str:
-    cause, redact = str(error).partition(" failed with ")[2] or str(error), handler_for(step.key).redact
+    cause = str(error).partition(" failed with ")[2] or str(error)
+    redact = handler_for(step.key).redact
     return redact(redact(cause, step.manifest), step.replaces or {})

@@ -37,7 +37,8 @@ def choose_managers(recorded: Document, current: Document) -> tuple[Document, ..
     These are the recorded managers, unless another tool has since taken over with server-side apply. If it displaced
     a tool that also applied, either may deploy next. The fields then have no owner, so that neither tool conflicts.
     """
-    old, new = list_managers(recorded), list_managers(current)
+    old = list_managers(recorded)
+    new = list_managers(current)
     if not list_appliers(new) or list_appliers(old) & list_appliers(new):
         return old
     return () if list_appliers(old) else new

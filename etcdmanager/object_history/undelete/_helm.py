@@ -77,7 +77,9 @@ def is_pending(key: ObjectKey, document: Document) -> bool:
 
 def find_record_obstacle(candidate: Candidate, current: Document) -> str:
     """Return the reason why a live record must keep its content, or "". Only Helm can make an old revision current."""
-    key, status, is_named = candidate.key, get_status(candidate.document), candidate.role is Role.NAMED
+    key = candidate.key
+    status = get_status(candidate.document)
+    is_named = candidate.role is Role.NAMED
     # The command that undoes a replacement names the record, and asks for exactly the state that it had.
     if is_pending(key, candidate.document) or (is_uninstalled(key, candidate.document) and not is_named):
         return f"its old state {status} would block Helm"
@@ -135,7 +137,8 @@ def mark_pruned_records(deletions: Deletions, writes: Sequence[tuple[ObjectKey, 
     created: defaultdict[tuple[str, str], list[tuple[int, datetime]]] = defaultdict(list)
     marked = dict(deletions)
     for key, change in reversed(writes):
-        later, version = created[key.namespace, parse_record_key(key)], parse_record_number(key)
+        later = created[key.namespace, parse_record_key(key)]
+        version = parse_record_number(key)
         if change.kind is ChangeKind.CREATED:
             later.append((version, change.time))
         elif key in marked and later and later[-1][0] > version and later[-1][1] - change.time <= SAME_COMMAND:

@@ -52,7 +52,10 @@ class HistoryReader:
     def __init__(
         self, timeline: Timeline, decoded: DecodedValues, *, scratch: Path, excluded: Sequence[ObjectSelector]
     ) -> None:
-        self._timeline, self._decoded, self._scratch, self._excluded = timeline, decoded, scratch, excluded
+        self._timeline = timeline
+        self._decoded = decoded
+        self._scratch = scratch
+        self._excluded = excluded
         #: The ranges of revisions that were recorded late, among the changes that have been read, by first revision.
         self.undated: dict[int, HistoryGap] = {}
         #: The end of the period in which deletions must have begun. Later changes are still read.
@@ -175,7 +178,8 @@ class HistoryReader:
         self._decoded.load(value for each in values.values() for value in each)
         candidates = {}
         for key, document in documents.items():
-            uid, decoded = get_uid(document), [self._decoded.documents.get(value) for value in values[key]]
+            uid = get_uid(document)
+            decoded = [self._decoded.documents.get(value) for value in values[key]]
             candidates[key] = Candidate(
                 key=key,
                 document=document,

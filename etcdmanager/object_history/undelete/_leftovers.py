@@ -17,7 +17,8 @@ def keep_late_edits(candidates: Sequence[Candidate], terminating: Mapping[Object
     """Return the candidates with the content of their terminating objects, which is otherwise lost with them."""
 
     def keep(candidate: Candidate) -> Candidate:
-        old, current = candidate.document, terminating.get(candidate.key)
+        old = candidate.document
+        current = terminating.get(candidate.key)
         if current is None or (get_uid(current), current["apiVersion"]) != (candidate.uid, old["apiVersion"]):
             return candidate
         edited = sorted(name for name in {*old, *current} - _NOT_CONTENT if old.get(name) != current.get(name))

@@ -46,7 +46,8 @@ def _find_owned_state(steps: Sequence[Step]) -> defaultdict[ObjectKey, set[Objec
         for prefix in handler_for(step.key).list_numbered_dependents(step.key, step.manifest)
         for key in by_prefix[prefix]
     )
-    seen, state = set(), defaultdict[ObjectKey, set[ObjectKey]](set)
+    seen = set()
+    state = defaultdict[ObjectKey, set[ObjectKey]](set)
     while pending:
         step, key = pending.pop()
         if (step.key, key) not in seen:

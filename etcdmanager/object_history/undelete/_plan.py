@@ -87,7 +87,8 @@ def _plan_existing(
     candidate: Candidate, skipped: Skipped, available: Collection[str], live: LiveObjects
 ) -> Step | Skipped | None:
     """Return None for an object that is not worth mentioning."""
-    current, exists = live.objects[candidate.key], skipped.reason is SkipReason.EXISTS
+    current = live.objects[candidate.key]
+    exists = skipped.reason is SkipReason.EXISTS
     if not exists and get_uid(current) != candidate.uid and current["metadata"].get("ownerReferences"):
         # A controller has made or adopted this object. It may have copied the mark from the object's owner.
         return skipped
@@ -101,7 +102,9 @@ def _plan_existing(
 
 
 def _plan_difference(candidate: Candidate, step: Step, skipped: Skipped, live: LiveObjects) -> Step | Skipped:
-    key, current, handler = candidate.key, live.objects[candidate.key], handler_for(candidate.key)
+    key = candidate.key
+    current = live.objects[candidate.key]
+    handler = handler_for(candidate.key)
     if detail := handler.describe_mismatch(candidate, live):
         return replace(skipped, detail=detail, is_loss=True)
     if not handler.is_comparable(current):
@@ -136,7 +139,8 @@ def _is_unfinished(step: Step, candidate: Candidate, current: Document, *, is_re
 
 def _list_record_losses(candidate: Candidate) -> tuple[str, ...]:
     """Helm refuses to upgrade a release whose record is uninstalled, or shows an operation in progress."""
-    release, status = parse_record_key(candidate.key), get_field(candidate.document, "metadata", "labels", "status")
+    release = parse_record_key(candidate.key)
+    status = get_field(candidate.document, "metadata", "labels", "status")
     if is_uninstalled(candidate.key, candidate.document):
         return (f"the release {release}, which was already uninstalled; choose an earlier time",)
     if is_pending(candidate.key, candidate.document):

@@ -52,7 +52,8 @@ def build_owner_patch(current: Document, owners: Iterable[Document]) -> Document
     if not has_pending_owners(current):
         return None
     references = list(current["metadata"].get("ownerReferences") or ())
-    has_controller, present = any(each.get("controller") for each in references), {each["uid"] for each in references}
+    has_controller = any(each.get("controller") for each in references)
+    present = {each["uid"] for each in references}
     references += (
         each for each in owners if each["uid"] not in present and not (has_controller and each.get("controller"))
     )

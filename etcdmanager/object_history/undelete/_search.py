@@ -64,7 +64,9 @@ class HistorySearch:
         reads_releases: bool = False,
     ) -> None:
         self._report_progress = report_progress
-        self._timeline, self._scratch, self._decoded = timeline, scratch, DecodedValues(decode)
+        self._timeline = timeline
+        self._scratch = scratch
+        self._decoded = DecodedValues(decode)
         self._reader = HistoryReader(timeline, self._decoded, scratch=scratch, excluded=excluded)
         self._reader.reads_releases = reads_releases
 
@@ -142,7 +144,8 @@ class HistorySearch:
 
     def _pin(self, result: SearchResult, *, at: TimelinePoint | None, since: Bound) -> tuple[str, ...]:
         """Return the time options as revisions. An age would move on, and an open end would take new deletions."""
-        extent, until = self._reader.extent, self._reader.until
+        extent = self._reader.extent
+        until = self._reader.until
         options = {"--at": at and extent.pin(at), "--since": since, "--until": until}
         starts = [each.start for each in result.deletions]
         # An uninstall can begin before the period, which must not grow because of that.
@@ -247,7 +250,8 @@ class HistorySearch:
         """Yield the deletions of each command with the state before it. One state is advanced through all of them."""
         done = 0
         for run in self._reader.split_at_gaps(chosen):
-            commands, point = group_by_command(run), self._reader.find_point_before(run[0])
+            commands = group_by_command(run)
+            point = self._reader.find_point_before(run[0])
             revisions = [each[0].revision - 1 for each in commands]
             collector = CandidateCollector(self._reader, self._decoded, result, point, [each.key for each in run])
             with self._timeline.open_state(point, scratch=self._scratch) as base:

@@ -35,7 +35,9 @@ class Snapshot:
         index: DependentIndex | None = None,
     ) -> None:
         self._index = index
-        self._state, self._newer_values, self._decoded = state, newer_values, decoded
+        self._state = state
+        self._newer_values = newer_values
+        self._decoded = decoded
 
     def __contains__(self, key: ObjectKey) -> bool:
         return key in self._newer_values or key.etcd_key in self._state
@@ -44,7 +46,8 @@ class Snapshot:
         """Return those of the objects that exist and can be decoded, and the errors of those that cannot."""
         values = {key: self._get(key) for key in keys if key in self}
         self._decoded.load(values.values())
-        documents, errors = self._decoded.documents, self._decoded.errors
+        documents = self._decoded.documents
+        errors = self._decoded.errors
         return (
             {key: documents[value] for key, value in values.items() if value in documents},
             {key: errors[value] for key, value in values.items() if value in errors},

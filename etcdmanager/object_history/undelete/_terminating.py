@@ -130,7 +130,8 @@ def finish_deletion(client: ParallelClient, stuck: StuckDeletion, timeout: timed
 
 
 def _remove(client: ParallelClient, key: ObjectKey, document: Document) -> None:
-    path, uid = object_path(key, document["apiVersion"]), get_uid(document)
+    path = object_path(key, document["apiVersion"])
+    uid = get_uid(document)
     with suppress(NotFoundError):
         client.call(lambda api: api.delete(path, uid=uid, immediately=True))
         _remove_finalizers(client, path, uid)
@@ -145,7 +146,8 @@ def _remove_finalizers(client: ParallelClient, path: str, uid: str) -> Document:
 
 
 def _finalize(client: ParallelClient, stuck: StuckDeletion) -> None:
-    path, uid = object_path(stuck.key), get_uid(stuck.document)
+    path = object_path(stuck.key)
+    uid = get_uid(stuck.document)
     with suppress(NotFoundError):
         current = _remove_finalizers(client, path, uid)
         if get_uid(current) == uid:

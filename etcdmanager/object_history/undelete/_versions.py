@@ -80,6 +80,7 @@ def _record(lives: list[_Life], change: TimedChange) -> None:
         life.removed_at = change.time
         return
     metadata = read_metadata(change.value)
-    life.last, life.uid = change, metadata.uid if metadata else ""
+    life.last = change
+    life.uid = metadata.uid if metadata else ""
     if not (metadata and metadata.deletion_time):
         life.last_intact = change

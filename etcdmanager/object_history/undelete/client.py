@@ -31,7 +31,8 @@ class ParallelClient:
     """A client with one connection per thread. Leaving its context cancels the work that has not started."""
 
     def __init__(self, api: KubeApi, *, sleep: Callable[[float], None] = time.sleep) -> None:
-        self._template, self._sleep = api, sleep
+        self._template = api
+        self._sleep = sleep
         self._clients: dict[int, KubeApi] = {}
         self._pool = ThreadPoolExecutor(_WORKERS, thread_name_prefix="undelete")
 

@@ -32,7 +32,8 @@ status=0
 
 def plan_export(request: Request, history: RecordedHistory, client: ParallelClient | None) -> tuple[SearchResult, Plan]:
     """Search the history and build a plan. The cluster is optional, because it may be down or gone."""
-    found, live = history.search(request, client), LiveObjects(is_known=False)
+    found = history.search(request, client)
+    live = LiveObjects(is_known=False)
     if client is not None:
         try:
             history.require_same_cluster(client, found)
@@ -47,7 +48,8 @@ def write_manifests(plan: Plan, directory: Path) -> list[str]:
     """Write one file for each object. The names sort in the order of the plan, and differ at least in their numbers."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     steps = [step for step in plan.steps if step.action is Action.CREATE]
-    files, commands = [], []
+    files = []
+    commands = []
     for number, step in enumerate(steps, start=1):
         stem = "_".join(filter(None, (step.key.qualified_resource, step.key.namespace, step.key.name)))
         stem = re.sub(r"[^A-Za-z0-9._-]", "-", stem)[:_MAX_FILE_STEM]

@@ -85,8 +85,11 @@ class Undelete:
         record_event: Callable[[str], None],
         report_progress: Callable[[str], None],
     ) -> None:
-        self._request, self._history, self._client = request, history, client
-        self._record_event, self._report_progress = record_event, report_progress
+        self._request = request
+        self._history = history
+        self._client = client
+        self._record_event = record_event
+        self._report_progress = report_progress
         self._retained: list[ObjectKey] = []
 
     def propose(self, *, has_consent: bool, is_plan_only: bool) -> Proposal:
@@ -106,7 +109,8 @@ class Undelete:
 
     def execute(self, proposal: Proposal) -> Result:
         """Execute a proposal as it applies now, because any amount of time may have passed at the prompt."""
-        client, found = self._client, proposal.found
+        client = self._client
+        found = proposal.found
         survey = take_survey(client, list_candidates(self._request, found))
         if survey.endangered:
             self._retain(survey.endangered)
@@ -147,7 +151,9 @@ class Undelete:
 
     def _is_selected(self, key: ObjectKey, terminating: Document | None) -> bool:
         """The labels of an object that is gone are unknown until the search has read them."""
-        scope, since, until = self._request.scope, self._request.since, self._request.until
+        scope = self._request.scope
+        since = self._request.since
+        until = self._request.until
         if is_excluded(key, self._request.excluded):
             return False
         if terminating is None:

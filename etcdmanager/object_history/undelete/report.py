@@ -206,7 +206,8 @@ def format_result(found: SearchResult, plan: Plan, outcomes: Collection[Outcome]
 
 def summarize_result(outcomes: Collection[Outcome]) -> str:
     """Return a phrase that counts the recreated and the failed objects."""
-    failed, replaced = sum(bool(each.error) for each in outcomes), sum(map(_is_replaced, outcomes))
+    failed = sum(bool(each.error) for each in outcomes)
+    replaced = sum(map(_is_replaced, outcomes))
     missing = sum(each.step.action is not Action.REPLACE for each in outcomes)
     parts = (
         [f"recreated {sum(map(_is_recreated, outcomes))} of {count_objects(missing)}"]

@@ -74,7 +74,8 @@ def _select_objects(incident: Incident, deleted: DeletedObjects, scope: Scope) -
     is_repeated = any(deleted.by_key[each.key][-1] is not each for each in incident.roots)
     needs_names = (is_opaque or is_repeated) and len(namespaces) == 1 and len(keys) <= _MAX_NAMES
     if release := (scope.namespace, scope.release) if scope.release else incident.release:
-        namespace, words = release[0], ["--release", release[1]]
+        namespace = release[0]
+        words = ["--release", release[1]]
     elif is_single or needs_names or any(each.name for each in scope.selectors):
         words = list(dict.fromkeys(map(str, keys)))
     else:
@@ -85,7 +86,8 @@ def _select_objects(incident: Incident, deleted: DeletedObjects, scope: Scope) -
 
 def _select_period(incident: Incident, deleted: DeletedObjects, extent: HistoryExtent) -> list[str]:
     """Omit --since if the beginning is unknown. `undelete` then finds it, from the latest deletion up to --until."""
-    first, last = incident.deletions[0], incident.roots[-1]
+    first = incident.deletions[0]
+    last = incident.roots[-1]
     if incident.release:
         # An uninstall ends with its records, unless it keeps them or has not finished.
         ends = [each.end for each in incident.roots if each.end_revision]
@@ -93,5 +95,6 @@ def _select_period(incident: Incident, deleted: DeletedObjects, extent: HistoryE
         until = extent.pin(max(ends, key=lambda end: end.revision)) if is_finished else str(extent.last_revision)
         is_start_known = is_finished and any(each.position == first.position for each in deleted.uninstalls)
     else:
-        until, is_start_known = extent.pin(last.start), not deleted.began_earlier(last)
+        until = extent.pin(last.start)
+        is_start_known = not deleted.began_earlier(last)
     return ["--since", extent.pin(first.start), "--until", until] if is_start_known else ["--until", until]

@@ -62,7 +62,8 @@ def summarize_deletions(
     errors: list[AgentError] = []
 
     def decode(values: Sequence[StoredValue]) -> list[Document]:
-        encrypted, decrypted = [each for each in values if is_encrypted(each.value) and not errors], {}
+        encrypted = [each for each in values if is_encrypted(each.value) and not errors]
+        decrypted = {}
         try:
             decrypted = dict(zip(encrypted, decrypt(encrypted), strict=True))
         except AgentError as error:
@@ -73,7 +74,8 @@ def summarize_deletions(
     reader.until = reader.extent.last_revision if until is None else until
     deletions, uninstalls = reader.read_deletions(since, scope.may_contain, [])
     selected = list_all_deletions(deletions, scope.may_contain)
-    documents, problems = {}, []
+    documents = {}
+    problems = []
     for run in reader.split_at_gaps(selected):
         try:
             documents.update(reader.read_documents(run, deletions))
@@ -81,7 +83,8 @@ def summarize_deletions(
             problems.append(f"cannot read the objects that were deleted from revision {run[0].revision} on: {error}")
     named = {each.key for each in selected if scope.names(each.key)}
     deleted = DeletedObjects(deletions=selected, documents=documents, uninstalls=uninstalls, requested=named)
-    incidents, routine = describe_incidents(deleted, scope, reader.extent), Counter(count_types(selected))
+    incidents = describe_incidents(deleted, scope, reader.extent)
+    routine = Counter(count_types(selected))
     for each in incidents:
         routine -= Counter(each.resources)
     doubt = f"incidents with encrypted objects may be routine or incomplete: {errors[0]}" if errors else ""

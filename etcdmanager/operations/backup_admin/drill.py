@@ -69,7 +69,9 @@ def run_drill(
     backups = target.backups
     listed = backups.resolve(backup_name)
     should_record = may_record and not is_upstream and (listed.has_manifest or has_cluster(target.store))
-    name, size, kind = listed.text, estimate_db_size(listed, backups.read_manifest(listed.text)), "light"
+    name = listed.text
+    size = estimate_db_size(listed, backups.read_manifest(listed.text))
+    kind = "light"
     if not is_upstream:  # Upstream copies the keys into whichever version it runs.
         versions = read_cluster_versions(target.store, target.etcd)
         if (refusal := find_version_refusal(read_data_version(backups, name), versions)) is not None:

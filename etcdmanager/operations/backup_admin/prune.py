@@ -29,7 +29,8 @@ def resolve_retention(target: Target, *, hourly: timedelta | None, daily: timede
     if retention.daily < retention.hourly and (hourly is not None or daily is not None):
         # Reject a daily retention that is shorter than the hourly retention. The hourly rule would still keep the
         # backups, so shortening only --daily would unexpectedly delete nothing.
-        hourly_text, daily_text = format_age(retention.hourly), format_age(retention.daily)
+        hourly_text = format_age(retention.hourly)
+        daily_text = format_age(retention.daily)
         both = hourly_text if daily is None else daily_text
         message = f"hourly retention ({hourly_text}) must not be longer than daily retention ({daily_text})"
         raise SpecError(message, code="usage", hint=f"pass both options: --hourly {both} --daily {both}")

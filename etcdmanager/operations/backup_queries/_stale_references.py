@@ -14,8 +14,10 @@ _ACCOUNT_UID = "kubernetes.io/service-account.uid"
 
 def defuse_references(document: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
     """Return a manifest in which an outdated UID cannot destroy data, and a description of each change."""
-    manifest, changes = copy.deepcopy(document), []
-    metadata, kind = manifest["metadata"], (manifest.get("apiVersion"), manifest.get("kind"))
+    manifest = copy.deepcopy(document)
+    changes = []
+    metadata = manifest["metadata"]
+    kind = (manifest.get("apiVersion"), manifest.get("kind"))
     if metadata.pop("ownerReferences", None):
         changes.append(
             "omitted ownerReferences, because the garbage collector deletes an object whose owner was recreated; "

@@ -30,7 +30,9 @@ class VersionDiffer:
     """Adds a diff to each change. It holds the last value of each changed key, and one batch of decoded objects."""
 
     def __init__(self, earlier: EarlierValues, decoder: ObjectDecoder, *, show_secrets: bool) -> None:
-        self._earlier, self._decoder, self._show_secrets = earlier, decoder, show_secrets
+        self._earlier = earlier
+        self._decoder = decoder
+        self._show_secrets = show_secrets
         self._last: dict[bytes, StoredValue] = {}
         #: The first error that prevented a diff, or None. One such object must not hide the changes to the others.
         self.error: SpecError | VerificationError | None = None

@@ -51,8 +51,10 @@ class ApiServerFinder:
         read_live_version: Callable[[], str] = str,
     ) -> None:
         """`reads_file` means that the data is a snapshot file, which need not belong to the selected cluster."""
-        self._options, self._access = options, access
-        self._reads_file, self._read_live_version = reads_file, read_live_version
+        self._options = options
+        self._access = access
+        self._reads_file = reads_file
+        self._read_live_version = read_live_version
         self._setup: ApiServerSetup | None = None
         self._state: KeyState | None = None
         self._is_version_unknown = False

@@ -33,7 +33,8 @@ class KeyFilter:
     """Selects keys, and hides Leases and Events unless they are asked for."""
 
     def __init__(self, selection: ChangeSelection, *, shows_noise: bool) -> None:
-        self.selection, self._shows_noise = selection, shows_noise
+        self.selection = selection
+        self._shows_noise = shows_noise
         #: True once a key was rejected only because it is noise.
         self.has_hidden = False
 
@@ -64,7 +65,8 @@ def stream_changes(
     only_deletions: bool,
 ) -> WrittenChanges:
     """Write the changes and gaps while they are read."""
-    interpreter, written = WriteInterpreter(), WrittenChanges()
+    interpreter = WriteInterpreter()
+    written = WrittenChanges()
 
     def is_shown(change: TimedChange) -> bool:
         return not only_deletions or is_deletion(change.value)

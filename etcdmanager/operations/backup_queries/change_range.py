@@ -125,4 +125,5 @@ class EarlierValues(ExitStack):
     def reset(self) -> None:
         """Discard the state, because any key may have changed during a gap."""
         self.close()
-        self._state, self._is_opened = None, False
+        self._state = None
+        self._is_opened = False

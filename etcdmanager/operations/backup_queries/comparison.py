@@ -48,7 +48,8 @@ def compare_with_etcd(
     """Compare the selected keys of a state with those in this node's etcd."""
     from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
 
-    etcd, old = LiveEtcdReader(config), selection.list_keys(before)
+    etcd = LiveEtcdReader(config)
+    old = selection.list_keys(before)
     changes, versions = _compare_values(before, old, etcd.read(selection), keep_values=keep_values)
     return Comparison(changes=changes, later_versions=versions, later_revision=etcd.revision)
 
@@ -59,7 +60,9 @@ def compare_with_api_server(
     """Compare the selected objects of a state with those that a live API server lists."""
     from etcdmanager.operations.backup_queries.live_cluster import list_live_objects
 
-    new, different, documents = [], [], {}
+    new = []
+    different = []
+    documents = {}
     for key, document in list_live_objects(api, selection, before):
         new.append(key)
         # An object's resourceVersion is the revision of its last write, so nothing has to be decoded.
@@ -91,7 +94,9 @@ def _compare_values(
     before: KeyState, old: Iterable[bytes], later: Iterable[StoredValue], *, keep_values: bool
 ) -> tuple[KeyChanges, dict[bytes, StoredValue]]:
     """Compare only the values, because a restore changes revisions without changing any data."""
-    new, different, versions = [], [], {}
+    new = []
+    different = []
+    versions = {}
     for stored in later:
         new.append(stored.key)
         if stored.key not in before or before.get(stored.key).value != stored.value:

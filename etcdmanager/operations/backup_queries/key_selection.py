@@ -75,7 +75,8 @@ def resolve_selection(
         SpecError: If the words are neither a key nor object names.
         NotFoundError: If the first word is neither a backup nor a resource type.
     """
-    words, wants_objects = positionals.words, namespaces.is_given
+    words = positionals.words
+    wants_objects = namespaces.is_given
     raw = _parse_prefix(words[0], states) if words else KeySelection()
     if is_etcd_key(namespaces, words) or not (words or wants_objects):
         return raw
@@ -187,7 +188,8 @@ def resolve_objects(
 
 def _parse_prefix(text: str, states: Sequence[KeyState]) -> KeySelection:
     """Prefer the text as typed, because a key can contain something that looks like an escape sequence."""
-    literal, unescaped = text.encode(errors="surrogateescape"), parse_key(text)
+    literal = text.encode(errors="surrogateescape")
+    unescaped = parse_key(text)
     is_literal = literal != unescaped and any(state.keys(literal) for state in states)
     return KeySelection(prefix=literal if is_literal else unescaped)
 

@@ -77,7 +77,8 @@ class LiveEtcdReader:
 
     def _read_prefix(self, runner: asyncio.Runner, client: EtcdClient, prefix: bytes) -> Iterator[StoredValue]:
         stem = prefix.rstrip(b"\xff")
-        start, end = prefix or b"\0", stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+        start = prefix or b"\0"
+        end = stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
         while True:
             page = runner.run(client.read_page(start, range_end=end, revision=self.revision, limit=_PAGE_SIZE))
             self.revision = page.revision

@@ -22,7 +22,9 @@ def _split_window(window: RestorableWindow, backups: Sequence[BackupDetails]) ->
     """Yield the restorable parts, oldest first. Each point in time is built from the last backup before it."""
     part: RestorableWindow | None = window
     for backup in backups:
-        manifest, name, at = backup.manifest, backup.listed.text, backup.listed.taken_at
+        manifest = backup.manifest
+        name = backup.listed.text
+        at = backup.listed.taken_at
         if (
             window.until is None
             or manifest is None

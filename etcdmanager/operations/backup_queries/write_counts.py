@@ -19,10 +19,14 @@ def count_writes(
 
     Every key is read even if the tables show only some, because all keys count against the quota.
     """
-    tally, interpreter, gaps = UsageTally(), WriteInterpreter(), []
+    tally = UsageTally()
+    interpreter = WriteInterpreter()
+    gaps = []
     sizes: dict[bytes, int] = {}
     since = changes.since if isinstance(changes.since, datetime) else None
-    start, last, period = since, since, timedelta()
+    start = since
+    last = since
+    period = timedelta()
     with EarlierValues(changes) as earlier:
         for item in changes.timeline.changes(since=changes.since, until=changes.until, select=lambda _: True):
             if isinstance(item, HistoryGap):
@@ -33,7 +37,8 @@ def count_writes(
                     sizes.clear()
                     earlier.reset()
                 continue
-            start, last = start or item.time, item.time
+            start = start or item.time
+            last = item.time
             size_bytes = 0 if item.value is None else len(item.key) + len(item.value)
             previous = 0 if item.kind is ChangeKind.CREATED else sizes.get(item.key)
             if previous is None:

@@ -91,7 +91,8 @@ def _apply_fixes(target: Target, view: DoctorView, diagnosis: Diagnosis) -> tupl
     """Repair what can be repaired, and return the descriptions of the fixed and the unfixed problems."""
     from etcdmanager.operations.doctor.repair import AppliedRepair, apply_repairs
 
-    fixed, not_fixed = [], []
+    fixed = []
+    not_fixed = []
     for outcome in apply_repairs(view, diagnosis, store=target.store, host=LocalHost(), now=_now()):
         if not isinstance(outcome, AppliedRepair):
             not_fixed.append(outcome.text if target.kops_cluster else strip_kops_hints(outcome.text))

@@ -21,7 +21,8 @@ from etcdmanager.operations.doctor.view import CreatedMarkerState, DoctorView
 from etcdmanager.stored.control.protojson import render_protojson
 from etcdmanager.stored.control.store import ControlStore
 
-_CONTROL_FILES_RULE, _PERMISSIONS_RULE = "EM021", "EM005"
+_CONTROL_FILES_RULE = "EM021"
+_PERMISSIONS_RULE = "EM005"
 
 
 @dataclass(frozen=True, slots=True)

@@ -56,7 +56,9 @@ _MAX_DOCUMENTS = 500
 #: The directory in which nodeup writes the agents' configuration. It may also contain current and old backup encryption
 #: keys, so only the YAML files are included.
 _CONFIG_DIR = "/etc/node-agents"
-_KEY_FILE, _KEY_VARIABLE, _PKI = "backup-encryption-key-file", "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE", "pki-dir"
+_KEY_FILE = "backup-encryption-key-file"
+_KEY_VARIABLE = "ETCD_MANAGER_BACKUP_ENCRYPTION_KEY_FILE"
+_PKI = "pki-dir"
 #: Minimum length of a word in a key file that is treated as a secret. A 32-byte key has 44 base64 characters, and
 #: shorter words would match ordinary text everywhere.
 _MIN_KEY_LENGTH = 16
@@ -209,7 +211,8 @@ def _string_values(parsed: object) -> Mapping[str, str]:
 
 def _capture_output(run: SubcommandRunner, subcommand: Sequence[str], argv: Sequence[str]) -> SupportBundlePart:
     def capture() -> bytes:
-        out, err = io.StringIO(), io.StringIO()
+        out = io.StringIO()
+        err = io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             code = run(argv)
         return f"{out.getvalue()}{err.getvalue()}(exit status {code})\n".encode()

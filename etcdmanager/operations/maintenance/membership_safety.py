@@ -147,7 +147,8 @@ def check_safe_to_stop(report: ClusterReport, name: str, now: datetime, *, leave
     report_problem = check_report_is_usable(report, now) or _check_members_are_observed(report, name)
     if report_problem is not None:
         return report_problem
-    voters, serving = report.cluster.voters, report.cluster.healthy_voters
+    voters = report.cluster.voters
+    serving = report.cluster.healthy_voters
     # If the leader could not read etcd's member list, the report shows no role even for a voter that is serving.
     is_role_unknown = (
         row.role != "learner" and sum(other.serves and other.role == "voter" for other in report.members) < serving
@@ -219,7 +220,8 @@ def check_replacement_available(report: ClusterReport, name: str) -> SafetyAdvic
 
 def check_member_is_surplus(report: ClusterReport) -> SafetyAdvice | None:
     """Return a refusal unless the cluster has more voters than desired or the desired count is unknown."""
-    voters, desired = report.cluster.voters, report.desired_member_count
+    voters = report.cluster.voters
+    desired = report.desired_member_count
     if not desired or voters > desired:
         return None
     hint = f"first run etcd-manager configure-cluster {report.etcd} --member-count N, or use replace-member"

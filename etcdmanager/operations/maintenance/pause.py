@@ -30,7 +30,8 @@ def resume_leader(target: Target, *, reason: str) -> bool:
     """End the pause, even if its file is corrupt or unreadable. Return False if there was no pause."""
     require_managed_store(target.store)
     require_cluster(target.store)
-    file, now = PauseFile(target.store.child(CONTROL)), target.now()
+    file = PauseFile(target.store.child(CONTROL))
+    now = target.now()
     try:
         pause = file.read()
     except (AccessError, SpecError):

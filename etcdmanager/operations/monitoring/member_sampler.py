@@ -34,7 +34,8 @@ class MemberSampler:
         from etcdmanager.operations.target.etcd_clients import EtcdClientFactory, query_live_members
 
         notes: list[str] = []
-        report, now = read_latest_report(self._target, config_path=self._config_path), datetime.now(UTC)
+        report = read_latest_report(self._target, config_path=self._config_path)
+        now = datetime.now(UTC)
         sample = ClusterSample(at=now, report=report.for_display(now))
         if report.told_at is None:
             notes += [report.message, *(problem.reason for problem in report.problems)]

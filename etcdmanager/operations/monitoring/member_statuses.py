@@ -40,7 +40,8 @@ def check_member_can_stop(find_cluster: Callable[[], Target], etcd: str, name: s
     report to the store.
     """
     leader_report, direct_report, query_error = _collect_reports(find_cluster, etcd, config_path)
-    now, hint = datetime.now(UTC), ""
+    now = datetime.now(UTC)
+    hint = ""
     advice = check_safe_to_stop_combined(leader_report, direct_report, name, now)
     if direct_report is None and (leader_report is None or is_report_outdated(leader_report, now)):
         hint = query_error or "run this as root on a control-plane node, where etcd can be queried directly"

@@ -73,7 +73,8 @@ def _load_selected_configs(selection: ClusterSelection, etcd: str) -> Iterable[t
             "no etcd-manager is configured on this machine: /etc/node-agents/etcd-manager-<etcd>.yaml does not exist",
             hint="run the command on a migrated control-plane node, or pass --config FILE",
         )
-    selected, refusals = [], []
+    selected = []
+    refusals = []
     for name, config in configs:
         cluster = infer_kops_cluster(config.backup_store, config.dns_suffix)
         try:

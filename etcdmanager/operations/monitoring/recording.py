@@ -15,7 +15,8 @@ from etcdmanager.stored.backups.storage.freshness import FreshnessResult, check_
 def check_recording(target: Target, max_age: timedelta) -> tuple[FreshnessResult, int]:
     """Return the result of the check and the number of backups. A problem of the recording is at least a warning."""
     backups = target.backups_for_checks
-    listed, report = backups.list(), read_live_report(target.store, target.etcd)
+    listed = backups.list()
+    report = read_live_report(target.store, target.etcd)
     problems = list_recording_problems(report, datetime.now(UTC))
     now = datetime.now(UTC) + report.clock_offset
     observed = read_freshness_info(backups, listed)

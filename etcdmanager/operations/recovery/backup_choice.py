@@ -63,7 +63,8 @@ def find_backup_before(backups: BackupStore, at: str) -> str:
     ]
     matching: Iterator[ListedBackup]
     if isinstance(point, datetime):
-        finder, before = RestorePointFinder(backups), (backup for backup in listed if backup.taken_at <= point)
+        finder = RestorePointFinder(backups)
+        before = (backup for backup in listed if backup.taken_at <= point)
         matching = (backup for backup in before if not finder.has_later_changes(backup, point))
     else:
         matching = _iter_up_to_revision(backups, listed, point)

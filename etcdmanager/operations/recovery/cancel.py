@@ -38,7 +38,8 @@ def cancel_all_restores(target: Target, *, reason: str) -> CanceledRestores:
         BusyError: If a restore is already in progress.
     """
     control = target.control
-    view, is_upstream = control.observe(), find_upstream_cluster(target.store, target.etcd) is not None
+    view = control.observe()
+    is_upstream = find_upstream_cluster(target.store, target.etcd) is not None
     queued = view.commands if is_upstream else view.open_commands
     if not queued:
         require_cluster(target.store)

@@ -148,7 +148,9 @@ def queue_recovery(
         RefusedError: If another source has newer data.
         BusyError: If another restore was queued first.
     """
-    control, name, gone = target.control, backup.request.member, list_gone_members(report)
+    control = target.control
+    name = backup.request.member
+    gone = list_gone_members(report)
     # Whether another source has newer data is checked only after the member is backed up, because only that backup
     # includes the last entries of the member's raft log. If the member's etcd responds, other members are left out of
     # this check, because the operator is free to choose among the members.

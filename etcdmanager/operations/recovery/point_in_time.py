@@ -170,7 +170,8 @@ def find_requested_point(request: PointRequest, target: Target) -> RestorePoint:
             )
         return point
     now = datetime.now(UTC)
-    finder, requested = RestorePointFinder(target.backups), parse_restore_point(at, now=now)
+    finder = RestorePointFinder(target.backups)
+    requested = parse_restore_point(at, now=now)
     if isinstance(requested, int):
         return finder.find_by_revision(requested)
     require_past(requested, f"--at {at}", now)

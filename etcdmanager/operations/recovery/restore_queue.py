@@ -39,7 +39,8 @@ def queue_restore(
     Raises:
         BusyError: If another restore was queued just before this one, which is then canceled.
     """
-    control, now = plan.target.control, plan.target.now()
+    control = plan.target.control
+    now = plan.target.now()
     request = RestoreRequest(
         requested_by=current_user(),
         requested_at=now,
@@ -71,9 +72,11 @@ def wait_for_restore(
     Return None if upstream etcd-manager executed the restore, because it writes neither. `on_message` receives the
     instructions for such a restore.
     """
-    plan, target = queued.plan, queued.plan.target
+    plan = queued.plan
+    target = queued.plan.target
     watcher = RestoreWatcher(target, target.control, queued.command, listener=listener)
-    receipt, is_upstream = None, plan.is_upstream
+    receipt = None
+    is_upstream = plan.is_upstream
     if plan.is_executor_unknown:
         receipt = watcher.wait_unless(lambda: is_created_by_upstream(target.store), timeout)
         is_upstream = receipt is None

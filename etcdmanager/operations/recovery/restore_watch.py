@@ -131,7 +131,8 @@ class RestoreWatcher:
         """Wait for the backup of the replaced data and return its result, or None if there is none or it times out."""
         if not receipt.undo_request:
             return None
-        started, is_slow = time.monotonic(), False
+        started = time.monotonic()
+        is_slow = False
         timeout += self._extension
 
         def read_response() -> BackupResponse | None:
@@ -250,7 +251,8 @@ class RestoreWatcher:
                 self._last_progress.phase,
                 self._last_progress.members,
             ):
-                self._advanced_at, self._stall_reason = time.monotonic(), ""
+                self._advanced_at = time.monotonic()
+                self._stall_reason = ""
             self._last_progress = progress
             self._listener.on_progress(progress)
         receipt = read_receipt()

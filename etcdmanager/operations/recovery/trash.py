@@ -42,7 +42,8 @@ def list_trash(data_dir: str) -> list[TrashedDirectory]:
     from etcdmanager.daemon.member.storage.disk import MemberDisk
     from etcdmanager.stored.backups.importing.salvage import read_last_write_time
 
-    host, layout = LocalHost(), MemberLayout(data_dir)
+    host = LocalHost()
+    layout = MemberLayout(data_dir)
     directories = []
     for entry in MemberDisk(host, layout).list_trash():
         path = Path(host.local_path(f"{layout.trash}/{entry.name}"))

@@ -53,7 +53,8 @@ def poll_for_response(look: Callable[[], Answer | None], *, within: timedelta) -
 
 def _read_current_report(target: Target) -> ClusterReport | None:
     """Return the leader's report, or None if it is unreadable or stale, or no manager is the leader."""
-    report, now = none_on_error(AgentError, lambda: read_report(target.store, target.etcd)), datetime.now(UTC)
+    report = none_on_error(AgentError, lambda: read_report(target.store, target.etcd))
+    now = datetime.now(UTC)
     return None if report is None or report.is_stale(now) or report.is_leaderless(now) else report
 
 

@@ -82,10 +82,8 @@ def find_target(
     if config_path and not url and not in_state_store:
         kops_name = _etcd_name_from_config(kops_name, local_flags.get("cluster-name", ""), config_path)
     if in_state_store:
-        cluster, url = (
-            in_state_store.name,
-            in_state_store.find_backup_store(kops_name, variables, on_context_cluster=on_context_cluster),
-        )
+        cluster = in_state_store.name
+        url = in_state_store.find_backup_store(kops_name, variables, on_context_cluster=on_context_cluster)
     elif not url:
         url = local_flags.get("backup-store", "")
         local_cluster = infer_kops_cluster(url, local_flags.get("dns-suffix", ""))
@@ -131,7 +129,9 @@ def select_in_state_store(selection: ClusterSelection, variables: Mapping[str, s
     Variables do not override a manager that was selected with --config. The files in the user's home directory override
     no manager at all, so that a stray kubeconfig cannot redirect a command on a control-plane node.
     """
-    state, name, config = selection.state, selection.name, selection.config_path
+    state = selection.state
+    name = selection.name
+    config = selection.config_path
     if config and not state:
         return None
     return select_kops_cluster(
@@ -263,7 +263,8 @@ def _to_kops_name(etcd: str) -> str:
 
 def _no_target_error(etcd: str) -> AgentError:
     """Build the error for a command without options on a machine that has no readable manager configuration."""
-    path, local_clusters = manager_config_path(etcd), list_local_etcd_clusters()
+    path = manager_config_path(etcd)
+    local_clusters = list_local_etcd_clusters()
     if etcd in local_clusters and not os.access(path, os.R_OK):
         return AccessError(
             f"cannot determine the cluster of etcd {etcd}: permission denied, only root can read {path}",

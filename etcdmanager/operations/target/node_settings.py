@@ -33,7 +33,8 @@ def read_local_settings(etcd: str, path: str, *, needed: bool) -> tuple[Mapping[
     """
     from agents.host.os_errors import translate_os_errors
 
-    is_required, path = needed and bool(path), path or manager_config_path(etcd)
+    is_required = needed and bool(path)
+    path = path or manager_config_path(etcd)
     try:
         with translate_os_errors("read", path):
             content = Path(path).read_bytes()

@@ -61,7 +61,8 @@ def require_local_cluster(
         raise other_cluster_error(cluster_source, url, local_cluster)
     if cluster and cluster == local_cluster and not kops_cluster_from_url(url):
         return  # On bare metal, backups are in a local directory regardless of the spec in the state store.
-    cluster, kops_name = cluster or kops_cluster_from_url(url), lookup_kops_etcd_cluster(etcd).kops_name
+    cluster = cluster or kops_cluster_from_url(url)
+    kops_name = lookup_kops_etcd_cluster(etcd).kops_name
     if not state or not cluster or is_same_url(default_store_url(state, cluster, kops_name), url):
         return
     if local_cluster not in {"", cluster}:

@@ -25,7 +25,8 @@ async def timeout_on_stall(limit: timedelta) -> AsyncIterator[Callable[[], None]
 
     The function may be called from any thread.
     """
-    loop, is_open = asyncio.get_running_loop(), True
+    loop = asyncio.get_running_loop()
+    is_open = True
 
     def extend() -> None:
         if is_open and not timeout.expired():
@@ -58,7 +59,9 @@ async def watch_process_activity(pid: int, on_activity: Callable[[], None]) -> A
                 (cpu, reads), now = _read_usage(pid), time.monotonic()
                 if reads > reads_before or cpu - cpu_before >= _BUSY_CPU_SHARE * (now - before):
                     on_activity()
-                cpu_before, reads_before, before = cpu, reads, now
+                cpu_before = cpu
+                reads_before = reads
+                before = now
 
     watcher = asyncio.create_task(watch())
     try:
@@ -73,7 +76,8 @@ def _read_usage(pid: int) -> tuple[float, int]:
     if not Path("/proc/self").exists():
         return _read_cpu_seconds(pid), 0
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    reads, ticks = int(fields[9]), int(fields[11]) + int(fields[12])
+    reads = int(fields[9])
+    ticks = int(fields[11]) + int(fields[12])
     # Readahead causes no major faults, but not every kernel has I/O accounting.
     with suppress(OSError):
         reads += int(Path(f"/proc/{pid}/io").read_text().partition("read_bytes:")[2].split()[0])

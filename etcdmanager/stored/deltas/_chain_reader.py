@@ -59,13 +59,15 @@ class ChainReader:
             # For a revision after the chain, the last delta is still read, to find the time at which the chain ends.
             return ChainPosition(revision=max(min(since, self.last_revision) - 1, position.revision))
         spans = _order_for_reading(self._spans, without_contained=True)
-        low, high = 0, len(spans)
+        low = 0
+        high = len(spans)
         while low < high:
             middle = (low + high) // 2
             probes = ((index, self._read_end(spans[index])) for index in range(middle, high))
             index, end = next((probe for probe in probes if probe[1] is not None), (high, None))
             if end is not None and end.time is not None and end.time < since:
-                low, position = index + 1, end
+                low = index + 1
+                position = end
             else:
                 high = middle
         return position
@@ -91,7 +93,8 @@ class ChainReader:
     def _iterate(
         self, read: Callable[[RevisionSpan], DeltaSegment], after: int, until: int | None = None
     ) -> Iterator[DeltaSegment | UnreadableDelta]:
-        remaining, failed = deque(_order_for_reading(self._spans)), set[RevisionSpan]()
+        remaining = deque(_order_for_reading(self._spans))
+        failed = set[RevisionSpan]()
         while remaining and (until is None or after < until):
             span = remaining.popleft()
             if span.last <= after:

@@ -46,7 +46,8 @@ class ChangeClock:
     async def start(self) -> None:
         """Set the clock for a new watch."""
         await self.check_if_due()
-        self._watch_start, self._corrections = self._clock.monotonic(), []
+        self._watch_start = self._clock.monotonic()
+        self._corrections = []
 
     async def check_if_due(self) -> None:
         """Compare the clock with the store's, if the wall clock has stepped or the last comparison is old."""
@@ -67,7 +68,8 @@ class ChangeClock:
 
     def take_faults(self, since: datetime) -> tuple[ClockFault, ...]:
         """Return the faults to record in a delta that covers the time from `since` until now."""
-        faults, self._corrections = self._corrections, []
+        faults = self._corrections
+        self._corrections = []
         if abs(skew := self._read_wall_offset() - self._offset) > _TOLERANCE_SECONDS:
             # Until the store has been asked, a step may also be a suspension, which stops the monotonic clock.
             faults.append(self._build_fault(since, skew, is_step=self._has_stepped()))
@@ -88,11 +90,13 @@ class ChangeClock:
             self._corrections.append(self._build_fault(since, moved, is_step=abs(moved) > _MAX_DRIFT_SECONDS))
         self._offset = offset
         if is_precise:
-            self._checked_wall_offset, self._checked_at = wall, started
+            self._checked_wall_offset = wall
+            self._checked_at = started
 
     def _build_fault(self, since: datetime, seconds: float, *, is_step: bool) -> ClockFault:
         shift = timedelta(seconds=seconds if is_step else 0)
-        start, end = min(since, since + shift), max(self.now(), self.now() + shift)
+        start = min(since, since + shift)
+        end = max(self.now(), self.now() + shift)
         return ClockFault(start=start, end=end, offset_seconds=round(seconds, 3), is_step=is_step)
 
     def _has_stepped(self) -> bool:
@@ -104,7 +108,8 @@ class ChangeClock:
 
     def _read_store_offset(self) -> tuple[float, float] | None:
         """Return the bounds of the store's offset, or None if the listing does not show a new object yet."""
-        probe, before = generate_probe_name(), self._clock.monotonic()
+        probe = generate_probe_name()
+        before = self._clock.monotonic()
         self._control.write(probe, b"clock")
         after = self._clock.monotonic()
         try:

@@ -38,7 +38,8 @@ def read_last_changes(deltas: DeltaStore, lineage: DeltaChainId, spans: Collecti
     for span in newest_first:
         if len(changes) < _MAX_CHANGES and span.first < first <= span.last + 1:
             earlier = (change for change in deltas.read(lineage, span).changes if change.revision < first)
-            changes, first = (*earlier, *changes)[-_MAX_CHANGES:], span.first
+            changes = (*earlier, *changes)[-_MAX_CHANGES:]
+            first = span.first
     return changes
 
 

@@ -61,7 +61,8 @@ class ChangeReceiver:
         stream = watch_all(self._client, start=self.buffer.first, merges_batches=merges_batches)
         async with aclosing(stream) as batches:
             async for batch in batches:
-                at, now = self._time.now(), self._clock.monotonic()
+                at = self._time.now()
+                now = self._clock.monotonic()
                 is_late = bool(batch.changes) and self._may_be_late(batch.changes[0].revision, now)
                 self.is_intact = False
                 self.buffer.add(batch, at=at, monotonic=now, is_late=is_late)
@@ -85,7 +86,8 @@ class ChangeReceiver:
 
     async def prepare_delta(self) -> None:
         """Move the buffered changes to `unsent`, except for very recent ones. An error leaves both unchanged."""
-        now, first = self._clock.monotonic(), self.buffer.first
+        now = self._clock.monotonic()
+        first = self.buffer.first
         ttls = await self._read_lease_ttls(self.buffer.list_leases())
         undated = self.buffer.list_undated()
         changes, moments = self.buffer.pop_flushable_changes(now)

@@ -185,12 +185,16 @@ class BaseBackupMonitor:
         back. Raise DeltasLostError if its deltas no longer reach `written_revision`. Store errors are propagated.
         """
         if lineage != self._lineage:
-            self._lineage, self._base, self._requested_at, self._request_count = lineage, None, None, 0
+            self._lineage = lineage
+            self._base = None
+            self._requested_at = None
+            self._request_count = 0
         is_recent = self._clock.monotonic() - self._listed_at < _LISTING_INTERVAL.total_seconds()
         if not (self._base and is_recent and all(map(self._backups.store.exists, self._sampled_keys))):
             self._refresh(lineage, written_revision)
         if self._base is not None:
-            self._requested_at, self._request_count = None, 0
+            self._requested_at = None
+            self._request_count = 0
             return
         if self._is_about_to_start(lineage):
             return
@@ -200,11 +204,13 @@ class BaseBackupMonitor:
             or now - self._requested_at >= request_backoff(self._request_count).total_seconds()
         ):
             self._request_backup(f"delta chain {lineage} has no full backup to apply its deltas to")
-            self._requested_at, self._request_count = now, self._request_count + 1
+            self._requested_at = now
+            self._request_count = self._request_count + 1
 
     def _refresh(self, lineage: DeltaChainId, written_revision: int) -> None:
         """Find the chain's newest full backup, and note any loss since the previous listing."""
-        previous, full = self._base, find_newest_base(self._backups, lineage)
+        previous = self._base
+        full = find_newest_base(self._backups, lineage)
         if (base := full or previous) is None:
             return
         deltas = DeltaStore(self._backups.store)
@@ -215,9 +221,11 @@ class BaseBackupMonitor:
         has_gap = last_reachable_revision(spans, after=base.revision) < written_revision
         # A new chain is never judged, because a backup that a fast clock has dated would end each one at once.
         if previous and (has_gap or (written_revision and not full and not spans)):
-            self._base, self.lost_at = None, self._clock.now()
+            self._base = None
+            self.lost_at = self._clock.now()
             raise DeltasLostError(f"its deltas were deleted from {self._backups.url}")
-        self._base, self._listed_at = full, self._clock.monotonic()
+        self._base = full
+        self._listed_at = self._clock.monotonic()
         self._sampled_keys = [f"{DELTAS}/{format_delta_key(str(lineage), s.first, s.last)}" for s in spans[-1:]]
         self._sampled_keys.append(f"{base.name}/{SNAPSHOT}")
         if full is None:

@@ -138,7 +138,9 @@ class ChangeBuffer:
             count -= 1
         if count == 0:
             return (), ()
-        self._batches, self._urgent, self._size_bytes = [], None, 0
+        self._batches = []
+        self._urgent = None
+        self._size_bytes = 0
         for batch in batches[count:]:
             self._append(batch)
         self.first = batches[count - 1].moment.revision + 1

@@ -102,7 +102,8 @@ def select_chain_backups(
 def find_covering_spans(spans: Collection[RevisionSpan], *, after: int, until: int) -> tuple[RevisionSpan, ...] | None:
     """Return the fewest spans that cover all revisions in (`after`, `until`], in order, or None if there is a gap."""
     chosen: list[RevisionSpan] = []
-    at, farthest = after, RevisionSpan(first=after, last=after)
+    at = after
+    farthest = RevisionSpan(first=after, last=after)
     remaining = deque(sorted(span for span in spans if span.last > after))
     while at < until:
         while remaining and remaining[0].first <= at + 1:

@@ -166,7 +166,8 @@ class DeltaCollector:
 
         A backup belongs to a chain by its name, so both names must tolerate the same skew.
         """
-        local, checked = self._clock.now(), self._time.now()
+        local = self._clock.now()
+        checked = self._time.now()
         return local if abs(local - checked) < CLOCK_SKEW_TOLERANCE else checked
 
     async def collect(self, client: EtcdClient) -> None:
@@ -185,7 +186,8 @@ class DeltaCollector:
                     raise
                 log.warning("delta chain %s cannot be continued: %s; starting a new chain", start.lineage, error)
             revision = (await read_linearized_status(client)).revision
-            start, is_replacement = await asyncio.to_thread(self._start_new_chain, status.cluster_id, revision), True
+            start = await asyncio.to_thread(self._start_new_chain, status.cluster_id, revision)
+            is_replacement = True
 
     async def _watch_with_fallback(self, client: EtcdClient, start: _WatchStart, member: MemberStatus) -> None:
         try:
@@ -245,15 +247,18 @@ class DeltaCollector:
         The argument `heard` is a queue of the revisions polled from etcd, each with the time of the poll. Revisions
         up to which only heartbeats remain to be stored are removed from the queue.
         """
-        has_base, previous = self._base_monitor.has_base_backup(lineage), self.news
+        has_base = self._base_monitor.has_base_backup(lineage)
+        previous = self.news
         before = previous if previous.lineage == lineage else DeltaCollectorStatus()
-        current_at, written_revision = before.current_at, receiver.written_revision
+        current_at = before.current_at
+        written_revision = receiver.written_revision
         # Keep reporting the previous problem until a new delta is written. Restarting the watch is not enough, because
         # the next write may fail in the same way.
         is_progressing = not previous.problem or written_revision > previous.written_revision
         safe_revision = written_revision if receiver.unsent else receiver.buffer.safe_revision
         while heard and heard[0].revision <= safe_revision:
-            current_at, is_progressing = heard.popleft().at, True
+            current_at = heard.popleft().at
+            is_progressing = True
         return DeltaCollectorStatus(
             collecting=is_progressing,
             lineage=lineage,
@@ -360,9 +365,11 @@ class DeltaCollector:
             return self._start_new_chain(cluster_id, revision)
         full = find_newest_base(self._backups, newest)
         if full is not None and last < full.revision <= last + _MAX_CATCH_UP_REVISIONS:
-            end, fallback = last, full.revision + 1
+            end = last
+            fallback = full.revision + 1
         else:
-            end, fallback = last if full is None else last_reachable_revision(spans, after=full.revision), 0
+            end = last if full is None else last_reachable_revision(spans, after=full.revision)
+            fallback = 0
         try:
             changes = read_last_changes(self._deltas, newest, spans) if end <= last else ()
         except (AccessError, VerificationError) as error:

@@ -102,9 +102,12 @@ def plan_merges(stored: list[ListedDelta]) -> tuple[tuple[RevisionSpan, ...], ..
             # the previous group.
             if group and (size + sizes[span] > _MAX_MERGED_BYTES or span.first > end + 1):
                 groups.append(tuple(group))
-                group, size, end = [], 0, 0
+                group = []
+                size = 0
+                end = 0
             group.append(span)
-            size, end = size + sizes[span], max(end, span.last)
+            size = size + sizes[span]
+            end = max(end, span.last)
         groups.append(tuple(group))
     return tuple(group for group in groups if len(group) > 1)
 

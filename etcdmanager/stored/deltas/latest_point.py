@@ -61,7 +61,10 @@ def _find_in_deltas(backups: BackupStore) -> LatestPoint:
     chain, base = next((pair for pair in bases if pair[1] is not None), (None, None))
     if chain is None or base is None:
         return LatestPoint()
-    spans, revision, problem, hint = chains[chain], base.revision, "", ""
+    spans = chains[chain]
+    revision = base.revision
+    problem = ""
+    hint = ""
     try:
         for segment in deltas.read_consecutive(
             chain,
@@ -69,7 +72,8 @@ def _find_in_deltas(backups: BackupStore) -> LatestPoint:
         ):
             revision = segment.last
     except (AccessError, VerificationError) as error:
-        problem, hint = f"changes after revision {revision} cannot be restored: {error}", error.hint
+        problem = f"changes after revision {revision} cannot be restored: {error}"
+        hint = error.hint
     if not problem and (last := max((span.last for span in spans), default=0)) > revision:
         first = revision + 1
         problem = f"revisions {first} to {last} cannot be restored: the delta with revision {first} is missing"

@@ -67,7 +67,8 @@ class PointInTimeBackupBuilder:
             NotFoundError: If an etcd binary, a delta or the full backup is missing.
             VerificationError: If a delta or the full backup is corrupt, or the replay produces different revisions.
         """
-        path, report_progress = point.path, throttle_progress(report)
+        path = point.path
+        report_progress = throttle_progress(report)
         base = await asyncio.to_thread(self._backups.read_manifest, path.full.name)
         if base is None:
             # Retention may have deleted the full backup while the operator was reading the plan.
@@ -155,7 +156,8 @@ async def _replay(
             ),
             code="backup-differs",
         )
-    at, remaining = path.full.revision, iter(segments)
+    at = path.full.revision
+    remaining = iter(segments)
     # Use a thread, so that leases are kept alive while a large delta is downloaded and decoded.
     while (segment := await asyncio.to_thread(next, remaining, None)) is not None:
         leases.record_ttls(segment.leases)

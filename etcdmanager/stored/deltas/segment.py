@@ -132,7 +132,8 @@ def decode_segment(content: bytes, *, where: str, select: KeyFilter | None = Non
     Raises:
         VerificationError: If the delta is corrupt or invalid.
     """
-    body, digest = content[:-_HASH_BYTES], content[-_HASH_BYTES:]
+    body = content[:-_HASH_BYTES]
+    digest = content[-_HASH_BYTES:]
     if hashlib.sha256(body).digest() != digest:
         raise VerificationError(f"{where}: SHA-256 mismatch: the delta is truncated or was modified", code="delta-hash")
     magic, _, rest = body.partition(b"\n")
@@ -152,8 +153,12 @@ def join_segments(segments: Sequence[DeltaSegment]) -> DeltaSegment:
     """Merge consecutive deltas into one. Raise SpecError if there is a gap or their cluster IDs differ."""
     ordered = sorted(segments, key=lambda segment: (segment.first, segment.last))
     first = ordered[0]
-    changes, moments, leases, last = list(first.changes), list(first.moments), dict(first.leases), first.last
-    undated, unchecked = list(first.undated), list(first.unchecked)
+    changes = list(first.changes)
+    moments = list(first.moments)
+    leases = dict(first.leases)
+    last = first.last
+    undated = list(first.undated)
+    unchecked = list(first.unchecked)
     for segment in ordered[1:]:
         if segment.first > last + 1 or segment.cluster_id != first.cluster_id:
             raise SpecError(
@@ -212,9 +217,12 @@ def _encode_changes(changes: Iterable[Change]) -> Iterator[bytes]:
 
 def _split_messages(chunks: Iterable[bytes], where: str) -> Iterator[bytes]:
     """Yield the length-prefixed messages in a delta's decompressed chunks, buffering one chunk and one message."""
-    rest, size = b"", 0
+    rest = b""
+    size = 0
     for chunk in chunks:
-        size, rest, at = size + len(chunk), rest + chunk, 0
+        size = size + len(chunk)
+        rest = rest + chunk
+        at = 0
         while (framed := _find_message_bounds(rest, at)) is not None:
             begin, at = framed
             yield rest[begin:at]
@@ -248,7 +256,9 @@ def _decode_changes(
 
     from etcdmanager.etcd.proto.kv_pb2 import Event
 
-    parse, delete, newest = Event.FromString, Event.DELETE, first
+    parse = Event.FromString
+    delete = Event.DELETE
+    newest = first
     for message in messages:
         try:
             event = parse(message)
@@ -257,7 +267,8 @@ def _decode_changes(
                 f"{where}: cannot parse a change in the delta: {error}", code="delta-format"
             ) from error
         kv = event.kv
-        revision, key = kv.mod_revision, kv.key
+        revision = kv.mod_revision
+        key = kv.key
         if not newest <= revision <= last:
             raise VerificationError(
                 (
@@ -281,11 +292,15 @@ def _decode_changes(
 def _parse_segment(
     header: dict[str, object], chunks: Iterable[bytes], select: KeyFilter | None, where: str
 ) -> DeltaSegment:
-    moments, leases, undated = header["moments"], header["leases"], header.get("undated", [])
+    moments = header["moments"]
+    leases = header["leases"]
+    undated = header.get("undated", [])
     if not isinstance(moments, list) or not isinstance(leases, dict) or not isinstance(undated, list):
         raise TypeError("the header field `moments`, `leases` or `undated` has the wrong type")
-    first, last = int(str(header["first"])), int(str(header["last"]))
-    unchecked, faults = header.get("unchecked", [[first, last]]), header.get("clockFaults", [])
+    first = int(str(header["first"]))
+    last = int(str(header["last"]))
+    unchecked = header.get("unchecked", [[first, last]])
+    faults = header.get("clockFaults", [])
     if not isinstance(unchecked, list) or not isinstance(faults, list):
         raise TypeError("the header field `unchecked` or `clockFaults` has the wrong type")
     return DeltaSegment(

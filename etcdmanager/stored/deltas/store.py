@@ -98,7 +98,8 @@ class DeltaStore:
         delta is likewise replaced by other deltas that cover its revisions, if there are any. Raises the same errors as
         `read`.
         """
-        remaining, failed = deque(spans), set[RevisionSpan]()
+        remaining = deque(spans)
+        failed = set[RevisionSpan]()
         while remaining:
             try:
                 segment = self.read(lineage, remaining[0], select=select)
@@ -152,7 +153,8 @@ class DeltaStore:
     def write(self, lineage: DeltaChainId, segment: DeltaSegment) -> None:
         """Store a delta. An existing delta with the same name holds the same changes and is not overwritten."""
         require_key_for_writing(self._keys)
-        keys, content = self._keys().keys, encode_segment(segment)
+        keys = self._keys().keys
+        content = encode_segment(segment)
         with suppress(ConflictError):
             key = _object_key(lineage, RevisionSpan(first=segment.first, last=segment.last))
             self._store.create(key, b"".join(encrypt_stream([content], keys[0])) if keys else content)

@@ -110,7 +110,8 @@ class KeyCopyStore:
         return self._read(copy.number), True
 
     def _read(self, number: int) -> KeyCopy:
-        where, content = f"{self.url}/{_object_key(number)}", self._store.read(_object_key(number))
+        where = f"{self.url}/{_object_key(number)}"
+        content = self._store.read(_object_key(number))
         if not content.startswith(MAGIC):
             raise VerificationError(f"{where} is not encrypted, so it is corrupt or forged", code="key-copy-invalid")
         try:

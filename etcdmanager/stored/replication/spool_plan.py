@@ -124,7 +124,8 @@ def has_equivalent_in_store(spooled: BackupManifest, stored: Sequence[BackupMani
 
 def _choose_backup_to_drop(view: SpoolObservation) -> DropSpooledBackup | None:
     """Return a step that deletes the oldest backup if there are too many or space is low, and None otherwise."""
-    spooled, size = view.spooled, view.db_size_bytes or 0
+    spooled = view.spooled
+    size = view.db_size_bytes or 0
     if len(spooled) > MAX_SPOOLED:
         return DropSpooledBackup(name=spooled[0].name, why=f"only the newest {MAX_SPOOLED} are kept")
     keep_free = need_restore_reserve(size).total_bytes if len(spooled) > 1 else size

@@ -115,7 +115,9 @@ def check_backups(stores: Sequence[BackupStore], now: datetime) -> Iterator[Find
 
 def describe_bucket(features: BucketFeatures, stores: Sequence[BackupStore]) -> BucketReport:
     """Summarize the bucket that holds `stores`."""
-    versioned, lifecycle, conditional = features.is_versioned, features.lifecycle, _has_conditions(features, stores)
+    versioned = features.is_versioned
+    lifecycle = features.lifecycle
+    conditional = _has_conditions(features, stores)
     return BucketReport(
         url=stores[0].bucket,
         versioning="unknown" if isinstance(versioned, AgentError) else _FEATURE_TEXT[versioned],
@@ -127,7 +129,9 @@ def describe_bucket(features: BucketFeatures, stores: Sequence[BackupStore]) -> 
 def check_bucket(features: BucketFeatures, stores: Sequence[BackupStore]) -> Iterator[Finding]:
     """Yield the findings about the bucket that holds `stores`."""
     bucket = stores[0].bucket
-    versioned, lifecycle, conditional = features.is_versioned, features.lifecycle, _has_conditions(features, stores)
+    versioned = features.is_versioned
+    lifecycle = features.lifecycle
+    conditional = _has_conditions(features, stores)
     if isinstance(versioned, AgentError) and versioned is not lifecycle:
         yield build_unknown("bucket-settings", f"the versioning of {bucket}", versioned)
     if isinstance(lifecycle, AgentError):

@@ -18,7 +18,8 @@ from nodeup.spec.node import NodeSpec
 from nodeup.spec.section import Section
 
 #: The first and the last supported minor version, as the README states them.
-KOPS_RANGE, ETCD_RANGE = ((1, 29), (1, 37)), ((3, 4), (3, 7))
+KOPS_RANGE = ((1, 29), (1, 37))
+ETCD_RANGE = ((3, 4), (3, 7))
 #: The Kubernetes versions with which whole clusters are tested.
 TESTED_KUBERNETES = ((1, 33), (1, 34), (1, 36))
 APPLY_FIRST = "apply the spec (`kops update cluster --yes`, or Terraform) and replace the machines before you migrate"
@@ -76,7 +77,8 @@ def is_reported_for_cluster(cluster: StoredCluster, error: AgentError) -> bool:
 
 def _has_unapplied_settings(cluster: StoredCluster) -> bool:
     """Compare the nodes' main settings, because a repeated `kops replace` clears the generation that marks an edit."""
-    edited, completed = cluster.edited.section("spec"), cluster.spec
+    edited = cluster.edited.section("spec")
+    completed = cluster.spec
     if not edited or cluster.edited.text("apiVersion") != cluster.completed.text("apiVersion"):
         return False
     versions = {item.text("name"): item.text("version") for item in completed.sections("etcdClusters")}
@@ -137,18 +139,25 @@ def _check_kops_version(text: str, configurations: Sequence[bytes]) -> Iterator[
     # kops always wrote this field up to 1.28, and never since. Builds from source may record any version.
     has_current_format = bool(configurations) and not any(b"\nContainerRuntime:" in item for item in configurations)
     if minor is None:
-        severity, message = Severity.UNKNOWN, "kops-version.txt is missing or has no version"
+        severity = Severity.UNKNOWN
+        message = "kops-version.txt is missing or has no version"
         fix = "apply the spec (`kops update cluster --yes`, or Terraform), which writes the file"
     elif minor < KOPS_RANGE[0] and has_current_format:
         severity = Severity.WARNING
         message = f"kops-version.txt has {text}, but the node configurations were written by kops 1.29 or later"
         fix = f"check `kops version`: {supported}"
     elif minor < KOPS_RANGE[0]:
-        severity, message, fix = Severity.BLOCKER, f"kops {text} is too old: {supported}", UPGRADE_HINT
+        severity = Severity.BLOCKER
+        message = f"kops {text} is too old: {supported}"
+        fix = UPGRADE_HINT
     elif minor == (KOPS_RANGE[1][0], KOPS_RANGE[1][1] + 1):
-        severity, message, fix = Severity.WARNING, f"kops {text} is not tested: {supported}", _NEWER_RELEASE
+        severity = Severity.WARNING
+        message = f"kops {text} is not tested: {supported}"
+        fix = _NEWER_RELEASE
     elif minor > KOPS_RANGE[1]:
-        severity, message, fix = Severity.BLOCKER, f"kops {text} is too new: {supported}", _NEWER_RELEASE
+        severity = Severity.BLOCKER
+        message = f"kops {text} is too new: {supported}"
+        fix = _NEWER_RELEASE
     else:
         return
     yield Finding(severity=severity, check="kops-version", message=message, fix=fix)
@@ -157,16 +166,20 @@ def _check_kops_version(text: str, configurations: Sequence[bytes]) -> Iterator[
 def _check_kubernetes_version(text: str) -> Iterator[Finding]:
     minor = _parse_minor(text)
     if minor is None:
-        severity, message = Severity.UNKNOWN, f"kubernetesVersion {text!r} has no version number"
+        severity = Severity.UNKNOWN
+        message = f"kubernetesVersion {text!r} has no version number"
         fix = "set a version such as 1.34.2"
     elif minor < OLDEST_KUBERNETES:
-        severity, fix = Severity.BLOCKER, UPGRADE_HINT
+        severity = Severity.BLOCKER
+        fix = UPGRADE_HINT
         message = f"Kubernetes {_format_minor(minor)} is too old: the agents need {_format_minor(OLDEST_KUBERNETES)}"
     elif minor > KOPS_RANGE[1]:
-        severity, fix = Severity.UNKNOWN, _NEWER_RELEASE
+        severity = Severity.UNKNOWN
+        fix = _NEWER_RELEASE
         message = f"Kubernetes {_format_minor(minor)} is newer than any version that these agents know"
     elif minor not in TESTED_KUBERNETES:
-        severity, fix = Severity.NOTE, "switch one group of workers first"
+        severity = Severity.NOTE
+        fix = "switch one group of workers first"
         tested = ", ".join(map(_format_minor, TESTED_KUBERNETES))
         message = f"whole clusters are tested with Kubernetes {tested}, but not with {_format_minor(minor)}"
     else:
@@ -175,7 +188,8 @@ def _check_kubernetes_version(text: str) -> Iterator[Finding]:
 
 
 def _check_etcd(etcd: Section) -> Iterator[Finding]:
-    name, version = etcd.text("name"), etcd.text("version")
+    name = etcd.text("name")
+    version = etcd.text("version")
     minor = _parse_minor(version)
     if minor is None or not ETCD_RANGE[0] <= minor <= ETCD_RANGE[1]:
         yield Finding(

@@ -98,7 +98,8 @@ class GroupChecker:
             return GroupResult(group=group, report=replace(report, plan="skipped: deleted"))
         if group.role is Role.BASTION:
             return GroupResult(group=group, report=replace(report, plan="skipped: runs no nodeup"))
-        image, cloud = group.spec.text("image"), self.cluster.cloud
+        image = group.spec.text("image")
+        cloud = self.cluster.cloud
         guess = recognize_image(image)
         effective_image = image if guess and guess.distribution else self.assumed_image or image
         system = recognize_image(effective_image)
@@ -121,7 +122,8 @@ class GroupChecker:
         return replace(result, findings=tuple(findings))
 
     def _plan(self, result: GroupResult, image: str) -> GroupResult:
-        group, cluster = result.group, self.cluster
+        group = result.group
+        cluster = self.cluster
         if group.role is None or cluster.cloud is None or not group.is_configured:
             return _conclude(result, "not planned", _explain_missing_plan(cluster, group))
         system = recognize_image(image)

@@ -75,7 +75,8 @@ def compare_with_upstream(spec: NodeSpec, facts: Facts) -> Differences:
     spec = replace(spec, newest_kops_minor=CURRENT_KOPS_MINOR)
     native, upstream = (build_plan_context(spec, facts, profile) for profile in (Profile.NATIVE, Profile.KOPS))
     planners = [planner for planner in PLANNERS if _can_plan(planner, upstream)]
-    ours, theirs = _index_contents(native, planners), _index_contents(upstream, planners)
+    ours = _index_contents(native, planners)
+    theirs = _index_contents(upstream, planners)
     return Differences(
         added=tuple(sorted(ours.keys() - theirs.keys())),
         removed=tuple(sorted(theirs.keys() - ours.keys())),

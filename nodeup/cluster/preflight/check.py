@@ -38,7 +38,8 @@ from nodeup.spec.boot import CloudProvider, Role
 from nodeup.spec.section import Section
 
 #: The checks mostly wait for the store, so this many groups, and this many clusters, are checked at the same time.
-_PARALLEL_GROUPS, _PARALLEL_CLUSTERS = 12, 4
+_PARALLEL_GROUPS = 12
+_PARALLEL_CLUSTERS = 4
 _CLUSTER_FILES = ("config", "cluster-completed.spec", "kops-version.txt")
 
 
@@ -212,7 +213,8 @@ class Preflight:
     def _test_restores(self, report: ClusterReport) -> ClusterReport:
         if self.restore_test is None:
             return report
-        findings, tested = list(report.findings), []
+        findings = list(report.findings)
+        tested = []
         for etcd in report.etcd:
             try:
                 tested.append(replace(etcd, restore_test=_restore(self.restore_test, etcd, self.environment)))

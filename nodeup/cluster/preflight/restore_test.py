@@ -33,7 +33,8 @@ class RestoreTest:
         ]
         command = ["drill", etcd, "latest", f"--backup-store={backup_store}", "--no-record", *options]
         (output,) = run_for_operator([command], environment=environment)
-        result, error = output.result, output.error
+        result = output.result
+        error = output.error
         if output.exit_code == ExitCode.OK and result.get("ok"):
             keys = count_of(result.get("keys", 0), "key")
             return f"restored {keys} from {result.get('backup')} with etcd {result.get('etcdVersion')}"

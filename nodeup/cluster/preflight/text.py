@@ -16,7 +16,8 @@ from nodeup.cluster._spec_part import FILE_ASSETS, USER_DATA
 from nodeup.cluster.grouping import group_by
 from nodeup.cluster.preflight.report import ClusterReport, Differences, EtcdReport, Finding, Severity, Verdict
 
-_WIDTH, _INDENT = 120, 9
+_WIDTH = 120
+_INDENT = 9
 _MAX_NAMES = 2
 _COUNTED_IF_NEW = ("file", "symlink", "image-files", "archive")
 _MEANINGS = {

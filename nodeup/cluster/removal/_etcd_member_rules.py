@@ -85,7 +85,8 @@ class MemberAction(Enum):
 
 def parse_etcd_cluster(item: Section) -> EtcdCluster:
     """Parse one item of `etcd-manager status --json`. Raise TransientError if it has no current report."""
-    name, cluster = item.text("etcd"), item.section("cluster")
+    name = item.text("etcd")
+    cluster = item.section("cluster")
     if item.boolean("stale") or not cluster.sections("members"):
         raise TransientError(
             f"cannot find the node's etcd members: etcd {name} has no current status report ({item.text('message')})",
@@ -139,11 +140,13 @@ def find_node_member(cluster: EtcdCluster, evidence: MemberEvidence) -> EtcdPeer
         RefusedError: If the evidence does not identify the member.
     """
     if named := [peer for peer in cluster.peers if peer.name in evidence.named]:
-        candidates, is_certain = [peer for peer in named if peer in cluster.members], True
+        candidates = [peer for peer in named if peer in cluster.members]
+        is_certain = True
     else:
         verdicts = [(peer, _runs_on_node(peer, evidence)) for peer in cluster.members]
         certain = [peer for peer, verdict in verdicts if verdict]
-        candidates, is_certain = certain or [peer for peer, verdict in verdicts if verdict is None], bool(certain)
+        candidates = certain or [peer for peer, verdict in verdicts if verdict is None]
+        is_certain = bool(certain)
     if not candidates:
         return None
     if is_certain and len(candidates) == 1:

@@ -70,7 +70,8 @@ def execute_removal(
 
 def _drain(api: KubeApi, clock: Clock, planned: ClusterNode, timeout: timedelta) -> None:
     """Cordon the node and evict its pods."""
-    deadline, reporter = clock.monotonic() + timeout.total_seconds(), StepReporter()
+    deadline = clock.monotonic() + timeout.total_seconds()
+    reporter = StepReporter()
     progress: DrainProgress | None = None
     while (node := _read_same_node(api, planned)) is not None:
         # A rollout that finishes with this node may uncordon it at any time.

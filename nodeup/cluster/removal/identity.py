@@ -42,7 +42,8 @@ def require_named_cluster(
 
 def _find_mismatch(api: KubeApi, cluster: str, context_cluster: str, state: str, environment: Mapping[str, str]) -> str:
     """Return the reason why `context_cluster` is not known to be an alias of `cluster`, or "" if it is one."""
-    store, key = open_store(state, environment=environment), f"{cluster}/pki/private/kubernetes-ca/keyset.yaml"
+    store = open_store(state, environment=environment)
+    key = f"{cluster}/pki/private/kubernetes-ca/keyset.yaml"
 
     def read(name: str) -> bytes | None:
         return none_on_error(NotFoundError, lambda: store.read(name))

@@ -110,7 +110,8 @@ def _plan_member_changes(
         raise NotFoundError(f"etcd member {unknown[0]} not found; known members: {', '.join(sorted(known))}")
     for cluster in clusters:
         if (member := find_node_member(cluster, evidence)) is not None:
-            change, risk = etcd.plan_change(cluster, member), find_quorum_risk(cluster, member, others)
+            change = etcd.plan_change(cluster, member)
+            risk = find_quorum_risk(cluster, member, others)
             yield replace(change, safe=False, reason=risk) if change.safe and risk else change
 
 
@@ -136,7 +137,8 @@ def _get_addresses(node: Document) -> frozenset[str]:
 
 
 def _read_member_groups(state: str, cluster: str) -> dict[str, str]:
-    store, key = open_store(state, environment=os.environ), f"{cluster}/cluster-completed.spec"
+    store = open_store(state, environment=os.environ)
+    key = f"{cluster}/cluster-completed.spec"
     content = none_on_error(NotFoundError, lambda: store.read(key))
     return parse_member_groups(Section.parse(content or b"", where=key), cluster)
 

@@ -46,7 +46,8 @@ def rewrite_and_verify(
     report: Callable[[str], None],
 ) -> None:
     """Rewrite the encrypted objects. Raise RefusedError if the second configuration could not read every value."""
-    (config, remaining), progress = change, StepReporter()
+    (config, remaining) = change
+    progress = StepReporter()
     result = rewrite_objects(api, config.resources, lambda count: progress.show(f"rewrote {count_of(count, 'object')}"))
     progress.show("")
     report(f"rewrote {count_of(result.rewritten, 'object')}; checking a new backup of etcd {', '.join(etcd_clusters)}")

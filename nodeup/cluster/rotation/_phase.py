@@ -55,7 +55,8 @@ def find_pending_step(keys: StoredKeys, goal: RotationPlan) -> Step | None:
 
 
 def _list_required(observed: Observed, goal: RotationPlan) -> Iterator[Operation]:
-    step, has_keysets = find_pending_step(observed.keys, goal), bool(observed.keys.keysets)
+    step = find_pending_step(observed.keys, goal)
+    has_keysets = bool(observed.keys.keysets)
     # The way back must not depend on the rollout or the node that made the operator give up.
     is_retreating = step is not None and goal.action is Action.ABORT
     required = {

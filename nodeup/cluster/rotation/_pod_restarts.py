@@ -44,7 +44,8 @@ def restart_pods(
     """
     # The number of ready pods that each workload had before its last eviction, until it has them again.
     recovering: dict[str, int] = {}
-    reported, last_eviction = set[str](), clock.monotonic()
+    reported = set[str]()
+    last_eviction = clock.monotonic()
     while True:
         workloads = group_by(retry_transient(clock, list_pods), lambda state: state.pod.workload)
         recovering = {name: ready for name, ready in recovering.items() if _count_ready(workloads[name]) < ready}

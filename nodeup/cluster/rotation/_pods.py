@@ -75,7 +75,8 @@ def choose_evictions(replicas: Sequence[PodState]) -> list[PodState]:
 
     Unready and missing pods count against the limit, so not even a repeated command exceeds it if replacements fail.
     """
-    controller, ready = replicas[0].controller, sum(state.is_ready for state in replicas)
+    controller = replicas[0].controller
+    ready = sum(state.is_ready for state in replicas)
     running = [state for state in replicas if not state.pod.is_terminating]
     due = [state for state in running if state.needs_restart]
     if unready := [state for state in due if not state.is_ready]:
@@ -113,7 +114,8 @@ def _is_available(pod: Document, controller: Controller, now: datetime) -> bool:
 
 
 def _may_lack_ca(pod: Document, criteria: PodCriteria) -> bool:
-    status, written = pod["status"], max(filter(None, _list_write_times(pod, criteria)), default=None)
+    status = pod["status"]
+    written = max(filter(None, _list_write_times(pod, criteria)), default=None)
     if not (written and "startTime" in status) or datetime.fromisoformat(status["startTime"]) > written:
         return False
     created = datetime.fromisoformat(pod["metadata"]["creationTimestamp"])
@@ -131,7 +133,8 @@ def _may_lack_ca(pod: Document, criteria: PodCriteria) -> bool:
 
 def _list_write_times(pod: Document, criteria: PodCriteria) -> Iterator[datetime | None]:
     """Yield when each ConfigMap and Secret from which the pod may get the CA was written."""
-    namespace, references = pod["metadata"]["namespace"], list_volume_sources(pod)
+    namespace = pod["metadata"]["namespace"]
+    references = list_volume_sources(pod)
     for container in (*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"]):
         references += (*container.get("envFrom", ()), *(item.get("valueFrom", {}) for item in container.get("env", ())))
     for kind, target in (pair for reference in references for pair in reference.items()):

@@ -104,7 +104,8 @@ class Clients:
             )
 
     def _check_kubeconfig(self) -> Iterator[Obstacle]:
-        access, export = self.api.access, f"kops export kubeconfig {self.cluster.name}"
+        access = self.api.access
+        export = f"kops export kubeconfig {self.cluster.name}"
         for new in self._list_items(Step.PROMOTE, CLUSTER_CA):
             # Without the cluster's CA, the kubeconfig is for a load balancer that has its own certificate.
             trusted = [ca.id for ca in self.keys.keysets[CLUSTER_CA].items if contains_ca(access.authority, ca)]
@@ -138,7 +139,9 @@ class Clients:
             )
 
     def _check_pods(self) -> Iterator[Obstacle]:
-        pods, now, ignores = self._list_pods(self._read_criteria()), self.clock.now(), self.options.ignores_pods
+        pods = self._list_pods(self._read_criteria())
+        now = self.clock.now()
+        ignores = self.options.ignores_pods
         ignore = "add --ignore-pods if they reload the file or do not use it"
         for has_controller, restart in ((True, "add --restart-pods"), (False, _MANUAL_RESTART)):
             group = [state for state in pods if state.pod.has_controller is has_controller]
@@ -194,7 +197,8 @@ class Clients:
         return replace(criteria, secret_written=read_secret_changes(self.api), controllers=read_controllers(self.api))
 
     def _read_ca_criteria(self) -> PodCriteria:
-        keyset, is_rotating = self.keys.keysets.get(CLUSTER_CA), any(one.keyset == CLUSTER_CA for one in self.changes)
+        keyset = self.keys.keysets.get(CLUSTER_CA)
+        is_rotating = any(one.keyset == CLUSTER_CA for one in self.changes)
         promoted = self._list_items(Step.PROMOTE, CLUSTER_CA)
         if keyset is None or (self.is_abort and not promoted) or (self.changes and not is_rotating):
             return PodCriteria()

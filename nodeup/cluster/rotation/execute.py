@@ -72,16 +72,19 @@ class KeyRotator:
         if plan.action is Action.ABORT and plan.steps:
             # Do not cancel a rollout for an abort that could not be published.
             self._require_no_pending_update()
-        keys, done = plan.keys, frozenset[Operation]()
+        keys = plan.keys
+        done = frozenset[Operation]()
         while True:
-            found, step = self._observe(keys), find_pending_step(keys, plan)
+            found = self._observe(keys)
+            step = find_pending_step(keys, plan)
             is_ready = step is not None and step is not Step.ADD and found.is_ready_for(step, plan.list_changes(step))
             operation = next_step(Observed(keys=keys, are_nodes_ready=is_ready, done=done), plan)
             if operation is None:
                 return self._require_unchanged(keys)
             done |= {operation}
             if step and operation is Operation.STORE:
-                keys, done = self._store(keys, plan.list_changes(step), _build_secret(plan, step, keys)), frozenset()
+                keys = self._store(keys, plan.list_changes(step), _build_secret(plan, step, keys))
+                done = frozenset()
             elif step and operation is Operation.PREPARE:
                 self._prepare(plan, step, keys)
             else:

@@ -123,7 +123,8 @@ def was_aborted(keyset: Keyset) -> bool:
 
 
 def _undo(name: str, keyset: Keyset) -> Iterator[KeysetChange]:
-    keys, primary = _list_trusted(keyset), keyset.primary
+    keys = _list_trusted(keyset)
+    primary = keyset.primary
     if newer := [item for item in keys if item.age_sort_key > primary.age_sort_key]:
         yield from _replace(name, keyset, keep=primary, drop=newer)
     elif was_aborted(keyset):

@@ -116,10 +116,12 @@ def plan_encryption_rotation(stored: StoredConfig, rotation: Rotation) -> Rotati
 
 def omits_encryption_key(plan: RotationPlan) -> bool:
     """Return True if a selected encryption key is older than the rotation, which kops then started without it."""
-    stored, times = plan.keys.encryption, (item.created_at for one in plan.keys.keysets.values() for item in one.items)
+    stored = plan.keys.encryption
+    times = (item.created_at for one in plan.keys.keysets.values() for item in one.items)
     if stored is None or plan.encryption or plan.action not in {Action.PROMOTE, Action.COMPLETE}:
         return False
-    started, created = max(filter(None, times), default=None), parse_creation_time(stored.config.writers[0])
+    started = max(filter(None, times), default=None)
+    created = parse_creation_time(stored.config.writers[0])
     return created is None or (started is not None and created < started - _COMPLETION_TIME)
 
 

@@ -92,7 +92,8 @@ def choose_rotation(stored: StoredConfig, *, is_applied: bool, key: str, now: da
     Raises:
         RefusedError: If no local key encrypts anything, or `key` cannot replace all that do.
     """
-    config, recorded = stored.config, stored.rotation
+    config = stored.config
+    recorded = stored.rotation
     if not config.writers:
         raise RefusedError(
             "no key in the secret encryptionconfig encrypts anything: each first provider is identity or kms",

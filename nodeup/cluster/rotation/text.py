@@ -28,7 +28,8 @@ def list_plan_steps(plan: RotationPlan, distribution: Distribution) -> list[str]
 
 def list_notes(plan: RotationPlan, distribution: Distribution) -> list[str]:
     """Return what the operator must know, because the command cannot check or do it."""
-    changed, groups = {change.keyset for change in plan.changes}, distribution.survey.groups
+    changed = {change.keyset for change in plan.changes}
+    groups = distribution.survey.groups
     notes = [_OMITTED] * omits_encryption_key(plan)
     if down := [node.name for node in distribution.survey.selected if not node.is_ready]:
         notes.append(f"! Every node must respond, but these are not Ready: {format_names(down)}.")
@@ -53,7 +54,8 @@ def list_notes(plan: RotationPlan, distribution: Distribution) -> list[str]:
 
 def describe_outcome(plan: RotationPlan, keys: StoredKeys, selector: str) -> Iterator[str]:
     """Yield the lines that report a finished action. `keys` is its result."""
-    command, has_ca = f"nodeup rotate {shlex.quote(selector)}", CLUSTER_CA in keys.keysets
+    command = f"nodeup rotate {shlex.quote(selector)}"
+    has_ca = CLUSTER_CA in keys.keysets
     match plan.action:
         case Action.START:
             yield f"Every node trusts the new keys. Next, run {command} promote, or {command} complete."

@@ -46,7 +46,8 @@ def collect_certificates(host: Host) -> CertificatesView:
     if isinstance(paths, Unknown):
         return CertificatesView(files=paths, unreadable=paths)
     ca_bundle = try_observe(lambda: _read_cluster_ca(host))
-    files, unreadable = [], []
+    files = []
+    unreadable = []
     for path in paths:
         certificate = try_observe(
             partial(_inspect_certificate_file, host, path, b"" if isinstance(ca_bundle, Unknown) else ca_bundle)

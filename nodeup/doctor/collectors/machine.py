@@ -136,7 +136,8 @@ def _parse_ports(text: str) -> set[int]:
     ports: set[int] = set()
     for item in filter(str.strip, text.split(",")):
         first, dash, last = item.partition("-")
-        start, end = int(first), int(last if dash else first)
+        start = int(first)
+        end = int(last if dash else first)
         if not start <= end <= _MAX_PORT:
             raise ValueError(f"invalid port range {item!r}")
         ports.update(range(start, end + 1))

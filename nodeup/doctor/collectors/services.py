@@ -84,7 +84,8 @@ def _read_nodeup_status(host: Host, clock: Clock) -> tuple[str, str, str]:
         return "has not run since the machine booted", f"last status before the boot: {view.status.message}", ""
     hints = [waiting.hint for waiting in view.status.waiting if waiting.hint]
     hint = hints[0] if hints else view.status.details.get("hint")
-    state, message = view.state, view.status.message
+    state = view.state
+    message = view.status.message
     if state == "running" and view.status.waiting:
         state = "waiting"
         message += "".join(f"; waiting for {wait.reason}: {wait.last_error}" for wait in view.status.waiting)
@@ -107,7 +108,8 @@ def _read_unit_states(host: Host) -> Iterator[ObservedUnit]:
 
 def _build_unit_state(host: Host, name: str, properties: Mapping[str, str], uptime: float) -> ObservedUnit:
     restarts = properties.get("NRestarts", "0")
-    active, sub = properties.get("ActiveState", "unknown"), properties.get("SubState", "unknown")
+    active = properties.get("ActiveState", "unknown")
+    sub = properties.get("SubState", "unknown")
     is_healthy = active == "active" or properties.get("LoadState") == "not-found"
     return ObservedUnit(
         name=name,
@@ -233,7 +235,8 @@ def get_stable_invocation_id(shown: Mapping[str, str], up_for: float) -> str:
 def _parse_journal_json(lines: str, unit: str) -> Iterator[JournalLine]:
     for line in lines.splitlines():
         entry = parse_json(line)
-        message, epoch_micros = entry.get("MESSAGE"), str(entry.get("__REALTIME_TIMESTAMP", ""))
+        message = entry.get("MESSAGE")
+        epoch_micros = str(entry.get("__REALTIME_TIMESTAMP", ""))
         # journald returns a message that is not valid text as a list of numbers, which is skipped.
         if isinstance(message, str):
             at = datetime.fromtimestamp(int(epoch_micros) / 1e6, UTC) if epoch_micros.isdigit() else None

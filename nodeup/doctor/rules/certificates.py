@@ -47,10 +47,8 @@ def check_renewal_overdue(view: NodeView) -> Iterator[DiagnosedProblem]:
             < certificate.not_after
         ):
             continue
-        expiry, evidence = (
-            f"{certificate.path} expires in {format_age(certificate.not_after - view.now)}",
-            f"notAfter {certificate.not_after:%Y-%m-%dT%H:%M:%SZ}",
-        )
+        expiry = f"{certificate.path} expires in {format_age(certificate.not_after - view.now)}"
+        evidence = f"notAfter {certificate.not_after:%Y-%m-%dT%H:%M:%SZ}"
         if certificate.is_authority:
             yield warning_problem(
                 f"the CA in {expiry}, which will invalidate every certificate that it signed",

@@ -40,7 +40,8 @@ def check_state_store(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_config_hash(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a configuration in the state store that is not the one that this machine expects."""
-    expected, stored = view.configuration.wanted_hash, view.configuration.stored_hash
+    expected = view.configuration.wanted_hash
+    stored = view.configuration.stored_hash
     if isinstance(expected, Unknown) or isinstance(stored, Unknown) or not expected or not stored or expected == stored:
         return
     evidence = f"this machine expects {expected}, the store has {stored}"

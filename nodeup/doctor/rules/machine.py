@@ -16,7 +16,8 @@ _ESSENTIAL_SYSCTLS = frozenset(
 
 def check_architecture(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report binaries that are built for another architecture."""
-    machine_architecture, programs = view.machine.architecture, view.machine.programs
+    machine_architecture = view.machine.architecture
+    programs = view.machine.programs
     if isinstance(machine_architecture, Unknown) or isinstance(programs, Unknown):
         return
     for binary in programs:
@@ -54,7 +55,8 @@ def check_broken_packages(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_cgroup_drivers(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a mismatch between kubelet's and containerd's cgroup drivers."""
-    kubelet, containerd = view.machine.kubelet_cgroup_driver, view.machine.containerd_uses_systemd_cgroup
+    kubelet = view.machine.kubelet_cgroup_driver
+    containerd = view.machine.containerd_uses_systemd_cgroup
     if isinstance(kubelet, Unknown) or isinstance(containerd, Unknown) or not kubelet or containerd is None:
         return
     if (kubelet == "systemd") != containerd:
@@ -77,7 +79,8 @@ def check_cgroup_version(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_swap(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report enabled swap, unless kubelet is configured to allow it."""
-    swaps, fail_swap_on = view.machine.swaps, view.machine.fail_swap_on
+    swaps = view.machine.swaps
+    fail_swap_on = view.machine.fail_swap_on
     if isinstance(swaps, Unknown) or not swaps or fail_swap_on is False or isinstance(fail_swap_on, Unknown):
         return
     yield critical_problem(

@@ -77,7 +77,8 @@ def check_server_reachability(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_metadata_service(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a metadata service that does not respond."""
-    identity, cloud = view.cloud.identity, view.cloud.cloud
+    identity = view.cloud.identity
+    cloud = view.cloud.cloud
     if isinstance(identity, Unknown) and identity.reason and not isinstance(cloud, Unknown):
         yield critical_problem(
             f"the {cloud} metadata service does not respond, so this node cannot authenticate",
@@ -91,7 +92,8 @@ def check_metadata_service(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_cloned_disk(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a disk that was cloned from another machine."""
-    current, saved = view.cloud.identity, view.cloud.remembered_identity
+    current = view.cloud.identity
+    saved = view.cloud.remembered_identity
     if isinstance(current, Unknown) or isinstance(saved, Unknown) or not current or not saved or current == saved:
         return
     yield warning_problem(

@@ -40,7 +40,8 @@ def has_free_space(view: NodeView, _line: JournalLine) -> bool:
 
 def is_device_detached(view: NodeView, line: JournalLine) -> bool:
     """Return whether the disk that had errors is no longer attached."""
-    match, devices = _DEVICE.search(line.text), view.disk.devices
+    match = _DEVICE.search(line.text)
+    devices = view.disk.devices
     return match is not None and not isinstance(devices, Unknown) and match[match.lastindex or 0] not in devices
 
 
@@ -76,7 +77,8 @@ def is_kubelet_healthy(view: NodeView, _line: JournalLine) -> bool:
 
 def is_name_resolvable(view: NodeView, line: JournalLine) -> bool:
     """Return whether the name in a failed DNS lookup resolves now."""
-    match, names = _LOOKUP_NAME.search(line.text), view.network.names
+    match = _LOOKUP_NAME.search(line.text)
+    names = view.network.names
     return (
         match is not None
         and not isinstance(names, Unknown)

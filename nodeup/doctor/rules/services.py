@@ -25,7 +25,9 @@ _OWN_CONDITIONS = ("NodeAgentsProblem", "ConfigurationPending")
 
 def check_nodeup_state(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a nodeup that has failed, has died, is waiting or retrying, or has never run."""
-    state, message, hint = view.services.nodeup_state, view.services.nodeup_message, view.services.nodeup_hint
+    state = view.services.nodeup_state
+    message = view.services.nodeup_message
+    hint = view.services.nodeup_hint
     if isinstance(state, Unknown) or state in {"done", "running", "starting"}:
         return
     if not state:
@@ -123,7 +125,8 @@ def check_kubelet_health(view: NodeView) -> Iterator[DiagnosedProblem]:
 
 def check_node_conditions(view: NodeView) -> Iterator[DiagnosedProblem]:
     """Report a Node that is not Ready or that has another unhealthy condition."""
-    conditions, name = view.services.conditions, view.services.node_name
+    conditions = view.services.conditions
+    name = view.services.node_name
     if isinstance(conditions, Unknown):
         return
     fix = "journalctl -u kubelet -n 100"

@@ -78,7 +78,9 @@ def test_ec2_client_reloads_role_credentials_after_access_error(monkeypatch: pyt
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")
     monkeypatch.setenv("AWS_CONFIG_FILE", "/nonexistent")
     types = {"m6i.large": (3, 10, ())}
-    keys, allows, refuses = ["AKIDFORMER"], FakeEc2(types=types), FakeEc2(refuses="UnauthorizedOperation")
+    keys = ["AKIDFORMER"]
+    allows = FakeEc2(types=types)
+    refuses = FakeEc2(refuses="UnauthorizedOperation")
 
     def answer(request: Request) -> FakeResponse:
         if request.path == "/latest/api/token":

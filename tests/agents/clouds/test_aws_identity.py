@@ -26,7 +26,9 @@ from tests.fakes.aws_login import FUTURE, PAST, START_URL, AwsLogin, create_tls_
 from tests.support.ec2 import share_service_descriptions
 from tests.support.http import FakeResponse, HttpServer, http_server
 
-CONFIG, CREDENTIALS, ROLE = ".aws/config", ".aws/credentials", "arn:aws:iam::111122223333:role"
+CONFIG = ".aws/config"
+CREDENTIALS = ".aws/credentials"
+ROLE = "arn:aws:iam::111122223333:role"
 ADMIN = f"role_arn = {ROLE}/admin\n"
 SSO = "sso_session = work\nsso_account_id = 111122223333\nsso_role_name = Admin\n"
 SESSION = f"[sso-session work]\nsso_start_url = {START_URL}\nsso_region = eu-west-1\n"

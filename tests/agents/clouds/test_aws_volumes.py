@@ -43,7 +43,8 @@ def find_volumes(region: Ec2Region, instance: str, etcd: str = "main") -> dict[s
 
 
 def test_find_returns_volumes_of_one_etcd_cluster_from_all_zones(region: Ec2Region) -> None:
-    here, there = region.volume("a"), region.volume("b", zone="eu-west-1b")
+    here = region.volume("a")
+    there = region.volume("b", zone="eu-west-1b")
     region.volume("a", etcd="events")
     region.volume("a", tags={"k8s.io/role/control-plane": "1", "kubernetes.io/cluster/other": "owned"})
     region.volume("a", tags={f"kubernetes.io/cluster/{region.cluster}": "owned"})
@@ -66,7 +67,8 @@ def test_volumes_with_legacy_kops_tags_are_found(region: Ec2Region) -> None:
 
 
 def test_member_name_is_volume_id_if_tag_is_missing_and_need_not_be_in_member_list(region: Ec2Region) -> None:
-    identity, unlisted = region.volume("a"), region.volume("d")
+    identity = region.volume("a")
+    unlisted = region.volume("d")
     other_query = VolumeQuery(tags=region.tags(), name_tag="other")
     listing = create_client(region, region.instance()).find(other_query, timeout=TIMEOUT)
     assert {one.member_name for one in listing.volumes} == {identity, unlisted}
@@ -74,7 +76,8 @@ def test_member_name_is_volume_id_if_tag_is_missing_and_need_not_be_in_member_li
 
 
 def test_attached_volume_reports_instance_serial_and_device_path(region: Ec2Region) -> None:
-    identity, instance = region.volume("a"), region.instance()
+    identity = region.volume("a")
+    instance = region.instance()
     create_client(region, instance).attach(find_volumes(region, instance)[identity], timeout=TIMEOUT)
 
     found = find_volumes(region, instance)[identity]
@@ -104,7 +107,8 @@ def test_attach_raises_conflict_if_first_response_is_lost(region: Ec2Region) -> 
 
     A caller that gets a ConflictError must therefore list the volumes again before it continues.
     """
-    volume, instance = CloudVolume(id=region.volume("a")), region.instance()
+    volume = CloudVolume(id=region.volume("a"))
+    instance = region.instance()
     region.loses_answers = True
     with pytest.raises(ConflictError, match="VolumeInUse"):
         create_client(region, instance).attach(volume, timeout=TIMEOUT)
@@ -115,7 +119,8 @@ def test_attach_raises_conflict_if_first_response_is_lost(region: Ec2Region) -> 
 def test_hint_of_unauthorized_error_mentions_the_missing_ec2_permission(
     region: Ec2Region, call: str, action: str
 ) -> None:
-    volume, instance = CloudVolume(id=region.volume("a")), region.instance()
+    volume = CloudVolume(id=region.volume("a"))
+    instance = region.instance()
     region.errors[action] = ["UnauthorizedOperation"]
     with pytest.raises(AccessError) as caught:
         create_client(region, instance).find(build_query(region), timeout=TIMEOUT) if call == "find" else create_client(

@@ -32,7 +32,8 @@ def find_volumes(group: AzureGroup, machine: str) -> VolumeListing:
 
 
 def test_disk_device_paths_use_lun_assigned_by_azure(group: AzureGroup) -> None:
-    machine, disks = group.instance(ZONE), [group.volume("a", etcd="events"), group.volume("a")]
+    machine = group.instance(ZONE)
+    disks = [group.volume("a", etcd="events"), group.volume("a")]
     for disk in disks:
         create_client(group, machine).attach(CloudVolume(id=disk), timeout=TIMEOUT)
     assert find_volumes(group, machine).volumes[0].paths == (
@@ -54,7 +55,8 @@ def test_disk_with_active_sas_url_is_busy(group: AzureGroup) -> None:
 
 
 def test_attach_raises_transient_error_while_vm_has_operation_in_progress(group: AzureGroup) -> None:
-    machine, disks = group.instance(ZONE), [group.volume("a"), group.volume("a", etcd="events")]
+    machine = group.instance(ZONE)
+    disks = [group.volume("a"), group.volume("a", etcd="events")]
     group.slow = True
     create_client(group, machine).attach(CloudVolume(id=disks[0]), timeout=TIMEOUT)
     with pytest.raises(TransientError, match="AnotherOperationInProgress"):

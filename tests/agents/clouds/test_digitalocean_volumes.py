@@ -56,7 +56,8 @@ def test_device_path_is_derived_from_volume_name(account: DigitalOceanAccount) -
 
 
 def test_second_attach_succeeds_only_after_pending_droplet_event_finishes(account: DigitalOceanAccount) -> None:
-    droplet, volumes = account.instance(REGION), [account.volume("1"), account.volume("1", etcd="events")]
+    droplet = account.instance(REGION)
+    volumes = [account.volume("1"), account.volume("1", etcd="events")]
     account.slow = True
     attach(account, droplet, volumes[0])
     with pytest.raises(TransientError, match="pending event"):

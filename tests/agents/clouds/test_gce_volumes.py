@@ -38,7 +38,9 @@ def test_device_path_is_derived_from_disk_name(project: GceProject) -> None:
 
 
 def test_concurrent_attaches_are_accepted_but_only_first_instance_gets_disk(project: GceProject) -> None:
-    volume, winner, loser = project.volume("a"), project.instance(ZONE), project.instance(ZONE)
+    volume = project.volume("a")
+    winner = project.instance(ZONE)
+    loser = project.instance(ZONE)
     project.slow = True
     attach(project, winner, volume)
     attach(project, loser, volume)
@@ -128,7 +130,8 @@ def test_missing_service_account_raises_access_error_with_hint(project: GceProje
 
 
 def test_forbidden_error_mentions_the_request_and_the_required_permission(project: GceProject) -> None:
-    instance, volume = project.instance(ZONE), project.volume("a")
+    instance = project.instance(ZONE)
+    volume = project.volume("a")
     project.refuse()
     with pytest.raises(
         AccessError, match=r"POST projects/test-project/.*/attachDisk failed with HTTP 403 forbidden"

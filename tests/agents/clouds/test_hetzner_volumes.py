@@ -45,7 +45,8 @@ def test_attach_request_disables_automount(project: HetznerProject) -> None:
 
 
 def test_second_attach_succeeds_only_after_server_is_unlocked(project: HetznerProject) -> None:
-    server, volumes = project.instance(LOCATION), [project.volume("a"), project.volume("a", etcd="events")]
+    server = project.instance(LOCATION)
+    volumes = [project.volume("a"), project.volume("a", etcd="events")]
     project.slow = True
     attach(project, server, volumes[0])
     with pytest.raises(TransientError, match="locked"):

@@ -49,7 +49,8 @@ def test_linode_volume_is_busy_while_resizing_and_omitted_if_broken(
 
 
 def test_linode_repeated_attach_raises_transient_error_not_conflict(account: LinodeAccount) -> None:
-    volume, linode = CloudVolume(id=account.volume("a")), account.instance("us-ord")
+    volume = CloudVolume(id=account.volume("a"))
+    linode = account.instance("us-ord")
     provider = create_volumes_client("linode", account.environment(linode))
     provider.attach(volume, timeout=TIMEOUT)
     with pytest.raises(TransientError, match="already attached"):
@@ -64,7 +65,8 @@ def test_address_lookup_skips_deleted_linode(account: LinodeAccount) -> None:
 
 
 def test_scaleway_volume_moved_to_block_api_is_found_and_attached(project: ScalewayProject) -> None:
-    moved, server = project.volume("a"), project.instance(ZONE)
+    moved = project.volume("a")
+    server = project.instance(ZONE)
     project.moved.add(moved)
     provider = create_volumes_client("scaleway", project.environment(server))
     provider.attach(find_volumes(project, server).volumes[0], timeout=TIMEOUT)
@@ -75,7 +77,8 @@ def test_scaleway_volume_moved_to_block_api_is_found_and_attached(project: Scale
 
 
 def test_scaleway_volume_has_no_owner_while_attaching(project: ScalewayProject) -> None:
-    volume, server = CloudVolume(id=project.volume("a")), project.instance(ZONE)
+    volume = CloudVolume(id=project.volume("a"))
+    server = project.instance(ZONE)
     project.slow = True
     create_volumes_client("scaleway", project.environment(server)).attach(volume, timeout=TIMEOUT)
     assert [(one.attachment, one.attached_to) for one in find_volumes(project, server).volumes] == [
@@ -85,7 +88,9 @@ def test_scaleway_volume_has_no_owner_while_attaching(project: ScalewayProject) 
 
 def test_scaleway_volumes_and_peers_are_found_if_metadata_has_legacy_zone_name(project: ScalewayProject) -> None:
     project.metadata_zone = "par1"
-    volume, server, peer = project.volume("a"), project.instance(ZONE), project.instance(ZONE)
+    volume = project.volume("a")
+    server = project.instance(ZONE)
+    peer = project.instance(ZONE)
     provider = create_volumes_client("scaleway", project.environment(server))
     assert isinstance(provider, Instances)
 

@@ -49,7 +49,8 @@ def test_keystone_token_is_reused_until_it_expires(cloud: OpenStackCloud) -> Non
 
 def test_service_catalog_is_refreshed_after_endpoint_becomes_unreachable(cloud: OpenStackCloud) -> None:
     """protokube runs for years, and a dead endpoint never rejects the token, so expiry cannot trigger a refresh."""
-    volume, provider = cloud.volume("a"), create_client(cloud, cloud.instance(ZONE))
+    volume = cloud.volume("a")
+    provider = create_client(cloud, cloud.instance(ZONE))
     with http_server(cloud.answer) as cloud.place:
         provider.find(cloud.query(), timeout=TIMEOUT)
     with pytest.raises(TransientError, match="refused"):
@@ -61,7 +62,8 @@ def test_service_catalog_is_refreshed_after_endpoint_becomes_unreachable(cloud: 
 
 
 def test_volume_has_no_owner_while_attaching(cloud: OpenStackCloud) -> None:
-    volume, instance = cloud.volume("a"), cloud.instance(ZONE)
+    volume = cloud.volume("a")
+    instance = cloud.instance(ZONE)
     cloud.slow = True
     create_client(cloud, instance).attach(CloudVolume(id=volume), timeout=TIMEOUT)
     (found,) = find_volumes(cloud, instance).volumes
@@ -145,9 +147,11 @@ def test_cloud_config_file_is_used_if_environment_has_no_auth_url(cloud: OpenSta
 
 
 def test_corrected_password_in_config_file_is_used_without_restart(cloud: OpenStackCloud) -> None:
-    volume, environment = cloud.volume("a"), dict(cloud.environment(cloud.instance(ZONE)))
+    volume = cloud.volume("a")
+    environment = dict(cloud.environment(cloud.instance(ZONE)))
     text = f"[Global]\nauth-url={environment.pop('OS_AUTH_URL')}\npassword="
-    password, host = environment.pop("OS_PASSWORD"), FakeHost({CLOUD_CONFIG_PATH: f"{text}wrong".encode()})
+    password = environment.pop("OS_PASSWORD")
+    host = FakeHost({CLOUD_CONFIG_PATH: f"{text}wrong".encode()})
     provider = create_volumes_client("openstack", environment, host)
     with pytest.raises(AccessError):
         provider.find(cloud.query(), timeout=TIMEOUT)

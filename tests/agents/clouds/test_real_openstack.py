@@ -46,7 +46,8 @@ def call_cinder(
 @pytest.fixture
 def made() -> Iterator[tuple[str, dict[str, str]]]:
     """Create one volume for each of four members, and yield the cluster name and the volume IDs by status."""
-    api, cluster = OpenStackApi(os.environ), f"{uuid.uuid4().hex[:8]}.example.com"
+    api = OpenStackApi(os.environ)
+    cluster = f"{uuid.uuid4().hex[:8]}.example.com"
     volumes: dict[str, str] = {}
     for member, status in zip("abcd", ("available", "reserved", "error", "maintenance"), strict=True):
         metadata = {

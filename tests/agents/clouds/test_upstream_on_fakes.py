@@ -118,7 +118,8 @@ def test_upstream_attaches_the_volume_that_we_choose_and_finds_the_same_peers(
     program: str, cloud: Cloud, tmp_path: Path
 ) -> None:
     node, peers = create_cluster(cloud)
-    choice, owners = choose(cloud, node), dict(cloud.owners())
+    choice = choose(cloud, node)
+    owners = dict(cloud.owners())
     assert isinstance(choice, AttachCandidate)
     assert choice.volume.id == node.volume
 

@@ -65,7 +65,8 @@ def test_paginated_volume_lookup_stops_at_deadline(cloud: Cloud) -> None:
 
 
 def test_attached_volume_reports_instance_and_device(cloud: Cloud) -> None:
-    identity, instance = cloud.volume("a"), cloud.instance(cloud.zones[0])
+    identity = cloud.volume("a")
+    instance = cloud.instance(cloud.zones[0])
     create_client(cloud, instance).attach(find_volumes(cloud, instance)[identity], timeout=TIMEOUT)
 
     found = find_volumes(cloud, instance)[identity]
@@ -133,7 +134,8 @@ def test_rejected_address_lookup_raises_instead_of_returning_no_addresses(cloud:
 def test_throttling_raises_transient_error_and_forbidden_raises_access_error(
     cloud: Cloud, call: str, *, busy: bool
 ) -> None:
-    identity, instance = cloud.volume("a"), cloud.instance(cloud.zones[0])
+    identity = cloud.volume("a")
+    instance = cloud.instance(cloud.zones[0])
     volume = find_volumes(cloud, instance)[identity]
     cloud.refuse(busy=busy)
     with pytest.raises(TransientError if busy else AccessError) as caught:

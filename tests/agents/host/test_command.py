@@ -29,7 +29,8 @@ class _FileTriggeredClock:
     sleep = staticmethod(time.sleep)
 
     def __init__(self, file: Path) -> None:
-        self._file, self._looks = file, 0
+        self._file = file
+        self._looks = 0
 
     def monotonic(self) -> float:
         # The first call after the file appears does not jump yet, so the caller can still read pending output.

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from agents.errors import SpecError
 from agents.host.distribution import DistributionFamily, parse_os_release
 
-DEB, RPM = DistributionFamily.DEB, DistributionFamily.RPM
+DEB = DistributionFamily.DEB
+RPM = DistributionFamily.RPM
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,9 @@ class PowerFailingHost(FakeHost):
 
     def __init__(self, written: int, *, keeps_end: bool) -> None:
         super().__init__({HOSTS: BEFORE.encode()})
-        self.written, self.keeps_end, self.fails = written, keeps_end, True
+        self.written = written
+        self.keeps_end = keeps_end
+        self.fails = True
 
     def write_in_place(self, path: str, content: bytes) -> None:
         if self.fails:

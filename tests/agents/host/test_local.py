@@ -135,7 +135,9 @@ except TransientError as error:
 
 
 def test_account_names_are_cached_until_passwd_file_changes(tmp_path: Path) -> None:
-    database, lookups, users = tmp_path / "passwd", list[int](), {0: "root", 7: "etcd"}
+    database = tmp_path / "passwd"
+    lookups = list[int]()
+    users = {0: "root", 7: "etcd"}
     database.write_text("a")
 
     def look_up(uid: int) -> str:

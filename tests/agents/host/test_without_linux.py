@@ -52,7 +52,8 @@ def test_every_module_can_be_imported(tmp_path: Path) -> None:
     [("remove-node worker-1", 0, "worker-1"), ("rollout status", 5, "has had no rollout")],
 )
 def test_command_logs_in_with_a_client_certificate(tmp_path: Path, command: str, code: int, expected: str) -> None:
-    cluster, tls = KubeCluster(), build_server_context()
+    cluster = KubeCluster()
+    tls = build_server_context()
     cluster.kinds.append(("v1", "pods", "Pod", True))
     applied = node_annotations.AppliedConfiguration(
         cluster="demo", instance_group="nodes", revision="r", config_hash="", agents_version="0.3.0"

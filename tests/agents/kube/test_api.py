@@ -142,7 +142,8 @@ def test_no_request_is_sent_to_server_signed_by_untrusted_ca(tmp_path: Path) -> 
 
 
 def test_server_name_overrides_address_for_tls_verification(tmp_path: Path) -> None:
-    client, ca_pem = _client_keypair(), get_test_ca().certificate_pem
+    client = _client_keypair()
+    ca_pem = get_test_ca().certificate_pem
     with _tls_server(tmp_path, lambda _: _json_response(NODE), "kubernetes.default") as server:
         access = KubeAccess(
             server=server.url,

@@ -35,7 +35,8 @@ from tests.fakes.workstation import (
 )
 from tests.support.http import FakeResponse, Request, http_server
 
-RENEWED, EXPIRED = issue("renewed", CA), issue("admin", CA, hours=-1)
+RENEWED = issue("renewed", CA)
+EXPIRED = issue("admin", CA, hours=-1)
 
 
 @dataclass(frozen=True)
@@ -91,7 +92,8 @@ def test_expired_plugin_token_is_not_sent_again(cluster: Cluster) -> None:
 
 
 def test_threads_share_one_login(cluster: Cluster) -> None:
-    runs, all_rejected = cluster.export_plugin(), threading.Barrier(8)
+    runs = cluster.export_plugin()
+    all_rejected = threading.Barrier(8)
     cluster.server.accepts = lambda login: "Bearer t2" in login.values() or all_rejected.wait(60) < 0
 
     def get(api: KubeApi) -> str:

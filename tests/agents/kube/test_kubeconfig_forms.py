@@ -47,8 +47,10 @@ CA_DATA = "certificate-authority-data"
 INTERMEDIATE = issue("intermediate", CA, is_ca=True)
 BEHIND_INTERMEDIATE = issue("kubernetes-master", INTERMEDIATE, names=SERVER_NAMES), INTERMEDIATE
 #: A name that only the proxies can resolve, and an address of this machine that does not count as loopback.
-PRIVATE, NOT_LOOPBACK = "https://api.demo.test", "https://0.0.0.0:$PORT"
-TOKEN, CERTIFICATE = {"authorization": "Bearer s3cret"}, {"certificate": "admin"}
+PRIVATE = "https://api.demo.test"
+NOT_LOOPBACK = "https://0.0.0.0:$PORT"
+TOKEN = {"authorization": "Bearer s3cret"}
+CERTIFICATE = {"certificate": "admin"}
 TUNNEL = TOKEN | {"proxy": "CONNECT api.demo.test:443", "host": "api.demo.test", "sni": "api.demo.test"}
 SOCKS = TUNNEL | {"proxy": "SOCKS api.demo.test:443"}
 UNPROXIED = TOKEN | {"host": "0.0.0.0:$PORT"}
@@ -348,7 +350,8 @@ def workstation(request, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
             pytest.skip(f"this machine cannot listen on {form.address}")
         handler = SocksProxyHandler if form.proxy == "socks5" else HttpProxyHandler
         proxy = stack.enter_context(serve(handler, tls=build_server_context() if form.proxy == "https" else None))
-        proxy.target_port, proxy.password = server.port, form.proxy_password
+        proxy.target_port = server.port
+        proxy.password = form.proxy_password
 
         def fill(value):
             if isinstance(value, bytes):

@@ -39,7 +39,8 @@ def test_concurrent_candidates_agree_on_one_lease_holder(access: KubeAccess) -> 
 
 def test_holder_keeps_lease_while_renewing(access: KubeAccess) -> None:
     clock = FakeClock()
-    lease_a, lease_b = _make_lease("a", clock), _make_lease("b", clock)
+    lease_a = _make_lease("a", clock)
+    lease_b = _make_lease("b", clock)
     with KubeApi(access) as api:
         for _ in range(5):
             assert lease_a.acquire_or_renew(api) == "a"
@@ -49,7 +50,8 @@ def test_holder_keeps_lease_while_renewing(access: KubeAccess) -> None:
 
 def test_holder_loses_lease_if_it_stops_renewing(access: KubeAccess) -> None:
     clock = FakeClock()
-    lease_a, lease_b = _make_lease("a", clock), _make_lease("b", clock)
+    lease_a = _make_lease("a", clock)
+    lease_b = _make_lease("b", clock)
     with KubeApi(access) as api:
         lease_a.acquire_or_renew(api)
         assert lease_b.acquire_or_renew(api) == "a"
@@ -59,7 +61,8 @@ def test_holder_loses_lease_if_it_stops_renewing(access: KubeAccess) -> None:
 
 
 def test_candidate_with_skewed_clock_does_not_steal_lease(access: KubeAccess) -> None:
-    clock, ahead = FakeClock(), FakeClock()
+    clock = FakeClock()
+    ahead = FakeClock()
     ahead.jump(timedelta(days=1))
     with KubeApi(access) as api:
         _make_lease("a", clock).acquire_or_renew(api)
@@ -68,7 +71,8 @@ def test_candidate_with_skewed_clock_does_not_steal_lease(access: KubeAccess) ->
 
 def test_released_lease_can_be_acquired_immediately(access: KubeAccess) -> None:
     clock = FakeClock()
-    lease_a, lease_b = _make_lease("a", clock), _make_lease("b", clock)
+    lease_a = _make_lease("a", clock)
+    lease_b = _make_lease("b", clock)
     with KubeApi(access) as api:
         lease_a.acquire_or_renew(api)
         lease_b.release(api)

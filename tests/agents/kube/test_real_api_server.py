@@ -55,7 +55,8 @@ def test_watch_that_resumes_after_the_revision_went_back_starts_over_instead_of_
 
 def test_command_continues_with_a_new_export_after_the_certificate_expired(tmp_path: Path, access: KubeAccess) -> None:
     def export(lifetime: timedelta, **settings: object) -> None:
-        request, key = CertificateRequest(common_name="kubecfg", organization=("system:masters",)), generate_ec_key()
+        request = CertificateRequest(common_name="kubecfg", organization=("system:masters",))
+        key = generate_ec_key()
         now = datetime.now(UTC).replace(microsecond=0)
         pem = issue_certificate(request, signer=get_test_ca(), key=key, not_before=now, not_after=now + lifetime)
         cluster = {"server": access.server, "certificate-authority-data": encode(access.authority)}

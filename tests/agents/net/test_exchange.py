@@ -30,7 +30,9 @@ def get(url: str, proxy: str = "") -> WholeResponse:
 @pytest.fixture
 def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     """Return a server context for store.invalid and 127.0.0.1, whose CA is trusted through ca.pem."""
-    now, key, ca_key = datetime.now(UTC), generate_ec_key(), generate_ec_key()
+    now = datetime.now(UTC)
+    key = generate_ec_key()
+    ca_key = generate_ec_key()
     validity = {"not_before": now - timedelta(hours=1), "not_after": now + timedelta(hours=1)}
     signer = Keypair(certificate_pem=create_self_signed_ca("home", key=ca_key, **validity), key=ca_key)
     names = ("store.invalid", "127.0.0.1")

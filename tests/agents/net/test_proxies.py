@@ -59,7 +59,8 @@ def test_proxy_is_selected_by_url_scheme_and_proxy_address_without_scheme_uses_h
 
 @pytest.mark.parametrize("url", ["s3://bucket/a", "http://store.invalid:9000/a"])
 def test_proxy_password_may_have_special_characters_and_is_not_leaked(url: str) -> None:
-    password, escaped = "p#/?@[%25", "p%23%2F%3F%40%5B%25"
+    password = "p#/?@[%25"
+    escaped = "p%23%2F%3F%40%5B%25"
     environment = {
         "S3_ENDPOINT": "http://store.invalid:9000",
         "S3_ACCESS_KEY_ID": "key",

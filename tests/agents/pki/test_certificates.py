@@ -213,7 +213,8 @@ def test_certificate_is_reissued_if_key_is_missing_corrupt_or_mismatched(ca: Key
 
 
 def test_renewal_time_is_two_thirds_of_lifetime(leaf: Keypair) -> None:
-    begin, end = NOW - timedelta(hours=48), NOW + YEAR
+    begin = NOW - timedelta(hours=48)
+    end = NOW + YEAR
     assert abs(compute_renewal_time(leaf.certificate_pem) - (begin + (end - begin) * 2 / 3)) < timedelta(seconds=1)
 
 

@@ -63,7 +63,8 @@ def test_is_signed_by_accepts_any_bundled_ca_but_not_impostor_with_same_name() -
 def test_certificate_with_flipped_bit_raises_only_verification_error() -> None:
     """Any other exception would crash nodeup on a corrupt disk, or protokube on a request from any node."""
     start = datetime(2026, 1, 1, tzinfo=UTC)
-    key, ca_key = generate_rsa_key(), generate_rsa_key()
+    key = generate_rsa_key()
+    ca_key = generate_rsa_key()
     ca = Keypair(
         certificate_pem=create_self_signed_ca("a", key=ca_key, not_before=start, not_after=start + timedelta(days=1)),
         key=ca_key,

@@ -15,7 +15,8 @@ from tests.fakes.clock import FakeClock
 
 NOW = FakeClock().now()
 DAY = timedelta(days=1)
-KEY, OTHER_KEY = generate_ec_key(), generate_ec_key()
+KEY = generate_ec_key()
+OTHER_KEY = generate_ec_key()
 
 
 def make_ca(name: str) -> Keypair:
@@ -26,7 +27,8 @@ def make_ca(name: str) -> Keypair:
     )
 
 
-CA, OTHER_CA = make_ca("kubernetes-ca"), make_ca("other-ca")
+CA = make_ca("kubernetes-ca")
+OTHER_CA = make_ca("other-ca")
 REQUEST = CertificateRequest(
     common_name="node-1", alternate_names=("node-1", "10.0.0.7"), usage=CertificateUsage.SERVER
 )
@@ -36,7 +38,8 @@ ORIGINAL = issue_certificate(REQUEST, signer=CA, key=KEY, not_before=NOW - 302 *
 def test_renewed_certificate_keeps_subject_and_key_and_expires_later() -> None:
     copy = renew_certificate(ORIGINAL, build_renewal_csr(ORIGINAL, KEY), signer=CA, now=NOW)
 
-    before, after = load_certificate(ORIGINAL), load_certificate(copy)
+    before = load_certificate(ORIGINAL)
+    after = load_certificate(copy)
     assert is_matching_key(copy, KEY)
     assert is_signed_by(copy, CA.certificate_pem)
     assert (after.subject, list(after.extensions)) == (before.subject, list(before.extensions))
@@ -72,7 +75,8 @@ def test_renewal_rejects_unparsable_csr() -> None:
 
 def test_renewal_rejects_csr_with_unknown_key_type() -> None:
     # The OID of elliptic curve public keys, and an unassigned OID.
-    known, unknown = bytes.fromhex("2a8648ce3d0201"), bytes.fromhex("2a8648ce3d027f")
+    known = bytes.fromhex("2a8648ce3d0201")
+    unknown = bytes.fromhex("2a8648ce3d027f")
     content = b64decode(b"".join(build_renewal_csr(ORIGINAL, KEY).splitlines()[1:-1]))
     request = (
         b"-----BEGIN CERTIFICATE REQUEST-----\n"

@@ -17,7 +17,8 @@ from agents.pki.signatures import PublicKey, SigningKey, read_public_key, read_s
 from tests.support.signing import encode_private, encode_public, write_keys
 
 KEY = ec.generate_private_key(ec.SECP256R1())
-PRIVATE, PUBLIC = encode_private(KEY), encode_public(KEY)
+PRIVATE = encode_private(KEY)
+PUBLIC = encode_public(KEY)
 DIGEST = hashlib.sha256(b"content").hexdigest()
 SIGNATURE = SigningKey(KEY).sign(DIGEST)
 OTHER_TYPES = {

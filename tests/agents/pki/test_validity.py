@@ -31,14 +31,16 @@ def certificate_body() -> bytes:
 
 @pytest.mark.parametrize("year", [1951, 1999, 2026, 2049, 2050, 2100])
 def test_read_validity_period_agrees_with_cryptography_library(year: int) -> None:
-    begin, end = datetime(year, 2, 28, 23, 59, 59, tzinfo=UTC), datetime(year + 1, 1, 1, tzinfo=UTC)
+    begin = datetime(year, 2, 28, 23, 59, 59, tzinfo=UTC)
+    end = datetime(year + 1, 1, 1, tzinfo=UTC)
     pem = make_certificate(begin, end)
     assert read_validity_period(pem) == (get_not_before(pem), get_not_after(pem)) == (begin, end)
 
 
 def test_read_validity_period_uses_first_certificate_in_file() -> None:
     now = datetime(2026, 1, 1, tzinfo=UTC)
-    leaf, authority = make_certificate(now, now + timedelta(days=1)), make_certificate(now, now + timedelta(days=2))
+    leaf = make_certificate(now, now + timedelta(days=1))
+    authority = make_certificate(now, now + timedelta(days=2))
     assert read_validity_period(KEY.reveal() + b"subject: some text\r\n" + leaf.replace(b"\n", b"\r\n") + authority)[
         1
     ] == now + timedelta(days=1)

@@ -140,7 +140,8 @@ def _send_slowly(connections: list[socket.socket], ended: threading.Event) -> No
 
 
 def test_slow_clients_are_disconnected_at_deadline() -> None:
-    deadline, ended = timedelta(seconds=0.3), threading.Event()
+    deadline = timedelta(seconds=0.3)
+    ended = threading.Event()
     with (
         MetricsServer({"/metrics": EndpointResponse}, port=0, deadline=deadline) as endpoint,
         contextlib.ExitStack() as held,

@@ -17,7 +17,8 @@ from tests.simulator.virtual_time import VirtualLoop
 def test_loop_wakes_at_multiples_of_its_interval_despite_its_start_and_its_work(
     start: float, expected: list[int]
 ) -> None:
-    loop, woken = VirtualLoop(), []
+    loop = VirtualLoop()
+    woken = []
     loop.set_time(start)
 
     async def poll() -> None:

@@ -133,16 +133,20 @@ def open_again(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[], S
             url = f"memory://{unique}/below"
         case "ceph":
             gateway: CephGateway = request.getfixturevalue("ceph")
-            url, environment = f"{gateway.s3}/{unique}/ü", gateway.environment
+            url = f"{gateway.s3}/{unique}/ü"
+            environment = gateway.environment
         case "another":
-            url, environment = f"{os.environ['TEST_STORE_URL']}/{secrets.token_hex(8)}/ü", dict(os.environ)
+            url = f"{os.environ['TEST_STORE_URL']}/{secrets.token_hex(8)}/ü"
+            environment = dict(os.environ)
         case "gcs" | "azure" | "swift" | "ceph_in_a_container":
             other: GcsServer | AzureServer | SwiftServer | CephServer = request.getfixturevalue(request.param)
-            url, environment = f"{other.url}/{unique}/ü", dict(other.environment)
+            url = f"{other.url}/{unique}/ü"
+            environment = dict(other.environment)
         case _:
             server: S3Server = request.getfixturevalue("s3")
             prefix = unique if request.param == "s3" else f"{unique}/with space/ü:%20"
-            url, environment = f"{server.url}/{prefix}", dict(server.environment)
+            url = f"{server.url}/{prefix}"
+            environment = dict(server.environment)
     return lambda: open_store(url, environment=environment)
 
 
@@ -431,7 +435,8 @@ def test_concurrent_readers_never_see_partial_write(open_again: Callable[[], Sto
         done.set()
 
     def read_until_done() -> set[bytes]:
-        own, seen = open_again(), set()
+        own = open_again()
+        seen = set()
         while not done.is_set():
             seen.add(own.read("a"))
         return seen
@@ -476,7 +481,8 @@ def test_large_blob_is_streamed_without_buffering_in_memory(open_again: Callable
     tracemalloc.start()
     try:
         store.write("big", (chunk for _ in range(total)))
-        received, size = hashlib.sha256(), 0
+        received = hashlib.sha256()
+        size = 0
         for part in store.stream("big"):
             received.update(part)
             size += len(part)

@@ -77,7 +77,8 @@ def test_azure_shared_key_signature_matches_obstore() -> None:
         open_store(f"{server.url}/a b", environment=server.environment).list("ü&")
 
     (listing,) = server.requests
-    headers, key = listing.headers, Secret(server.environment["AZURE_STORAGE_ACCOUNT_KEY"])
+    headers = listing.headers
+    key = Secret(server.environment["AZURE_STORAGE_ACCOUNT_KEY"])
     url = f"{server.environment['AZURE_STORAGE_ENDPOINT']}{listing.path}"
     assert (
         build_shared_key_headers(url, account="account", key=key, now=parsedate_to_datetime(headers["date"]))[

@@ -49,7 +49,8 @@ def test_failed_cleanup_does_not_mask_original_write_error(tmp_path: Path) -> No
 
 
 def test_write_removes_old_partial_files_and_keeps_recent_ones(tmp_path: Path) -> None:
-    old, recent = tmp_path / ".partial-old", tmp_path / ".partial-young"
+    old = tmp_path / ".partial-old"
+    recent = tmp_path / ".partial-young"
     for path in (old, recent):
         path.write_bytes(b"half")
     two_days_ago = recent.stat().st_mtime - timedelta(days=2).total_seconds()
@@ -131,7 +132,8 @@ def test_store_operations_fail_while_its_disk_is_not_mounted(a_disk: Path) -> No
 def test_mount_check_handles_unusual_characters_in_mountinfo(
     a_disk: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    table, line = tmp_path / "mountinfo", b"36 35 98:0 / %s rw - ext4 /dev/sdb rw\n"
+    table = tmp_path / "mountinfo"
+    line = b"36 35 98:0 / %s rw - ext4 /dev/sdb rw\n"
     table.write_bytes(line % b"/mnt/caf\xe9" + line % b"/mnt/data\r")
     monkeypatch.setattr(boot_mounts, "_MOUNTINFO", table)
     with pytest.raises(TransientError, match="is not mounted"):
@@ -344,7 +346,8 @@ def test_previously_replaced_blob_can_be_replaced_on_full_disk(tmp_path: Path) -
 def test_interrupted_replace_on_full_disk_leaves_old_or_new_blob(
     tmp_path: Path, cut_after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, path = LocalStore(tmp_path), tmp_path / "lock"
+    store = LocalStore(tmp_path)
+    path = tmp_path / "lock"
     store.replace_if_unchanged("lock", b"two", store.create("lock", b"one"))
     steps = 0
 

@@ -53,7 +53,8 @@ def test_overwriting_deletes_previous_version_of_manager_documents_only() -> Non
 def test_pruning_neither_delays_writes_nor_persists_if_service_refuses(
     problem: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    versions, written = iter(range(100)), threading.Event()
+    versions = iter(range(100))
+    written = threading.Event()
 
     def answer(request: Request) -> FakeResponse:
         if request.method == "PUT":
@@ -78,7 +79,8 @@ def test_pruning_neither_delays_writes_nor_persists_if_service_refuses(
 def test_history_that_was_deleted_survives_the_next_event_of_that_day() -> None:
     with s3_server() as server:
         enable_versioning(server)
-        control, key = open_store(server.url, environment=server.environment), "_history/2026-01-01.jsonl"
+        control = open_store(server.url, environment=server.environment)
+        key = "_history/2026-01-01.jsonl"
         prune_on_overwrite(control, is_superseded_by_overwrite)
         control.replace_if_unchanged(key, b"1 2", control.create(key, b"1"))
         control.delete(key)

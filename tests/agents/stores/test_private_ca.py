@@ -37,8 +37,11 @@ def authority(tmp_path: Path) -> Path:
 @pytest.fixture
 def server(tmp_path: Path, authority: Path) -> Iterator[HttpServer]:
     """Run one HTTPS server for all tested services, with a certificate for 127.0.0.1."""
-    now, key, ca_key = datetime.now(UTC), generate_ec_key(), generate_ec_key()
-    begin, end = now - timedelta(hours=1), now + timedelta(days=1)
+    now = datetime.now(UTC)
+    key = generate_ec_key()
+    ca_key = generate_ec_key()
+    begin = now - timedelta(hours=1)
+    end = now + timedelta(days=1)
     ca = create_self_signed_ca("home", key=ca_key, not_before=begin, not_after=end)
     authority.write_bytes(ca)
     request = CertificateRequest(common_name="store", alternate_names=("127.0.0.1",), usage=CertificateUsage.SERVER)

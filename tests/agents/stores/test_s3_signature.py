@@ -52,7 +52,8 @@ def test_signature_equals_that_of_botocore() -> None:
         names = chance.sample(PARAMETERS, chance.randrange(5))
         query = "&".join(f"{name}={quote(generate_text(chance), safe='')}" for name in names)
         url = f"{chance.choice(SERVICES)}/bucket{quote(generate_text(chance))}{'?' if query else ''}{query}"
-        method, body = chance.choice(("GET", "HEAD", "POST", "DELETE")), chance.randbytes(chance.choice((0, 100)))
+        method = chance.choice(("GET", "HEAD", "POST", "DELETE"))
+        body = chance.randbytes(chance.choice((0, 100)))
         headers = {"Content-MD5": " a  b "} if body else {}
         keys = S3Keys(access_key=f"AKIA{seed}", secret_key=generate_text(chance), token=chance.choice((None, "t/+=")))
         region = chance.choice(("us-east-1", "auto", "fr-par"))

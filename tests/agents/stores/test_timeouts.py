@@ -26,7 +26,8 @@ AZURE_LISTING = (
 
 @pytest.mark.parametrize("url", ["s3://bucket", "gs://bucket", "azureblob://account/container", ""])
 def test_request_to_server_that_stops_responding_ends_after_patience(url: str) -> None:
-    released, stalled = threading.Event(), []
+    released = threading.Event()
+    stalled = []
 
     def answer(request: Request) -> FakeResponse:
         if request.headers["user-agent"] != "node-agents":

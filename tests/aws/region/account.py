@@ -237,7 +237,8 @@ def _strict_attach_volume(
     device_path: str,
     delete_on_termination: bool = False,  # noqa: FBT002 - moto's signature
 ) -> Any:
-    volume, instance = backend.get_volume(volume_id), backend.get_instance(instance_id)
+    volume = backend.get_volume(volume_id)
+    instance = backend.get_instance(instance_id)
     if volume.attachment is not None:
         raise VolumeInUseError(volume_id, volume.attachment.instance_id)
     if instance.state != "running":

@@ -28,7 +28,8 @@ class Balancers:
     """Runs the load balancers that were created through the API. The region calls `reconcile` in a loop."""
 
     def __init__(self, account: Account, network: Network) -> None:
-        self._account, self._network = account, network
+        self._account = account
+        self._network = network
         self._addresses: dict[str, list[str]] = {}
         self._listeners: dict[tuple[str, int], socket.socket] = {}
         #: The network interfaces of each load balancer, by its ARN.

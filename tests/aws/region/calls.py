@@ -16,7 +16,9 @@ class AwsError(Exception):
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(f"{code}: {message}")
-        self.status, self.code, self.message = status, code, message
+        self.status = status
+        self.code = code
+        self.message = message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +71,8 @@ _BUCKET_SUBRESOURCES = {
 def s3_permissions(call: Call) -> list[tuple[str, str]]:
     """Return the (action, resource ARN) pairs that an S3 request needs."""
     bucket, _, key = unquote(call.s3_path).removeprefix("/").partition("/")
-    arn, query = f"arn:aws:s3:::{bucket}", dict(parse_qsl(call.query, keep_blank_values=True))
+    arn = f"arn:aws:s3:::{bucket}"
+    query = dict(parse_qsl(call.query, keep_blank_values=True))
     if key:
         return [(f"s3:{action}", f"{arn}/{key}") for action in _object_actions(call, query)]
     if call.method == "POST" and "delete" in query:

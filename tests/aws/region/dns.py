@@ -12,7 +12,8 @@ from socketserver import BaseRequestHandler, UDPServer
 _HEADER = struct.Struct("!HHHHHH")
 _TYPE_A = 1
 #: An authoritative response with recursion available, and the code for a name that does not exist.
-_RESPONSE_FLAGS, _NXDOMAIN = 0x8580, 3
+_RESPONSE_FLAGS = 0x8580
+_NXDOMAIN = 3
 #: A pointer to the name in the question, type A, class IN, a TTL of five seconds, and the length of an address.
 _A_RECORD = struct.pack("!HHHIH", 0xC000 | _HEADER.size, _TYPE_A, 1, 5, 4)
 
@@ -35,7 +36,8 @@ def serve_dns(address: str, lookup: Callable[[str], Sequence[str]]) -> Iterator[
 
 
 def _build_response(query: bytes, lookup: Callable[[str], Sequence[str]]) -> bytes:
-    labels, position = [], _HEADER.size
+    labels = []
+    position = _HEADER.size
     while length := query[position]:
         labels.append(query[position + 1 : position + 1 + length].decode().lower())
         position += 1 + length

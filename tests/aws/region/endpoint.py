@@ -132,7 +132,8 @@ def _error_response(call: Call, service: str, error: AwsError, headers: dict[str
 
 def create_ca() -> Keypair:
     """Return a throwaway CA that stands in for the public CAs."""
-    key, now = generate_ec_key(), datetime.now(UTC)
+    key = generate_ec_key()
+    now = datetime.now(UTC)
     pem = create_self_signed_ca(
         "mock AWS", key=key, not_before=now - timedelta(days=1), not_after=now + timedelta(days=7)
     )
@@ -150,7 +151,8 @@ def tls_context(authority: Keypair, *other_names: str) -> ssl.SSLContext:
         for prefix in ("", "dualstack.", "s3.", "s3.dualstack.")
     ]
     names = (*(f"*.{part}amazonaws.com" for part in ("", "s3.", *regional)), *other_names)
-    key, now = generate_ec_key(), datetime.now(UTC)
+    key = generate_ec_key()
+    now = datetime.now(UTC)
     request = CertificateRequest(common_name="amazonaws.com", alternate_names=names, usage=CertificateUsage.SERVER)
     pem = issue_certificate(
         request, signer=authority, key=key, not_before=now - timedelta(days=1), not_after=now + timedelta(days=7)

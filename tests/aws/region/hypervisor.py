@@ -23,7 +23,8 @@ from tests.machines.harness.shell import HarnessError
 from tests.machines.harness.volume import Volume
 
 #: Delay between AttachVolume and the disk appearing, and between power-off and the volumes becoming available.
-ATTACH_SECONDS, DETACH_SECONDS = 2, 10
+ATTACH_SECONDS = 2
+DETACH_SECONDS = 10
 #: Time allowed for a clean shutdown before the instance is powered off.
 SHUTDOWN_SECONDS = 60
 
@@ -67,7 +68,9 @@ class Hypervisor:
     """
 
     def __init__(self, account: Account, bed: Bed, ca_pem: bytes) -> None:
-        self._account, self._bed, self._ca_pem = account, bed, ca_pem
+        self._account = account
+        self._bed = bed
+        self._ca_pem = ca_pem
         self._threads: dict[str, threading.Thread] = {}
         self._disks: dict[str, Volume] = {}
         #: The name under /dev that each volume had on its last machine.
@@ -202,7 +205,8 @@ def _change_hardware(machine: Machine, script: str) -> None:
 
 def _fill_with_random_bytes(image: Path) -> None:
     # An AES key stream is several times faster than the kernel's generator.
-    stream, block = Cipher(algorithms.AES(os.urandom(16)), modes.CTR(os.urandom(16))).encryptor(), bytes(1 << 22)
+    stream = Cipher(algorithms.AES(os.urandom(16)), modes.CTR(os.urandom(16))).encryptor()
+    block = bytes(1 << 22)
     with image.open("r+b") as file:
         for _ in range(image.stat().st_size // len(block)):
             file.write(stream.update(block))

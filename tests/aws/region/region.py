@@ -30,7 +30,8 @@ from tests.machines.harness.shell import eventually
 
 #: The VPC must use the address range of the test bed's bridge.
 VPC_CIDR = f"{PREFIX}.0/24"
-IMAGE_ID, IMAGE_NAME = "ami-0123456789abcdef0", "debian-12-amd64"
+IMAGE_ID = "ami-0123456789abcdef0"
+IMAGE_NAME = "debian-12-amd64"
 #: The hosts of the ECR credential provider and of Kubernetes releases. `Endpoint.files` can serve files for them.
 DOWNLOAD_HOSTS = ("artifacts.k8s.io", "dl.k8s.io")
 #: The registries in which kops looks up digests. A name resolves once `Endpoint.files` has the registry's /v2/.

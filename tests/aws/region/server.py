@@ -27,7 +27,8 @@ def serve_http(
 ) -> Iterator[None]:
     """Serve until the block ends. `respond` gets the request and the client's address."""
     server = _Server((address, port), _Handler)
-    server.respond, server.tls = respond, tls
+    server.respond = respond
+    server.tls = tls
     threading.Thread(target=server.serve_forever, name=f"server-{address}:{port}", daemon=True).start()
     try:
         yield

@@ -27,7 +27,8 @@ from tests.support.snapshot import sample_backups
 def test_window_omits_revisions_after_backup_of_later_etcd(
     tmp_path: Path, first: str, second: str, expected: list[tuple[int, int]]
 ) -> None:
-    sample, backups = sample_backups(tmp_path), BackupStore(LocalStore(tmp_path))
+    sample = sample_backups(tmp_path)
+    backups = BackupStore(LocalStore(tmp_path))
     for name, version, revision in ((sample.oldest, first, 10), (sample.newest, second, 20)):
         manifest = backups.read_manifest(name)
         assert manifest is not None

@@ -143,7 +143,9 @@ def test_restore_wakes_event_loop_only_for_progress_that_it_reports(
         token="t",
         etcd_version=VERSION,
     )
-    loop, seen, binaries = ExtensionCountingLoop(), [], [build_binaries_report(etcd.binaries)]
+    loop = ExtensionCountingLoop()
+    seen = []
+    binaries = [build_binaries_report(etcd.binaries)]
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(prepare_restore(order, backups=backups, binaries=binaries, deadline=MINUTE, report=seen.append))
@@ -354,7 +356,8 @@ def test_snapshot_with_valid_hash_but_corrupt_pages_leaves_no_backup_in_store(
 
 
 def test_backup_that_is_canceled_during_the_upload_leaves_no_object(etcd: RunningEtcd, tmp_path: Path) -> None:
-    received, canceled = threading.Event(), threading.Event()
+    received = threading.Event()
+    canceled = threading.Event()
 
     class SlowStore(LocalStore):
         def write(self, key: str, content: bytes | Iterable[bytes]) -> None:

@@ -19,7 +19,8 @@ def test_copy_and_verification_print_bytes_done_if_they_take_long(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     sample = sample_backups(tmp_path / "source")
-    source, target = BackupStore(LocalStore(sample.directory)), BackupStore(LocalStore(tmp_path / "target"))
+    source = BackupStore(LocalStore(sample.directory))
+    target = BackupStore(LocalStore(tmp_path / "target"))
     report = show_backup_progress(StepReporter(monotonic=iter(range(0, 6000, 60)).__next__), "name")
 
     copy_backup(source, target, sample.newest, read_back=True, report=report)

@@ -24,7 +24,8 @@ class SlowLeader:
 
     def __init__(self, directory: Path, *, stalls_at: float = 300, retries_every: float = 1000) -> None:
         self._target = Target(cluster="prod", etcd="main", store=LocalStore(directory))
-        self._stalls_at, self._retries_every = stalls_at, retries_every
+        self._stalls_at = stalls_at
+        self._retries_every = retries_every
         self._seconds = 0.0
 
     def monotonic(self) -> float:

@@ -21,7 +21,8 @@ def run_with_closed_pipe(*arguments):
 
 
 def test_etcd_dump_writes_its_archive_if_pipe_is_closed(tmp_path):
-    sample, out = sample_backups(tmp_path), tmp_path / "dump.tar.gz"
+    sample = sample_backups(tmp_path)
+    out = tmp_path / "dump.tar.gz"
     flags = (f"-data-dir={sample.directory}/{sample.newest}", f"-out={out}")
 
     assert run_with_closed_pipe("-m", "etcdmanager.upstream_cli.etcd_dump", *flags) == 0

@@ -36,7 +36,8 @@ def replace_with_loop(path: Path) -> None:
     path.symlink_to(path)
 
 
-DELTAS, BACKUP = "deltas/*/*.delta", "2*/etcd.backup.gz"
+DELTAS = "deltas/*/*.delta"
+BACKUP = "2*/etcd.backup.gz"
 #: The part of the data that each kind of damage affects, and a function that causes it.
 DAMAGE = {
     "intact": ("", lambda _: None),

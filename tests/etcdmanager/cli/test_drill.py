@@ -51,7 +51,8 @@ def test_failed_drill_is_recorded_and_marks_backup_unverified(run: Run, sample: 
 
     assert run("drill", sample.newest)[0] == ExitCode.VERIFICATION
 
-    drill, manifest = DrillFile(store.child("control")).read(), BackupStore(store).read_manifest(sample.newest)
+    drill = DrillFile(store.child("control")).read()
+    manifest = BackupStore(store).read_manifest(sample.newest)
     assert drill is not None
     assert drill.problem
     assert manifest is not None
@@ -77,7 +78,8 @@ def test_drill_with_no_record_leaves_store_unchanged(run: Run, sample: SampleBac
 def test_successful_verification_clears_earlier_checksum_failure(
     run: Run, sample: SampleBackups, tmp_path: Path
 ) -> None:
-    store, backups = LocalStore(tmp_path / "store"), BackupStore(LocalStore(tmp_path / "store"))
+    store = LocalStore(tmp_path / "store")
+    backups = BackupStore(LocalStore(tmp_path / "store"))
     good = store.read(f"{sample.newest}/etcd.backup.gz")
     sample.corrupt(sample.newest)
     run("drill", sample.newest)

@@ -135,7 +135,8 @@ def test_failed_dump_leaves_no_output_file(
 
 
 def test_etcd_dump_makes_output_private_and_refuses_symlinks(sample: SampleBackups, tmp_path: Path) -> None:
-    where, out = f"{sample.directory}/{sample.newest}", tmp_path / "o.tar.gz"
+    where = f"{sample.directory}/{sample.newest}"
+    out = tmp_path / "o.tar.gz"
     out.touch(mode=0o644)
     out.chmod(0o644)
     (tmp_path / "link").symlink_to(tmp_path / "theirs")
@@ -219,7 +220,8 @@ def test_etcd_backup_reloads_client_certificate_on_every_poll(tmp_path: Path, mo
     )
 
     async def scenario(url: str) -> None:
-        daemon, tls_loads = Daemon("etcd-backup"), list[str]()
+        daemon = Daemon("etcd-backup")
+        tls_loads = list[str]()
 
         def tls() -> None:
             tls_loads.append(url)

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.etcd
 def history(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
     """Return the store, and the first revision after the initial writes."""
     with recorded_etcd(tmp_path_factory.mktemp("history")) as cluster:
-        call, client = cluster.call, cluster.client
+        call = cluster.call
+        client = cluster.client
         call(client.put_many([(b"app/mode", b"blue"), (b"app/old", b"x" * 100), (b"app-2/\x1b[2J\n", b"")]))
         _write_and_delete_custom_resource(cluster)
         _delete_objects(cluster)

@@ -50,7 +50,9 @@ def add_upstream_backups(store: LocalStore, *minutes_ago: float) -> list[str]:
 
 
 def add_native_backup(store: LocalStore, minutes_ago: float, *, suffix: str = "", **changes: str) -> str:
-    name, content, backups = f"{ago(minutes_ago):%Y-%m-%dT%H:%M:%S}Z-123456{suffix}", snapshot(7), BackupStore(store)
+    name = f"{ago(minutes_ago):%Y-%m-%dT%H:%M:%S}Z-123456{suffix}"
+    content = snapshot(7)
+    backups = BackupStore(store)
     backups.write_snapshot(name, [content])
     backups.commit(name, make_upstream_meta(), replace(manifest(content), **changes))
     return name

@@ -232,7 +232,8 @@ def inject_store_error(
     monkeypatch: pytest.MonkeyPatch, method: str, ending: str, error: BaseException, *, times: int = 10**6
 ) -> None:
     """Make the next `times` calls of a `LocalStore` method raise `error` for keys that end with `ending`."""
-    real, left = getattr(LocalStore, method), iter(range(times))
+    real = getattr(LocalStore, method)
+    left = iter(range(times))
 
     def call(store: LocalStore, key: str, *more: object) -> object:
         if key.endswith(ending) and next(left, None) is not None:
@@ -441,7 +442,8 @@ def test_restore_warns_if_pre_restore_backup_may_lack_writes(
     run: Run, control: ControlStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     del control
-    answer, doubt = ControlStore.write_backup_response, "may lack the last writes: see the trash of etcd-b"
+    answer = ControlStore.write_backup_response
+    doubt = "may lack the last writes: see the trash of etcd-b"
     monkeypatch.setattr(
         ControlStore, "write_backup_response", lambda self, told: answer(self, replace(told, doubt=doubt))
     )

@@ -18,7 +18,8 @@ CA = "pki/private/kubernetes-ca/keyset.yaml"
 OLD, NEW, LATER = (f"{MAIN}/2026-01-0{day}T00:00:00Z-000001" for day in (1, 2, 3))
 FILES = ("_etcd_backup.meta", "etcd.backup.gz")
 TRANSIENT = ("_lock.json", "_pause.json", "_status.json", "2026-01-01T00:00:00Z-000000/_command.json")
-HOUR, MOMENT = timedelta(hours=1), timedelta(seconds=3)
+HOUR = timedelta(hours=1)
+MOMENT = timedelta(seconds=3)
 Run = Callable[..., tuple[int, str]]
 
 extended = pytest.mark.extended
@@ -387,7 +388,8 @@ def test_denied_listing_of_versions_leaves_the_original_error(bucket: S3Bucket, 
     delete(bucket)
     bucket.reject = lambda request: (403, "AccessDenied") if "versions" in request.args else None
 
-    listing, recovery = run("list-backups"), run("recover-state")
+    listing = run("list-backups")
+    recovery = run("recover-state")
 
     assert (listing[0], recovery[0]) == (5, 9)
     assert "no etcd cluster found" in listing[1]

@@ -21,7 +21,8 @@ from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.snapshot import sample_backups
 
-PROD, STAGING = "prod.k8s.local", "staging.k8s.local"
+PROD = "prod.k8s.local"
+STAGING = "staging.k8s.local"
 
 
 def store_of(home: Path, cluster: str) -> str:

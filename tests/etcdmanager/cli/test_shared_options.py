@@ -42,7 +42,8 @@ def test_help_shows_one_spelling_of_store_keys_and_time(command):
 
 
 def test_diff_accepts_its_older_spellings():
-    old, new = parse("diff --at 1h --to 5"), parse("diff --since 1h --until 5")
+    old = parse("diff --at 1h --to 5")
+    new = parse("diff --since 1h --until 5")
     assert (old.at, old.to) == (new.at, new.to) == ("1h", "5")
 
 

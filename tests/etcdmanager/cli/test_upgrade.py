@@ -129,7 +129,8 @@ def test_anyway_flag_does_not_allow_downgrade_that_requires_restore(run: Run, st
 def test_spec_changed_during_confirmation_is_not_overwritten(
     run: Run, store: LocalStore, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:
-    control, concurrent_spec = ControlStore(store), ClusterSpec(member_count=5, etcd_version="3.5.30")
+    control = ControlStore(store)
+    concurrent_spec = ClusterSpec(member_count=5, etcd_version="3.5.30")
     monkeypatch.setattr("sys.stdin", SlowTerminal(lambda: control.write_spec(concurrent_spec)))
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
 

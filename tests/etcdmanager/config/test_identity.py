@@ -111,7 +111,8 @@ def test_volume_from_status_file_is_used_even_if_its_parent_directory_was_not_mo
 
 
 def test_read_identity_does_not_create_peer_id() -> None:
-    config, machine = replace(CONFIG, volume_file="", data_dir="/data/"), FakeHost()
+    config = replace(CONFIG, volume_file="", data_dir="/data/")
+    machine = FakeHost()
 
     with pytest.raises(NotFoundError, match="has no peer ID yet"):
         read_identity(config, machine)

@@ -260,7 +260,9 @@ def test_extract_writes_private_manifests_and_nothing_to_the_store(run: Run, his
     def list_store() -> set[Path]:
         return {path for path in history.cluster.store_directory.rglob("*") if "deltas" not in str(path)}
 
-    stored, out, scratch = list_store(), tmp_path / "out", tmp_path / "scratch"
+    stored = list_store()
+    out = tmp_path / "out"
+    scratch = tmp_path / "scratch"
 
     assert run(f"extract -n shop --at {{at}} --out {out} --scratch {scratch}")[0] == ExitCode.OK
 

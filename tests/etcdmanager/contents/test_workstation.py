@@ -84,7 +84,8 @@ class Workstation:
 
 @pytest.fixture(scope="module")
 def workstation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workstation]:
-    program, directory = Path(require_program(PROGRAM, "Kubernetes' API server")), tmp_path_factory.mktemp("laptop")
+    program = Path(require_program(PROGRAM, "Kubernetes' API server"))
+    directory = tmp_path_factory.mktemp("laptop")
     config = write_encryption_config(directory / "encryption.yaml", b"a")
     (directory / "bin").mkdir()
     for tool in (program.with_name("kubectl"), *(shutil.which(name) for name in ("unshare", "sh", "mount"))):

@@ -46,7 +46,8 @@ def supports_lock(store: Store, record: Path) -> bool:
 
 @pytest.mark.parametrize("kind", [*WITHOUT_CONDITIONS, *WITH_RETENTION, "object-lock", "gcs", GARAGE])
 def test_document_can_be_created_replaced_and_deleted(connect: Callable[[], Store]) -> None:
-    one, other = connect(), connect()
+    one = connect()
+    other = connect()
     first = one.create(KEY, b"1")
     with pytest.raises(ConflictError):
         other.create(KEY, b"2")
@@ -112,7 +113,8 @@ def test_only_one_concurrent_replacement_succeeds_under_retention(connect: Calla
 def test_deleted_restore_command_never_reappears_and_is_eventually_removed() -> None:
     with azure_server(retention=RETENTION) as azure:
         store = open_backup_store(azure.url, environment=azure.environment)
-        control, spec = ControlStore(store), ClusterSpec(member_count=3, etcd_version="3.5.21")
+        control = ControlStore(store)
+        spec = ClusterSpec(member_count=3, etcd_version="3.5.21")
         for number in range(2):  # The first command is queued before the policy is known, as upstream's tool would.
             command = control.queue_restore(
                 backup="backup", spec=spec, queued_at=datetime.now(UTC) + timedelta(minutes=number)
@@ -185,7 +187,8 @@ def test_interrupted_copy_is_completed_under_retention_only_if_its_snapshot_is_i
     connect: Callable[[], Store], tmp_path: Path
 ) -> None:
     sample = sample_backups(tmp_path)
-    source, target = BackupStore(open_store(str(tmp_path), environment={})), BackupStore(connect())
+    source = BackupStore(open_store(str(tmp_path), environment={}))
+    target = BackupStore(connect())
     target.write_snapshot(sample.newest, source.stream_snapshot(sample.newest))
     target.store.write(f"{sample.newest}/{MANIFEST}", source.store.read(f"{sample.newest}/{MANIFEST}"))
     target.write_snapshot(sample.oldest, [b"corrupt"])

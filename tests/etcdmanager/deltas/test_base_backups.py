@@ -130,10 +130,8 @@ def make_requesting_monitor(control: ControlStore) -> BaseBackupMonitor:
 
 
 def test_only_one_base_backup_request_per_delta_chain_is_pending_across_leader_changes() -> None:
-    control, chain_ids = (
-        ControlStore(MemoryStore()),
-        (FIRST_CHAIN, SECOND_CHAIN, FIRST_CHAIN, FIRST_CHAIN, SECOND_CHAIN),
-    )
+    control = ControlStore(MemoryStore())
+    chain_ids = (FIRST_CHAIN, SECOND_CHAIN, FIRST_CHAIN, FIRST_CHAIN, SECOND_CHAIN)
     for lineage in chain_ids:
         make_requesting_monitor(control).check(lineage)
 

@@ -11,7 +11,8 @@ from etcdmanager.stored.deltas.buffer import ChangeBuffer
 from etcdmanager.stored.deltas.collect import FLUSH_AFTER
 from etcdmanager.stored.deltas.segment import Change
 
-LEASE, POD = b"/registry/leases/kube-node-lease/a", b"/registry/pods/default/a"
+LEASE = b"/registry/leases/kube-node-lease/a"
+POD = b"/registry/pods/default/a"
 
 
 def add(buffer: ChangeBuffer, revision: int, *keys: bytes, second: float) -> None:

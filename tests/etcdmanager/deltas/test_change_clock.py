@@ -19,7 +19,9 @@ class Machine(MemoryStore):
 
     def __init__(self, skew=timedelta()):
         super().__init__()
-        self.true, self.local, self.delay = FakeClock(), FakeClock(), SECOND / 10
+        self.true = FakeClock()
+        self.local = FakeClock()
+        self.delay = SECOND / 10
         self.local.jump(skew)
         self.faulty = FaultyStore(self)
         self.time = ChangeClock(self.local, self.faulty)

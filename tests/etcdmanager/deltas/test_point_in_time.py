@@ -94,7 +94,8 @@ def test_restore_fails_with_retry_hint_if_base_backup_is_deleted_after_planning(
 def test_status_of_delta_collector_advances_under_continuous_writes(tmp_path: Path) -> None:
     async def main() -> None:
         async with running_harness(tmp_path) as harness, running_collector(harness.collector()) as collector:
-            start_revision, started_at = (await harness.client.status()).revision, datetime.now(UTC)
+            start_revision = (await harness.client.status()).revision
+            started_at = datetime.now(UTC)
             await harness.back_up()
             writing = asyncio.create_task(harness.make_random_changes(1_000_000))
             try:
@@ -216,7 +217,8 @@ def test_restore_time_uses_store_clock_if_leader_and_member_clocks_are_wrong(off
                 await wait_until_written(collector, max(harness.history))
                 # The store's time is only accurate to the duration of one request, which can be long on a busy machine.
                 await asyncio.sleep(1)
-                moment, revision = datetime.now(UTC), max(harness.history)
+                moment = datetime.now(UTC)
+                revision = max(harness.history)
                 await asyncio.sleep(1)
                 await harness.make_random_changes(5)
                 await wait_until_written(collector, max(harness.history))
@@ -229,12 +231,14 @@ def test_restore_time_uses_store_clock_if_leader_and_member_clocks_are_wrong(off
 def test_fetching_deltas_does_not_block_event_loop_that_renews_leases(tmp_path: Path) -> None:
     async def main() -> None:
         async with running_harness(tmp_path) as harness:
-            revision, now = (await harness.client.status()).revision, datetime.now(UTC)
+            revision = (await harness.client.status()).revision
+            now = datetime.now(UTC)
             full = BaseBackup(name="a", cluster_id=1, revision=revision, taken_at=now)
             path = chain.RestorePath(
                 lineage=DeltaChainId(cluster_id=1, started_at=now), full=full, spans=(), revision=revision
             )
-            loop, others_ran = asyncio.get_running_loop(), threading.Event()
+            loop = asyncio.get_running_loop()
+            others_ran = threading.Event()
 
             def fetched() -> Iterator[DeltaSegment]:
                 loop.call_soon_threadsafe(others_ran.set)
@@ -357,7 +361,8 @@ async def write_keys(harness: DeltaHarness, value: bytes, times: int) -> int:
     ["deltas", "deltas, then a late backup", "backup", "backup, then a late backup", "backup ahead of etcd"],
 )
 def test_histories_are_not_mixed_after_volume_is_rolled_back(abandoned: str, tmp_path: Path) -> None:
-    member, snapshot = tmp_path / "data", tmp_path / "volume-snapshot"
+    member = tmp_path / "data"
+    snapshot = tmp_path / "volume-snapshot"
 
     async def main() -> None:
         async with running_harness(tmp_path) as harness, running_collector(harness.collector()) as collector:
@@ -495,7 +500,8 @@ def test_store_write_failure_stays_reported_across_watch_restarts(tmp_path: Path
                 store.plan.add(Fault(method="create", key="*.delta", times=10**9))
                 await harness.make_random_changes(1)
                 await wait_until(lambda: bool(collector.news.problem))
-                since, tried = collector.news.problem_since, len(store.plan.calls)
+                since = collector.news.problem_since
+                tried = len(store.plan.calls)
                 seen: list[datetime | None] = []
 
                 def is_tried_again() -> bool:
@@ -579,7 +585,8 @@ def test_find_by_time_returns_last_revision_written_by_that_time(tmp_path: Path)
                 await harness.back_up()
                 await harness.make_random_changes(5)
                 first = await wait_until_written(collector, max(harness.history))
-                moment, revision = datetime.now(UTC), first.written_revision
+                moment = datetime.now(UTC)
+                revision = first.written_revision
                 await harness.make_random_changes(5)
                 await wait_until_written(collector, max(harness.history))
 
@@ -596,14 +603,16 @@ def test_find_by_time_returns_last_revision_written_by_that_time(tmp_path: Path)
 def test_waiting_heartbeats_keep_recovery_point_current_and_are_written_on_exit(tmp_path: Path, ending: str) -> None:
     async def scenario() -> None:
         async with running_harness(tmp_path) as harness:
-            is_leader, deltas = True, DeltaStore(harness.backups.store)
+            is_leader = True
+            deltas = DeltaStore(harness.backups.store)
             async with running_collector(harness.collector(lambda: is_leader)):
                 pass
             await harness.back_up()
             async with running_collector(harness.collector(lambda: is_leader)) as collector:
                 await wait_until(lambda: collector.news.current_at is not None)
                 await harness.client.put(b"/registry/leases/a", b"1")
-                revision, later = (await harness.client.status()).revision, datetime.now(UTC) + timedelta(seconds=1.5)
+                revision = (await harness.client.status()).revision
+                later = datetime.now(UTC) + timedelta(seconds=1.5)
                 await wait_until(lambda: (at := collector.news.current_at) is not None and at > later)
                 assert collector.news.written_revision < revision
                 if ending == "leader change":

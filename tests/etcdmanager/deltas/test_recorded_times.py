@@ -31,7 +31,8 @@ class SteppingClock(SystemClock):
 
 
 class TroubledDeltaStore(DeltaStore):
-    trouble, is_hit = "", False
+    trouble = ""
+    is_hit = False
 
     def __init__(self, store):
         super().__init__(store)
@@ -60,7 +61,9 @@ async def write_around_a_time(endpoints):
 def test_time_selects_its_revision_unless_the_watch_was_delayed(tmp_path, trouble):
     async def main():
         async with running_harness(tmp_path) as harness:
-            client, deltas, clock = harness.client, TroubledDeltaStore(harness.backups.store), SteppingClock()
+            client = harness.client
+            deltas = TroubledDeltaStore(harness.backups.store)
+            clock = SteppingClock()
             collector = DeltaCollector(
                 deltas,
                 harness.backups,

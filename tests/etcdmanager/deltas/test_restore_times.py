@@ -43,7 +43,8 @@ class DeltaTimeline:
         self.add_full_backup(NOON, revision=100)
 
     def add_full_backup(self, at: datetime, *, revision: int) -> None:
-        name, content = f"{at:%Y-%m-%dT%H:%M:%SZ}-000001", snapshot(7)
+        name = f"{at:%Y-%m-%dT%H:%M:%SZ}-000001"
+        content = snapshot(7)
         self.backups.write_snapshot(name, [content])
         self.backups.commit(name, make_upstream_meta(), replace(manifest(content), revision=revision, taken_at=at))
 
@@ -293,7 +294,9 @@ def test_time_before_first_full_backup_is_not_found(room: DeltaTimeline) -> None
 )
 @settings(deadline=None)
 def test_every_time_in_recovery_window_maps_to_correct_revision(events: list[tuple[float, str]], share: float) -> None:
-    room, seconds, written = DeltaTimeline(MemoryStore()), 0.0, [(0.0, 100)]
+    room = DeltaTimeline(MemoryStore())
+    seconds = 0.0
+    written = [(0.0, 100)]
     for pause, what in events:
         seconds += pause
         revision = written[-1][1]

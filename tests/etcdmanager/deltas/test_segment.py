@@ -23,7 +23,8 @@ NOON = datetime(2026, 11, 20, 12, tzinfo=UTC)
 @st.composite
 def segments(draw: st.DrawFn, first: int = 10) -> DeltaSegment:
     steps = draw(st.lists(st.integers(0, 2), max_size=12))
-    changes, revision = [], first
+    changes = []
+    revision = first
     for step in steps:
         revision += step
         key, value, lease = draw(st.tuples(st.binary(min_size=1), st.none() | st.binary(), st.integers(0, 2**63 - 1)))
@@ -80,7 +81,8 @@ def test_iter_transactions_groups_changes_by_revision_within_bounds(
 def test_joining_overlapping_segments_reproduces_original_changes(data: st.DataObject) -> None:
     whole = data.draw(segments())
     cuts = sorted(data.draw(st.lists(st.integers(whole.first, whole.last), max_size=3)))
-    parts, start = [], whole.first
+    parts = []
+    start = whole.first
     for end in [*cuts, whole.last]:
         begin = max(whole.first, start - data.draw(st.integers(0, 3)))
         if begin <= end:

@@ -373,7 +373,8 @@ def test_missing_spec_suggests_doctor_fix_only_if_spec_can_be_derived() -> None:
 
 
 def test_doctor_reports_only_findings_seen_in_two_consecutive_checks() -> None:
-    transient, persistent = diagnose(RULES, CASES["EM021"]), diagnose(RULES, CASES["EM026"])
+    transient = diagnose(RULES, CASES["EM021"])
+    persistent = diagnose(RULES, CASES["EM026"])
     both = replace(persistent, findings=(*transient.findings, *persistent.findings))
 
     assert keep_confirmed_findings(transient, persistent).findings == ()
@@ -402,7 +403,8 @@ def test_insert_cluster_name_rewrites_commands_for_non_main_cluster(advice: str,
     assert insert_cluster_name(advice, "main") == advice
 
 
-words, figures = st.text(max_size=5), st.integers(-5, 10**13)
+words = st.text(max_size=5)
+figures = st.integers(-5, 10**13)
 members = st.builds(
     MemberStatus,
     name=words,

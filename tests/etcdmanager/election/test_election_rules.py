@@ -62,7 +62,8 @@ def test_only_resignation_from_current_epoch_and_process_frees_vote() -> None:
     voter = Voter(make_setup(clock))
     clock[0] = 10
     vote = LeaseRequest(kind=LeaseKind.VOTE, epoch=2, instance="b1", duration=PEER_LEASE)
-    resign, rival = replace(vote, kind=LeaseKind.RESIGN), replace(vote, epoch=3, instance="c1")
+    resign = replace(vote, kind=LeaseKind.RESIGN)
+    rival = replace(vote, epoch=3, instance="c1")
     assert voter.handle_request("b", vote).granted
     for sender, request in (("b", replace(resign, epoch=1)), ("b", replace(resign, instance="b0")), ("c", resign)):
         voter.handle_request(sender, request)
@@ -133,7 +134,8 @@ def run_groups(clock: list[float], *groups: MajorityElection, seconds: int) -> l
 
 
 def test_blank_group_with_the_same_ids_waits_until_the_first_group_has_stopped() -> None:
-    store, clock = MemoryStore(), [0.0]
+    store = MemoryStore()
+    clock = [0.0]
     first = make_single_manager_group(store, clock, "first")
     run_groups(clock, first, seconds=20)
     second = make_single_manager_group(store, clock, "second")
@@ -144,7 +146,8 @@ def test_blank_group_with_the_same_ids_waits_until_the_first_group_has_stopped()
 
 
 def test_only_one_of_two_groups_that_start_together_stays_the_leader() -> None:
-    store, clock = MemoryStore(), [0.0]
+    store = MemoryStore()
+    clock = [0.0]
     groups = [make_single_manager_group(store, clock, instance) for instance in "12"]
     leading = run_groups(clock, *groups, seconds=300)
     assert leading.count((True, True)) <= 2

@@ -39,8 +39,10 @@ def make_lock(store: MemoryStore, time: MachineClocks, name: str, instance: str 
 
 
 def test_only_one_of_two_managers_acquires_lock_with_epoch_one() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     lease = a.step()
     assert lease is not None
     assert lease.epoch == 1
@@ -48,8 +50,10 @@ def test_only_one_of_two_managers_acquires_lock_with_epoch_one() -> None:
 
 
 def test_renewed_lock_is_never_taken_over() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     for _ in range(20):
         assert a.step() is not None
         assert b.step() is None
@@ -57,8 +61,10 @@ def test_renewed_lock_is_never_taken_over() -> None:
 
 
 def test_expired_lock_is_taken_over_with_higher_epoch() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     a.step()
     assert b.step() is None
     time.advance(TTL + timedelta(seconds=1))
@@ -69,7 +75,8 @@ def test_expired_lock_is_taken_over_with_higher_epoch() -> None:
 
 
 def test_new_manager_observes_lock_for_full_ttl_before_taking_over() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     make_lock(store, time, "a").step()
     time.advance(timedelta(seconds=14))
     b = make_lock(store, time, "b")
@@ -84,8 +91,11 @@ def test_new_manager_observes_lock_for_full_ttl_before_taking_over() -> None:
     "skew", [timedelta(days=-365), timedelta(seconds=-25), timedelta(seconds=25), timedelta(days=365)]
 )
 def test_clock_skew_does_not_produce_second_leader(skew: timedelta) -> None:
-    store, time, other = MemoryStore(), MachineClocks(), MachineClocks(skew)
-    a, b = make_lock(store, time, "a"), make_lock(store, other, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    other = MachineClocks(skew)
+    a = make_lock(store, time, "a")
+    b = make_lock(store, other, "b")
     for _ in range(20):
         assert a.step() is not None
         assert b.step() is None
@@ -94,7 +104,8 @@ def test_clock_skew_does_not_produce_second_leader(skew: timedelta) -> None:
 
 
 def test_restarted_leader_reacquires_lock_immediately_with_new_epoch() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     make_lock(store, time, "a", "first").step()
     time.advance(timedelta(seconds=1))
     lease = make_lock(store, time, "a", "second").step()
@@ -103,8 +114,10 @@ def test_restarted_leader_reacquires_lock_immediately_with_new_epoch() -> None:
 
 
 def test_released_lock_is_acquired_immediately_with_next_epoch() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     a.step()
     a.release()
     assert a.lease is None
@@ -114,7 +127,8 @@ def test_released_lock_is_acquired_immediately_with_next_epoch() -> None:
 
 
 def test_leader_cannot_start_action_after_lease_expires() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     lease = a.step()
     assert lease is not None
@@ -125,7 +139,8 @@ def test_leader_cannot_start_action_after_lease_expires() -> None:
 
 
 def test_leader_cannot_start_action_within_safety_margin_of_lease_expiry() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     lease = a.step()
     assert lease is not None
@@ -135,7 +150,8 @@ def test_leader_cannot_start_action_within_safety_margin_of_lease_expiry() -> No
 
 
 def test_action_from_earlier_epoch_is_rejected() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     a.step()
     time.advance(TTL)
@@ -147,8 +163,10 @@ def test_action_from_earlier_epoch_is_rejected() -> None:
 
 
 def test_suspended_leader_does_not_regain_lock_taken_by_another_manager() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     a.step()
     b.step()
     time.advance(TTL + timedelta(seconds=1))
@@ -181,7 +199,8 @@ def test_leader_keeps_epoch_if_renewal_succeeds_but_response_times_out() -> None
                 raise TransientError("timed out")
             return found
 
-    store, time = LateStore(), MachineClocks()
+    store = LateStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     a.step()
     store.hangs = True
@@ -213,7 +232,8 @@ def test_lease_lasts_until_expiry_during_store_outage() -> None:
                 raise TransientError("503")
             return super().read_versioned(key)
 
-    store, time = AwayStore(), MachineClocks()
+    store = AwayStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     a.step()
     store.away = True
@@ -231,7 +251,8 @@ def test_lease_lasts_until_expiry_during_store_outage() -> None:
 
 
 def test_lock_epoch_advances_past_epoch_accepted_by_followers() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     a = make_lock(store, time, "a")
     a.step()
     a.raise_epoch_above(7)
@@ -242,14 +263,16 @@ def test_lock_epoch_advances_past_epoch_accepted_by_followers() -> None:
 
 
 def test_lock_record_round_trips() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     make_lock(store, time, "a").step()
     content = store.read(LOCK_KEY)
     assert encode_lock_record(decode_lock_record(content)) == content
 
 
 def test_duplicate_peer_on_another_disk_cannot_take_over_held_lock() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     real = LeaderLock(store, LockCandidate(id="a", instance="1", disk="x"), now=time.now, elapsed=lambda: time.elapsed)
     duplicate = LeaderLock(
         store, LockCandidate(id="a", instance="2", disk="y"), now=time.now, elapsed=lambda: time.elapsed
@@ -261,7 +284,8 @@ def test_duplicate_peer_on_another_disk_cannot_take_over_held_lock() -> None:
 
 
 def test_manager_in_minority_partition_waits_longer_before_taking_expired_lock() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     minority = LeaderLock(
         store,
         LockCandidate(id="b", instance="1"),
@@ -269,7 +293,8 @@ def test_manager_in_minority_partition_waits_longer_before_taking_expired_lock()
         elapsed=lambda: time.elapsed,
         reluctance=lambda: MINORITY_DELAY,
     )
-    first, majority = make_lock(store, time, "a"), make_lock(store, time, "c")
+    first = make_lock(store, time, "a")
+    majority = make_lock(store, time, "c")
     first.step()
     minority.step()
     majority.step()
@@ -283,8 +308,10 @@ def test_manager_in_minority_partition_waits_longer_before_taking_expired_lock()
 
 
 def test_leader_that_steps_down_releases_lock_and_reacquires_it_later_if_free() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     lease = a.step()
     assert lease is not None
     a.step_down_for(timedelta(seconds=15))
@@ -299,7 +326,8 @@ def test_leader_that_steps_down_releases_lock_and_reacquires_it_later_if_free() 
 
 
 def test_ineligible_manager_releases_lock_and_reacquires_it_when_eligible() -> None:
-    store, time = MemoryStore(), MachineClocks()
+    store = MemoryStore()
+    time = MachineClocks()
     allowed: list[timedelta | None] = [timedelta()]
     a = LeaderLock(
         store,
@@ -321,8 +349,10 @@ def test_ineligible_manager_releases_lock_and_reacquires_it_when_eligible() -> N
 
 
 def test_lease_keeps_lock_record_of_previous_leader() -> None:
-    store, time = MemoryStore(), MachineClocks()
-    a, b = make_lock(store, time, "a"), make_lock(store, time, "b")
+    store = MemoryStore()
+    time = MachineClocks()
+    a = make_lock(store, time, "a")
+    b = make_lock(store, time, "b")
     first = a.step()
     assert first is not None
     assert first.former is None

@@ -21,7 +21,8 @@ from etcdmanager.peering.messages import CAPABILITY, PROMISES, LeadershipClaim, 
 from tests.fakes.host import FakeHost
 from tests.support.examples import examples
 
-OLD, NEW = 1, 2
+OLD = 1
+NEW = 2
 ZERO = timedelta()
 
 
@@ -120,7 +121,8 @@ def deliver_messages(count: int, sent: list[ClaimMessage]) -> tuple[dict[float, 
     promised: dict[float, set[str]] = {}
     alone: dict[str, float] = {}
     for message in sorted((m for m in sent if m.manager < count), key=lambda m: m.arrives):
-        manager, name = managers[message.manager], f"m{message.manager}"
+        manager = managers[message.manager]
+        name = f"m{message.manager}"
         manager.now = message.arrives
         if not message.epoch:
             manager.restart()

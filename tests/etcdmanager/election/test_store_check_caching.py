@@ -21,7 +21,8 @@ from tests.fakes.unconditional_store import UnconditionalStore
 
 
 def test_passed_store_check_is_not_repeated_after_restart(tmp_path: Path) -> None:
-    store, path = FaultyStore(MemoryStore()), f"{tmp_path}/store-trial.json"
+    store = FaultyStore(MemoryStore())
+    path = f"{tmp_path}/store-trial.json"
     ConditionalWriteCheck(store, {}, LocalHost(), path).require_supported()
     assert store.plan.calls
     store.plan.calls.clear()
@@ -32,7 +33,8 @@ def test_passed_store_check_is_not_repeated_after_restart(tmp_path: Path) -> Non
 
 
 def test_store_check_is_repeated_if_s3_endpoint_changes(tmp_path: Path) -> None:
-    store, path = FaultyStore(MemoryStore()), f"{tmp_path}/store-trial.json"
+    store = FaultyStore(MemoryStore())
+    path = f"{tmp_path}/store-trial.json"
     ConditionalWriteCheck(store, {"S3_ENDPOINT": "https://one.example.com"}, LocalHost(), path).require_supported()
     store.plan.calls.clear()
 
@@ -42,7 +44,8 @@ def test_store_check_is_repeated_if_s3_endpoint_changes(tmp_path: Path) -> None:
 
 
 def test_lock_is_not_acquired_if_store_check_fails(tmp_path: Path) -> None:
-    store, elapsed = FaultyStore(UnconditionalStore("create")), [1000.0]
+    store = FaultyStore(UnconditionalStore("create"))
+    elapsed = [1000.0]
     check = ConditionalWriteCheck(store, {}, LocalHost(), f"{tmp_path}/trial", elapsed=lambda: elapsed[0])
     lock = LeaderLock(store, LockCandidate(id="a", instance="1"), elapsed=lambda: elapsed[0])
     controller = LockController(lock, SystemClock(), require_store=check.require_supported)
@@ -63,7 +66,9 @@ def test_lock_is_not_acquired_if_store_check_fails(tmp_path: Path) -> None:
 
 def test_conditional_write_check_is_postponed_without_blocking_lock_if_store_is_full(tmp_path: Path) -> None:
     full = Fault(method="create", key="_probe-*", error=TransientError("no room", code=STORE_FULL), times=99)
-    store, path, elapsed = FaultyStore(MemoryStore(), full), tmp_path / "trial", [1000.0]
+    store = FaultyStore(MemoryStore(), full)
+    path = tmp_path / "trial"
+    elapsed = [1000.0]
     lock = LeaderLock(store, LockCandidate(id="a", instance="1"))
     check = ConditionalWriteCheck(store, {}, LocalHost(), str(path), elapsed=lambda: elapsed[0])
     controller = LockController(lock, SystemClock(), require_store=check.require_supported)
@@ -81,7 +86,8 @@ def test_conditional_write_check_is_postponed_without_blocking_lock_if_store_is_
 
 
 def test_supports_lock_is_unknown_during_outage_and_keeps_its_result_afterwards(tmp_path: Path) -> None:
-    outage, elapsed = Fault(method="create", error=TransientError("no response"), times=4), [1000.0]
+    outage = Fault(method="create", error=TransientError("no response"), times=4)
+    elapsed = [1000.0]
     store = FaultyStore(UnconditionalStore("replace"), outage)
     check = ConditionalWriteCheck(store, {}, LocalHost(), f"{tmp_path}/trial", elapsed=lambda: elapsed[0])
     with pytest.raises(TransientError):

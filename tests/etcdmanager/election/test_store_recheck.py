@@ -30,7 +30,8 @@ class ChangingStore(MemoryStore):
 
 def run_single_manager(tmp_path, error):
     """Let a manager lead for a minute, run it for five more with `error`, and return the store."""
-    store, now = ChangingStore(), [1000.0]
+    store = ChangingStore()
+    now = [1000.0]
     check = ConditionalWriteCheck(
         store, {}, LocalHost(), f"{tmp_path}/trial", elapsed=lambda: now[0], sleep=lambda _: None
     )

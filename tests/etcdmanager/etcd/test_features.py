@@ -49,7 +49,8 @@ def test_experimental_flags_are_translated_to_feature_gates(version: Version) ->
 
 
 def test_tuning_variables_are_renamed_for_upgrade_and_downgrade() -> None:
-    old, new = {"ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT": "100"}, {"ETCD_COMPACTION_BATCH_LIMIT": "100"}
+    old = {"ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT": "100"}
+    new = {"ETCD_COMPACTION_BATCH_LIMIT": "100"}
     assert translate_env_for_version(old, V37) == new
     assert translate_env_for_version(new, V35) == old
 

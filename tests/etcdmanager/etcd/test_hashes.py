@@ -19,10 +19,8 @@ from tests.support.etcd_binaries import VERSION
 from tests.support.etcd_server import running_etcd
 
 #: The hashes of a member that has been running since the compaction at revision 32, and of a restarted member.
-CACHED_HASH, COMPUTED_HASH = (
-    HashKV(hash=1, revision=32, compact_revision=-1),
-    HashKV(hash=2, revision=32, compact_revision=32),
-)
+CACHED_HASH = HashKV(hash=1, revision=32, compact_revision=-1)
+COMPUTED_HASH = HashKV(hash=2, revision=32, compact_revision=32)
 
 
 def fetch_from_canned_responses(answers: dict[int, list[HashKV]]) -> Sequence[HashKV]:

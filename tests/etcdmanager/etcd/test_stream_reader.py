@@ -34,7 +34,8 @@ def test_all_messages_precede_the_error_in_groups_of_limited_size(size: int, lon
 
 @pytest.mark.parametrize("size", [10, 1 << 20], ids=["waits-for-stream", "waits-for-consumer"])
 def test_closing_ends_the_blocked_thread(size: int) -> None:
-    canceled, ended = threading.Event(), threading.Event()
+    canceled = threading.Event()
+    ended = threading.Event()
 
     def stream() -> Iterator[KeyValue]:
         yield from [KeyValue(value=bytes(size))] * 3

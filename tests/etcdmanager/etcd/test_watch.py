@@ -47,7 +47,8 @@ def test_watch_joins_fragments_and_reports_compaction_and_lost_member(site: Reco
 
 
 def test_watch_and_cluster_id_work_through_grpc_proxy(site: RecordingSite, merges: bool) -> None:
-    etcd, proxy = UnmanagedEtcd(site, "one").start(), UnmanagedEtcd(site, "proxy")
+    etcd = UnmanagedEtcd(site, "one").start()
+    proxy = UnmanagedEtcd(site, "proxy")
     options = (f"--endpoints={etcd.url}", f"--listen-addr={proxy.url.removeprefix('http://')}")
     site.spawn([str(etcd_binaries() / "etcd"), "grpc-proxy", "start", *options], "proxy")
     wait_until(lambda: proxy.ctl("get", "health", check=False).returncode == 0, "the proxy")

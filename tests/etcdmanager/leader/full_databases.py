@@ -16,7 +16,8 @@ def fill_to_quota(world: ClusterModel, *, in_use: int) -> ClusterModel:
     """Fill every member's database to its quota of 100 MiB."""
     world.quota_bytes = 100 * MIB
     for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 100 * MIB, in_use
+        disk.db_bytes = 100 * MIB
+        disk.used_bytes = in_use
     world.alarms = [NOSPACE]
     return world
 

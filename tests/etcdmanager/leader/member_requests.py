@@ -11,7 +11,8 @@ from tests.simulator.world import ClusterModel
 def queue_member_request(
     world: ClusterModel, verb: MemberOperation, member: str, *, within: timedelta | None = None
 ) -> None:
-    name, limit = f"r{len(world.member_requests) + 1}", world.now + within if within is not None else None
+    name = f"r{len(world.member_requests) + 1}"
+    limit = world.now + within if within is not None else None
     request = MemberRequest(
         id=name, verb=verb, member=member, requested_by="me", requested_at=world.now, not_after=limit
     )

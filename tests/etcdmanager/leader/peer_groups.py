@@ -30,7 +30,8 @@ class SinglePeerGroup(NoManagers):
     """A peer group that contains only the fake manager."""
 
     def __init__(self) -> None:
-        self.manager, self.address = FakeManagerClient(), "10.0.0.1:3996"
+        self.manager = FakeManagerClient()
+        self.address = "10.0.0.1:3996"
 
     def list_peer_ids(self) -> tuple[str, ...]:
         return ("etcd-a",)

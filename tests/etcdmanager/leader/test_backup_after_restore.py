@@ -24,9 +24,12 @@ from etcdmanager.etcd.responses import Member
 from etcdmanager.peering.messages import LiveStatus
 from tests.simulator.world import START
 
-LIVE_CLUSTER_ID, PREVIOUS_CLUSTER_ID, UNKNOWN = 7, 8, 0
+LIVE_CLUSTER_ID = 7
+PREVIOUS_CLUSTER_ID = 8
+UNKNOWN = 0
 RESTORED = START - POST_RESTORE_BACKUP_DELAY
-LATER, EARLIER = START - timedelta(seconds=1), RESTORED - timedelta(hours=1)
+LATER = START - timedelta(seconds=1)
+EARLIER = RESTORED - timedelta(hours=1)
 
 
 def make_backup_stats(cluster_id: int, *, verified: bool = True) -> BackupStats:

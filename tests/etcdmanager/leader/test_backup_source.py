@@ -70,8 +70,10 @@ def test_backup_falls_back_to_next_member_if_first_fails(error: AgentError) -> N
     assert take_scheduled_backup(FailingFirstPeerGroup(error)) == "taken"
 
 
-COMPLETE_LOG, SHORTER_LOG = m.LogEnd(term=2, index=9), m.LogEnd(term=2, index=4)
-UNREACHABLE, FULL = TransientError("it does not answer"), RefusedError("no room", code="S10-no-room")
+COMPLETE_LOG = m.LogEnd(term=2, index=9)
+SHORTER_LOG = m.LogEnd(term=2, index=4)
+UNREACHABLE = TransientError("it does not answer")
+FULL = RefusedError("no room", code="S10-no-room")
 UNIMPLEMENTED = NotFoundError("method not found", code="unimplemented")
 
 
@@ -87,7 +89,8 @@ def run_pre_restore_backup(
     class ReplacedDataPeer(FakeBackupPeer):
         def __init__(self, peer_id: str) -> None:
             super().__init__(errors[names.index(peer_id)])
-            self._id, self._end = peer_id, ends[names.index(peer_id)]
+            self._id = peer_id
+            self._end = ends[names.index(peer_id)]
 
         async def describe_replaced(self, token: str, *, deadline: timedelta) -> m.LogEnd:
             del token, deadline

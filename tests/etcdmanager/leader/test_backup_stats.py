@@ -42,7 +42,8 @@ class BackupDirectory:
         revision: int = 8,
         suffix: str = "",
     ) -> str:
-        name, content = f"{named:%Y-%m-%dT%H:%M:%SZ}-000001{suffix}", snapshot(7)
+        name = f"{named:%Y-%m-%dT%H:%M:%SZ}-000001{suffix}"
+        content = snapshot(7)
         self.backups.write_snapshot(name, [content])
         stats = replace(manifest(content), revision=revision, cluster_id=3, took_seconds=2.5)
         self.backups.commit(name, make_upstream_meta(), stats if proven else replace(stats, checks=()))
@@ -83,7 +84,8 @@ def test_new_leader_reads_stats_of_newest_and_last_verified_backup(shelf: Backup
 
 
 def test_deleted_backup_no_longer_counts_as_verified(shelf: BackupDirectory) -> None:
-    name, memory = shelf.add_backup(NOW - timedelta(minutes=2)), LeaderMemory()
+    name = shelf.add_backup(NOW - timedelta(minutes=2))
+    memory = LeaderMemory()
     memory.record_backup(name, NOW - timedelta(minutes=2))
     (shelf.directory / name / "etcd.backup.gz").unlink()
 

@@ -37,7 +37,8 @@ def watch_backup(memory: LeaderMemory, mebibytes: list[int], shown: list[Running
 
 
 def test_slow_backup_completes_and_updates_the_status_once_per_interval() -> None:
-    memory, shown = LeaderMemory(), []
+    memory = LeaderMemory()
+    shown = []
 
     assert watch_backup(memory, list(range(8, 8193, 8)), shown).name == "taken"
 
@@ -48,7 +49,8 @@ def test_slow_backup_completes_and_updates_the_status_once_per_interval() -> Non
 
 
 def test_backup_that_repeats_the_same_progress_is_canceled() -> None:
-    memory, shown = LeaderMemory(), []
+    memory = LeaderMemory()
+    shown = []
 
     with pytest.raises(DeadlineError, match=r"no progress for 15m in the stage snapshot, after 1.0G of 8.0G") as error:
         watch_backup(memory, [*range(1, 10), *[1024] * 1000], shown)

@@ -31,7 +31,8 @@ def set_busy(world: ClusterModel, peer: str, kind: WorkKind, age: timedelta = ti
 
 def fragment_databases(world: ClusterModel) -> ClusterModel:
     for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 1000 * MIB, 100 * MIB
+        disk.db_bytes = 1000 * MIB
+        disk.used_bytes = 100 * MIB
     return world
 
 

@@ -39,7 +39,8 @@ def test_leader_decides_on_an_action_for_every_cluster_state(view: ClusterView) 
 @many
 @given(views())
 def test_decision_is_independent_of_peer_and_member_order(view: ClusterView) -> None:
-    first, second = decide_next_action(view), decide_next_action(reverse_unordered_fields(view))
+    first = decide_next_action(view)
+    second = decide_next_action(reverse_unordered_fields(view))
     assert first.rule == second.rule
     if not isinstance(
         first.action,

@@ -49,7 +49,9 @@ def write_expired_backups(store: ListCountingStore, count: int) -> tuple[str, ..
 
 def run_deletion(store: ListCountingStore, names: tuple[str, ...], *, restored: str = "") -> LeaderMemory:
     """Decide on a deletion and execute it. If `restored` is given, queue its restore between the two steps."""
-    memory, backups, world = LeaderMemory(), BackupStore(store), running_world()
+    memory = LeaderMemory()
+    backups = BackupStore(store)
+    world = running_world()
     view = replace(world.view(), expired_backups=names)
     running = determine_phase(view)
     assert isinstance(running, Running)

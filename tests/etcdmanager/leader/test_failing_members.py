@@ -76,7 +76,8 @@ def test_switch_to_restored_data_is_retried_while_another_member_cannot_prepare_
     fail_actions(world, "etcd-c", a.PassPointOfNoReturn, a.CommitRestore)
     view = run_restore_until(world, "commit_restore")
     fail_actions(world, "etcd-b", a.PrepareRestore)
-    world.disks["etcd-b"].token, world.disks["etcd-b"].prepared = "token-1", ""
+    world.disks["etcd-b"].token = "token-1"
+    world.disks["etcd-b"].prepared = ""
     for _ in range(60):
         world.run_round()
     assert view.queue[0].command.name in world.receipts

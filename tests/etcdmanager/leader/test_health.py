@@ -98,7 +98,8 @@ def test_member_downtime_that_starts_in_the_future_is_counted_from_now(renewed_a
 
 
 def test_member_is_unresponsive_from_first_failed_probe() -> None:
-    memory, begin = LeaderMemory(), datetime(2026, 1, 1, tzinfo=UTC)
+    memory = LeaderMemory()
+    begin = datetime(2026, 1, 1, tzinfo=UTC)
     memory.record_member_health([], [7], begin)
     for minutes, answering in ((1, [7]), (3, []), (4, [])):
         memory.record_probe_responses(answering, begin + timedelta(minutes=minutes))
@@ -188,7 +189,9 @@ def test_member_downtime_across_skewed_leaders_is_at_least_the_recorded_and_at_m
     """One member stays dead while a series of leaders with different clock skews come and go."""
     document: UnhealthyMembers | None = None
     former: LockRecord | None = None
-    watched, written, now = timedelta(), timedelta(), NOW
+    watched = timedelta()
+    written = timedelta()
+    now = NOW
     for epoch, (leads, gap, skew, writes) in enumerate(terms, start=1):
         memory = LeaderMemory(former=former)
         memory.inherit_health_record(document)
@@ -209,7 +212,8 @@ def test_member_downtime_across_skewed_leaders_is_at_least_the_recorded_and_at_m
 def test_member_with_lost_disk_is_replaced_despite_frequent_leader_changes(leads: int) -> None:
     world = running_world()
     world.disks["etcd-b"].token = ""
-    started, watched = world.now, timedelta()
+    started = world.now
+    watched = timedelta()
     while "remove_lost_member" not in world.history:
         for _ in range(leads // 2):
             world.run_round()

@@ -136,7 +136,8 @@ def test_first_action_after_idling_is_decided_from_a_fresh_listing() -> None:
         taken = cluster.world.backups_taken
         return cluster.run_until(lambda: cluster.world.backups_taken > taken, at_most=at_most)
 
-    due_after, cluster = run_until_scheduled_backup(IdleCluster(), 1000), IdleCluster()
+    due_after = run_until_scheduled_backup(IdleCluster(), 1000)
+    cluster = IdleCluster()
     run_until_scheduled_backup(cluster, due_after - 4)
     cluster.world.store.write(f"{CONTROL}/_requests/r1.json", render_protojson(cluster.make_backup_request()))
     assert run_until_scheduled_backup(cluster, 1000) < 8
@@ -145,8 +146,10 @@ def test_first_action_after_idling_is_decided_from_a_fresh_listing() -> None:
 
 def test_every_operator_request_rings_the_doorbell() -> None:
     world = make_running_cluster()
-    store, now = MemoryStore(), world.store.now()
-    control, pause = ControlStore(store), PauseFile(store.child(CONTROL))
+    store = MemoryStore()
+    now = world.store.now()
+    control = ControlStore(store)
+    pause = PauseFile(store.child(CONTROL))
     member = MemberRequest(id="m", verb=MemberOperation.DEFRAGMENT, member="a", requested_by="t", requested_at=now)
     changes = (
         lambda: control.write_spec(world.wanted),

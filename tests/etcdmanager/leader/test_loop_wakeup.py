@@ -24,11 +24,10 @@ from tests.fakes.isolated_leader import make_isolated_dependencies
 
 def test_leader_loop_starts_leading_immediately_after_lock_is_acquired(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "FOLLOWER_INTERVAL", timedelta(hours=1))
-    store, wakeup = MemoryStore(), asyncio.Event()
-    dependencies, lock = (
-        make_isolated_dependencies(BackupStore(store)),
-        LeaderLock(store.child("control"), LockCandidate(id="etcd-a", instance="1")),
-    )
+    store = MemoryStore()
+    wakeup = asyncio.Event()
+    dependencies = make_isolated_dependencies(BackupStore(store))
+    lock = LeaderLock(store.child("control"), LockCandidate(id="etcd-a", instance="1"))
     observer = ClusterObserver(
         dependencies, retention=RetentionPolicy(), policy=BackupPolicy(interval=timedelta(minutes=15))
     )

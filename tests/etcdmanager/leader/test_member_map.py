@@ -78,7 +78,8 @@ class FakeClusterObserver:
 
 
 def test_new_peer_address_is_distributed_while_store_is_unavailable() -> None:
-    group, lock = SinglePeerGroup(), FakeLeaderLock()
+    group = SinglePeerGroup()
+    lock = FakeLeaderLock()
     dependencies = replace(make_isolated_dependencies(BackupStore(MemoryStore())), group=group)
     executor = ActionExecutor(dependencies)
     loop = LeaderLoop(
@@ -90,7 +91,9 @@ def test_new_peer_address_is_distributed_while_store_is_unavailable() -> None:
     )
     asyncio.run(loop.reconcile_once())
 
-    lock.lease, lock.orphaned_epoch, group.address = None, 1, "10.0.0.9:3996"
+    lock.lease = None
+    lock.orphaned_epoch = 1
+    group.address = "10.0.0.9:3996"
     asyncio.run(loop.reconcile_once())
 
     assert group.manager.heard == [("10.0.0.1:3996",), ("10.0.0.9:3996",)]

@@ -108,8 +108,10 @@ def test_invalid_record_of_initial_members_is_an_error_only_until_cluster_creati
 
 @pytest.mark.parametrize("begun", [True, False])
 def test_backups_are_relisted_on_every_reconcile_until_queued_restore_starts(begun: bool) -> None:
-    store, memory = MemoryStore(), LeaderMemory()
-    control, now = ControlStore(store), datetime(2026, 1, 1, tzinfo=UTC)
+    store = MemoryStore()
+    memory = LeaderMemory()
+    control = ControlStore(store)
+    now = datetime(2026, 1, 1, tzinfo=UTC)
     observer = ClusterObserver(
         make_isolated_dependencies(BackupStore(store)),
         retention=RetentionPolicy(),
@@ -151,7 +153,8 @@ class ReadCountingStore(MemoryStore):
         self.reads: list[str] = []
 
     def child(self, prefix: str) -> MemoryStore:
-        reads, below = self.reads, super().child(prefix)
+        reads = self.reads
+        below = super().child(prefix)
 
         class Counted(MemoryStore):
             def read_versioned(self, key: str) -> VersionedBlob:
@@ -165,7 +168,9 @@ class ReadCountingStore(MemoryStore):
 
 
 def test_leader_caches_files_from_store_until_listing_changes_or_cache_expires() -> None:
-    store, memory, now = ReadCountingStore(), LeaderMemory(), datetime(2026, 1, 1, tzinfo=UTC)
+    store = ReadCountingStore()
+    memory = LeaderMemory()
+    now = datetime(2026, 1, 1, tzinfo=UTC)
     control = ControlStore(store)
     control.write_spec(ClusterSpec(member_count=1, etcd_version="3.5.16"))
     observer = ClusterObserver(

@@ -180,7 +180,8 @@ def test_members_declared_gone_never_serve_old_cluster_after_returning() -> None
     for name in gone:
         # A manager starts quarantined if the store records a later cluster generation (see
         # etcdmanager.daemon.member.startup.stale_data).
-        world.disks[name].up, world.disks[name].quarantined = True, True
+        world.disks[name].up = True
+        world.disks[name].quarantined = True
     for _ in range(120):
         world.run_round()
         assert world.open_to_clients() == [restored]

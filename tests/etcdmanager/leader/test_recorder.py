@@ -38,7 +38,8 @@ def test_history_entry_is_single_nonempty_line_or_none(view: ClusterView) -> Non
 
 
 def test_leader_actions_are_recorded_in_history_with_epoch() -> None:
-    history, view = AuditLog(MemoryStore()), running_world(3).view()
+    history = AuditLog(MemoryStore())
+    view = running_world(3).view()
     history_recorder = make_recorder(history)
     history_recorder.leads(7)
     history_recorder.done(
@@ -84,7 +85,8 @@ def test_history_distinguishes_operator_backups_from_delta_base_backups() -> Non
 
 
 def test_repeated_action_is_recorded_once() -> None:
-    history, view = AuditLog(MemoryStore()), running_world(1).view()
+    history = AuditLog(MemoryStore())
+    view = running_world(1).view()
     history_recorder = make_recorder(history)
     for _ in range(3):
         history_recorder.done("lift_quarantine", a.LiftQuarantine(peer="etcd-a"), view, NO_TIME)
@@ -96,7 +98,8 @@ def test_repeated_action_is_recorded_once() -> None:
 def test_events_are_buffered_during_store_outage_and_written_afterwards() -> None:
     memory = MemoryStore()
     faulty_store = FaultyStore(memory, Fault(times=1000))
-    history_recorder, view = make_recorder(AuditLog(faulty_store)), running_world(1).view()
+    history_recorder = make_recorder(AuditLog(faulty_store))
+    view = running_world(1).view()
     history_recorder.done("lift_quarantine", a.LiftQuarantine(peer="etcd-a"), view, NO_TIME)
 
     assert asyncio.run(history_recorder.flush_events()) < timedelta(minutes=1)
@@ -107,7 +110,8 @@ def test_events_are_buffered_during_store_outage_and_written_afterwards() -> Non
 
 
 def test_oldest_events_are_dropped_if_buffer_overflows() -> None:
-    history, view = AuditLog(MemoryStore()), running_world(1).view()
+    history = AuditLog(MemoryStore())
+    view = running_world(1).view()
     history_recorder = make_recorder(history)
     for number in range(300):
         history_recorder.done("lift_quarantine", a.LiftQuarantine(peer=f"etcd-{number}"), view, NO_TIME)

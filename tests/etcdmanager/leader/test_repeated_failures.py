@@ -16,7 +16,8 @@ CHANGE = a.ChangeVersion(peer="etcd-a", to="3.5.17")
 
 
 def test_repeated_failure_is_cleared_only_by_success_of_failed_action() -> None:
-    memory, now = LeaderMemory(), running_world().now
+    memory = LeaderMemory()
+    now = running_world().now
     for count in (1, 2):
         memory.record_success(RULE, a.CompareHashes(peers=("etcd-a",)))
         assert memory.record_failure(RULE, RefusedError("no", code="no"), now, CHANGE).count == count

@@ -23,7 +23,8 @@ def test_hint_suggests_repair_for_corrupt_member_and_gone_flag_for_unreachable_o
 ) -> None:
     world = running_world()
     queue_restore(world)
-    world.disks["etcd-b"].damaged, world.disks["etcd-b"].token = "EM-M0", ""
+    world.disks["etcd-b"].damaged = "EM-M0"
+    world.disks["etcd-b"].token = ""
     world.disks["etcd-c"].up = not away
     hint = find_restore_wait(world).hint
     assert "copy the file `state.previous` over `state`" in hint

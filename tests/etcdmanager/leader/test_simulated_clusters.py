@@ -185,7 +185,8 @@ def test_backup_with_future_timestamp_does_not_stop_scheduled_backups() -> None:
     world.settle()
     world.skew = timedelta()
     world.change_leader()
-    before, started = len(world.backups), world.now
+    before = len(world.backups)
+    started = world.now
     while world.now - started < timedelta(hours=1):
         notices = world.run_round().remarks
     assert 3 <= len(world.backups) - before <= 4
@@ -197,7 +198,8 @@ def test_backup_with_future_timestamp_does_not_stop_scheduled_backups() -> None:
 def test_backup_interval_is_unaffected_by_member_clock_skew(skew: timedelta) -> None:
     world = running_world()
     world.skew = skew
-    before, started = len(world.backups), world.now
+    before = len(world.backups)
+    started = world.now
     while world.now - started < timedelta(hours=1):
         world.run_round()
     assert 3 <= len(world.backups) - before <= 4
@@ -239,7 +241,8 @@ def test_restored_cluster_is_backed_up_once_within_one_minute() -> None:
     world = running_world()
     queue_restore(world)
     world.settle()
-    restored, before = world.now, len(world.backups)
+    restored = world.now
+    before = len(world.backups)
     while world.now - restored < timedelta(minutes=10):
         world.run_round()
     (taken,) = world.backups[before:]
@@ -252,7 +255,8 @@ def test_post_restore_backup_is_skipped_if_a_base_backup_for_deltas_is_taken() -
     world = running_world()
     queue_restore(world)
     world.settle()
-    restored, before = world.now, len(world.backups)
+    restored = world.now
+    before = len(world.backups)
     world.requests.append(BackupRequest(id="d1", requested_by="etcd-a", requested_at=world.now, reason="deltas"))
     while world.now - restored < timedelta(minutes=10):
         world.run_round()
@@ -492,7 +496,8 @@ def test_completed_restore_is_not_repeated() -> None:
 def test_member_with_wiped_disk_is_replaced_and_becomes_voter() -> None:
     world = running_world()
     lost = world.disks["etcd-b"]
-    lost.token, lost.member_id = "", 0
+    lost.token = ""
+    lost.member_id = 0
     assert "disk-came-back-empty" in {r.code for r in world.run_round().remarks}, "a notice must explain the wait"
     for _ in range(60):
         world.run_round()
@@ -576,7 +581,8 @@ def test_backups_continue_while_managers_are_partitioned() -> None:
     world = running_world()
     for name in ("etcd-b", "etcd-c"):
         world.disks[name].cut_off = True
-    before, started = len(world.backups), world.now
+    before = len(world.backups)
+    started = world.now
     while world.now - started < timedelta(hours=1):
         decision = world.run_round()
     assert 3 <= len(world.backups) - before <= 4
@@ -806,7 +812,8 @@ def test_restore_that_must_not_discard_newer_data_is_refused_if_member_revision_
     world = running_world(1)
     world.disks["etcd-b"] = PeerModel(id="etcd-b")
     alone = world.disks["etcd-a"]
-    alone.damaged, alone.crashes = fault if fault == "its state is torn" else "", fault == "its etcd does not start"
+    alone.damaged = fault if fault == "its state is torn" else ""
+    alone.crashes = fault == "its etcd does not start"
     queue_restore(world, members=1)
     world.queue[0] = replace(world.queue[0], keep_beyond=BackupPosition(revision=100))
     world.settle()

@@ -227,7 +227,8 @@ def test_leader_does_not_compact_if_compaction_is_disabled() -> None:
 def test_fragmented_members_are_defragmented_one_minute_apart_and_not_again_soon() -> None:
     world = running_world()
     for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 1000 * MIB, 100 * MIB
+        disk.db_bytes = 1000 * MIB
+        disk.used_bytes = 100 * MIB
     run_for_minutes(world, 10)
     assert len(world.defragmented) == 3
     at = sorted(when for _, when in world.maintenance.defragmented)
@@ -241,7 +242,8 @@ def test_fragmented_members_are_defragmented_one_minute_apart_and_not_again_soon
 def test_small_database_is_not_defragmented() -> None:
     world = running_world()
     for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 20 * MIB, MIB
+        disk.db_bytes = 20 * MIB
+        disk.used_bytes = MIB
     run_for_minutes(world, 30)
     assert world.defragmented == []
 
@@ -249,7 +251,8 @@ def test_small_database_is_not_defragmented() -> None:
 def test_defragmentation_waits_while_member_is_down() -> None:
     world = running_world()
     for disk in world.disks.values():
-        disk.db_bytes, disk.used_bytes = 1000 * MIB, 100 * MIB
+        disk.db_bytes = 1000 * MIB
+        disk.used_bytes = 100 * MIB
     world.disks["etcd-c"].up = False
     assert "defragmentation-waits" in notice_codes(run_for_minutes(world, 10))
     assert world.defragmented == []

@@ -38,7 +38,8 @@ class UndeletableStore(MemoryStore):
 
 
 def test_failed_restore_command_that_cannot_be_deleted_does_not_block_next_restore() -> None:
-    dependencies, memory = make_isolated_dependencies(BackupStore(UndeletableStore())), LeaderMemory()
+    dependencies = make_isolated_dependencies(BackupStore(UndeletableStore()))
+    memory = LeaderMemory()
     observer = ClusterObserver(
         dependencies, retention=RetentionPolicy(), policy=BackupPolicy(interval=timedelta(minutes=15))
     )

@@ -48,7 +48,8 @@ from tests.support.snapshot import manifest, snapshot
 
 SPEC = ClusterSpec(member_count=1, etcd_version="3.5.16")
 SNAPSHOT = snapshot(3)
-META, PIN = "_etcd_backup.meta", "_keep.json"
+META = "_etcd_backup.meta"
+PIN = "_keep.json"
 
 
 @dataclass
@@ -86,7 +87,9 @@ class Cluster:
 
     def __init__(self, server: S3Server) -> None:
         enable_versioning(server)
-        self.bucket, self.now, self.group = server.bucket, datetime.now(UTC), OneManager()
+        self.bucket = server.bucket
+        self.now = datetime.now(UTC)
+        self.group = OneManager()
         self.user = boto3.client(
             "s3",
             endpoint_url=server.endpoint,
@@ -136,7 +139,8 @@ class Cluster:
 
     def handle_command(self) -> a.Action | None:
         """Let a new leader start, reject or drop the next command, and return its action."""
-        memory, policy = LeaderMemory(), BackupPolicy(interval=timedelta(minutes=15))
+        memory = LeaderMemory()
+        policy = BackupPolicy(interval=timedelta(minutes=15))
         observer = ClusterObserver(self.dependencies, retention=RetentionPolicy(), policy=policy)
         view = asyncio.run(observer.observe(memory, epoch=1, now=self.now))
         if not view.queue:
@@ -174,7 +178,8 @@ class Cluster:
 
     def finish_other_commands(self) -> None:
         """Leave the records of a member request, a pause and a cluster formation that have all ended."""
-        requests, pause = self.control.member_requests, PauseFile(self.store.child("control"))
+        requests = self.control.member_requests
+        pause = PauseFile(self.store.child("control"))
         requests.submit(
             MemberRequest(id="r", verb=MemberOperation.REPLACE, member="a", requested_by="me", requested_at=self.now)
         )
@@ -235,7 +240,8 @@ def test_hiding_and_unhiding_random_objects_loses_no_backup_and_repeats_no_comma
 
 
 def test_backup_with_hidden_metadata_is_left_alone_while_interrupted_backup_is_deleted(cluster: Cluster) -> None:
-    hidden, interrupted = cluster.add_backup(days_old=4), cluster.add_backup(days_old=3)
+    hidden = cluster.add_backup(days_old=4)
+    interrupted = cluster.add_backup(days_old=3)
     cluster.store.expire(f"{interrupted}/{META}")
     cluster.age_objects()
     cluster.hide(f"{hidden}/{META}")
@@ -277,7 +283,8 @@ def test_backup_is_an_orphan_once_a_lifecycle_rule_has_expired_its_hidden_metada
 
 
 def test_old_deltas_can_be_undeleted_if_they_expired_because_their_backups_were_hidden(cluster: Cluster) -> None:
-    deltas, lineage = DeltaStore(cluster.store), DeltaChainId(cluster_id=1, started_at=cluster.now)
+    deltas = DeltaStore(cluster.store)
+    lineage = DeltaChainId(cluster_id=1, started_at=cluster.now)
     deltas.write(lineage, DeltaSegment(cluster_id=1, first=5, last=5, changes=(), moments=()))
     later = cluster.now + timedelta(minutes=30)
 
@@ -292,7 +299,8 @@ def test_replaced_restore_is_dropped_if_its_command_returns_without_receipt(
     is_claim_hidden: bool, cluster: Cluster
 ) -> None:
     backup = cluster.add_backup(days_old=0)
-    first, _ = cluster.restore(backup), cluster.restore(backup)
+    first = cluster.restore(backup)
+    _ = cluster.restore(backup)
     cluster.hide(f"control/{first.name}/_receipt.json")
     hidden = (
         [f"control/{first.name}/_claim.json"] if is_claim_hidden else cluster.list_versions("control/_incarnations")

@@ -34,7 +34,8 @@ def run_sweeper(loop: VirtualLoop, store: Store, *, seconds: float, is_leader: C
 
 def record_listings(*responses: FakeResponse, seconds: float, leader_from: float = 0) -> list[float]:
     """Return the times at which the sweeper lists a bucket that sends `responses` and then repeats the last one."""
-    loop, times = VirtualLoop(), []
+    loop = VirtualLoop()
+    times = []
 
     def answer(request: Request) -> FakeResponse:
         if request.method != "GET":
@@ -48,7 +49,8 @@ def record_listings(*responses: FakeResponse, seconds: float, leader_from: float
 
 
 def test_backlog_takes_two_pages_a_minute_and_clean_bucket_one_listing_an_hour() -> None:
-    current, old = ("Version", "_lock.json", "2", True), ("Version", "_lock.json", "1", False)
+    current = ("Version", "_lock.json", "2", True)
+    old = ("Version", "_lock.json", "1", False)
     backlog = [format_listing(current, old, following="prefix/_lock.json")] * 5
 
     times = record_listings(*backlog, format_listing(current), seconds=24 * HOUR)

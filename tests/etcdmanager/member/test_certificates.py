@@ -105,10 +105,8 @@ def test_valid_certificates_are_not_reissued(pki: Path, tmp_path: Path) -> None:
 
 
 def test_certificate_renewal_reuses_private_key(pki: Path, tmp_path: Path) -> None:
-    before, after = (
-        issue_and_read_files(pki, tmp_path),
-        issue_and_read_files(pki, tmp_path, now=NOW + timedelta(days=500)),
-    )
+    before = issue_and_read_files(pki, tmp_path)
+    after = issue_and_read_files(pki, tmp_path, now=NOW + timedelta(days=500))
     assert before["peers/me.crt"] != after["peers/me.crt"]
     assert before["peers/me.ec.key"] == after["peers/me.ec.key"]
 
@@ -189,7 +187,8 @@ def test_manager_keys_are_always_rsa_for_upstream_compatibility(
 
 def test_switch_from_ec_to_rsa_keys_takes_effect_at_next_etcd_start(pki: Path, tmp_path: Path) -> None:
     issue_certificates(load_etcd_cas(pki), tmp_path, terms=EC_POLICY)
-    key, own = tmp_path / "pki/T/peers/me.key", tmp_path / "pki/T/peers/me.ec.key"
+    key = tmp_path / "pki/T/peers/me.key"
+    own = tmp_path / "pki/T/peers/me.ec.key"
     former = own.read_bytes()
 
     issue_certificates(load_etcd_cas(pki), tmp_path, terms=RSA_POLICY, running=True)
@@ -271,7 +270,8 @@ def test_tls_keys_of_member_are_reused_for_new_etcd_cluster(pki: Path, tmp_path:
     issue_certificates(load_etcd_cas(pki), tmp_path, terms=RSA_POLICY)
     issue_certificates(load_etcd_cas(pki), tmp_path, terms=RSA_POLICY, cluster="T2")
     for stem in ("peers/me", "clients/server"):
-        former, new = tmp_path / f"pki/T/{stem}", tmp_path / f"pki/T2/{stem}"
+        former = tmp_path / f"pki/T/{stem}"
+        new = tmp_path / f"pki/T2/{stem}"
         assert new.with_suffix(".key").read_bytes() == former.with_suffix(".key").read_bytes(), (
             "no RSA key may be generated during a restore's downtime"
         )
@@ -283,7 +283,8 @@ def test_tls_keys_of_member_are_reused_for_new_etcd_cluster(pki: Path, tmp_path:
 def test_invalid_tls_key_is_not_reused_for_new_etcd_cluster(pki: Path, tmp_path: Path, damage: str) -> None:
     issue_certificates(load_etcd_cas(pki), tmp_path, terms=EC_POLICY if damage == "another kind" else RSA_POLICY)
     name = "me.ec.key" if damage == "another kind" else "me.key"
-    key, certificate = tmp_path / "pki/T/peers" / name, tmp_path / "pki/T/peers/me.crt"
+    key = tmp_path / "pki/T/peers" / name
+    certificate = tmp_path / "pki/T/peers/me.crt"
     match damage:
         case "empty":
             key.write_bytes(b"")
@@ -317,7 +318,8 @@ def test_newest_of_several_tls_keys_is_reused_for_new_etcd_cluster(pki: Path, tm
 
 def test_ec_key_is_stored_under_file_name_that_upstream_ignores(pki: Path, tmp_path: Path) -> None:
     """Upstream cannot read EC keys, and generates its own key if it finds none."""
-    plain, own = tmp_path / "pki/T/peers/me.key", tmp_path / "pki/T/peers/me.ec.key"
+    plain = tmp_path / "pki/T/peers/me.key"
+    own = tmp_path / "pki/T/peers/me.ec.key"
     issue_certificates(load_etcd_cas(pki), tmp_path)
     key = own.read_bytes()
     own.rename(plain)  # Earlier releases used this file name.
@@ -328,7 +330,8 @@ def test_ec_key_is_stored_under_file_name_that_upstream_ignores(pki: Path, tmp_p
 
 
 def test_existing_rsa_key_is_kept_and_ec_key_removed_even_if_ec_is_configured(pki: Path, tmp_path: Path) -> None:
-    plain, own = tmp_path / "pki/T/peers/me.key", tmp_path / "pki/T/peers/me.ec.key"
+    plain = tmp_path / "pki/T/peers/me.key"
+    own = tmp_path / "pki/T/peers/me.ec.key"
     issue_certificates(load_etcd_cas(pki), tmp_path)
     plain.write_bytes(generate_rsa_key().reveal())
     made = plain.read_bytes()

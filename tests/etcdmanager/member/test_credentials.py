@@ -88,7 +88,8 @@ def test_client_certificate_is_not_renewed_if_ca_expiry_prevents_extension(pki: 
 @pytest.mark.parametrize(("years_behind", "age"), [(2, 0), (20, 0), (2, 500), (20, 500)])
 def test_client_certificate_is_renewed_after_slow_clock_is_corrected(pki: Path, years_behind: int, age: int) -> None:
     """The result must not depend on the age of the CA when the clock is corrected."""
-    lifetime, behind = timedelta(days=730), timedelta(days=365 * years_behind)
+    lifetime = timedelta(days=730)
+    behind = timedelta(days=365 * years_behind)
     clock = FakeClock(NOW - behind)
     held = make_credentials(pki, clock, lifetime)
     require_current_tls(held)
@@ -153,7 +154,8 @@ def test_ca_reload_keeps_old_cas_and_retries_if_key_does_not_match(pki: Path, ca
                 await asyncio.sleep(0.02)
 
     current = ReloadableEtcdCas(read_cas)
-    before, key = current.clients, (pki / f"{CLIENTS_CA}.key").read_bytes()
+    before = current.clients
+    key = (pki / f"{CLIENTS_CA}.key").read_bytes()
     (pki / f"{CLIENTS_CA}.key").write_bytes(generate_rsa_key().reveal())
     with pytest.raises(SpecError):
         current.reload()
@@ -209,7 +211,8 @@ def test_local_etcd_is_reachable_after_expired_client_certificate_is_renewed(tmp
 @pytest.mark.etcd
 def test_new_ca_is_trusted_immediately_but_signs_only_after_etcd_restart(tmp_path: Path) -> None:
     world = make_member_environment(tmp_path)
-    pki, files = world.directory / "pki", world.directory / "etcd-a/pki/T1"
+    pki = world.directory / "pki"
+    files = world.directory / "etcd-a/pki/T1"
     write_cas(tmp_path / "next")
 
     async def scenario() -> None:

@@ -60,7 +60,8 @@ class Surroundings:
 def test_silent_peer_is_forgotten_only_if_it_is_neither_discovered_nor_a_member(
     listed: tuple[str, ...] | AgentError, members: tuple[str, ...] | AgentError, remaining: list[str]
 ) -> None:
-    loop, world = VirtualLoop(), Surroundings(members)
+    loop = VirtualLoop()
+    world = Surroundings(members)
     gossip = Gossip(
         PeerInfo(id="a", capabilities=(CAPABILITY,)),
         dial=lambda *_: cast("PeerClient", world),

@@ -75,7 +75,8 @@ def test_previous_state_describes_the_cluster_from_its_first_write(
 
 
 def test_state_written_by_upstream_gets_previous_state_that_corruption_does_not_replace(layout: MemberLayout) -> None:
-    file, content = StateFile(LocalHost(), layout), to_wire(manager_pb2.EtcdState, STATE).SerializeToString()
+    file = StateFile(LocalHost(), layout)
+    content = to_wire(manager_pb2.EtcdState, STATE).SerializeToString()
     for written in (content, content[:5], b""):
         Path(layout.state).write_bytes(written)
         file.ensure_previous()

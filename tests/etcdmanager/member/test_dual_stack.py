@@ -9,7 +9,8 @@ import pytest
 
 from etcdmanager.daemon.member.runtime.dual_stack import add_own_family_addresses
 
-V4, V6 = "10.0.0.2", "2001:db8::2"
+V4 = "10.0.0.2"
+V6 = "2001:db8::2"
 
 
 @pytest.mark.parametrize(

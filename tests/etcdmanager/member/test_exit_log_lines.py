@@ -16,7 +16,8 @@ from tests.fakes.clock import FakeClock
 
 
 def test_exit_log_lines_are_captured_if_etcd_exits_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    exited, real_read_start_ticks = asyncio.Event(), procfs.read_start_ticks
+    exited = asyncio.Event()
+    real_read_start_ticks = procfs.read_start_ticks
     failing = tmp_path / "failing"
     failing.write_text("#!/bin/sh\necho 'bind: address already in use'\nexit 1\n")
     failing.chmod(0o755)
@@ -42,8 +43,10 @@ def test_exit_log_lines_are_captured_if_etcd_exits_immediately(tmp_path: Path, m
 def test_exit_log_lines_are_kept_until_restarted_etcd_is_stable(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    clock, exited = FakeClock(), asyncio.Event()
-    failing, stable = tmp_path / "failing", tmp_path / "lasting"
+    clock = FakeClock()
+    exited = asyncio.Event()
+    failing = tmp_path / "failing"
+    stable = tmp_path / "lasting"
     failing.write_text("#!/bin/sh\necho 'bind: address already in use'\nexit 1\n")
     stable.write_text("#!/bin/sh\nexec sleep 60\n")
     for program in (failing, stable):

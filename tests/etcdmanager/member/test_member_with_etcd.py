@@ -155,7 +155,8 @@ def test_clock_step_backwards_does_not_delay_etcd_restart(world: MemberEnvironme
 
 
 def test_certificates_are_renewed_immediately_after_clock_step(world: MemberEnvironment) -> None:
-    clock, certificate = AdjustableClock(), world.directory / "etcd-a/pki/T1/peers/me.crt"
+    clock = AdjustableClock()
+    certificate = world.directory / "etcd-a/pki/T1/peers/me.crt"
 
     async def scenario() -> None:
         async with running_member(world, "etcd-a", "127.0.0.1", clock=clock) as one:

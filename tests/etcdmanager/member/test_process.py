@@ -28,7 +28,8 @@ class FullDiskHost(LocalHost):
 
 
 def test_etcd_is_started_and_adopted_even_if_file_with_its_pid_cannot_be_written(tmp_path: Path) -> None:
-    program, data = tmp_path / "etcd", tmp_path / "data/T"
+    program = tmp_path / "etcd"
+    data = tmp_path / "data/T"
     # The command line of this process looks like etcd's.
     program.write_text(f"#!/bin/bash\nexec -a {program} sleep 60\n")
     program.chmod(0o755)
@@ -39,7 +40,8 @@ def test_etcd_is_started_and_adopted_even_if_file_with_its_pid_cannot_be_written
         return EtcdProcess(host=FullDiskHost(), clock=SystemClock(), on_exit=lambda: None, **files)
 
     async def scenario() -> None:
-        first, second = manager(), manager()
+        first = manager()
+        second = manager()
         started = first.start(
             str(program),
             {"ETCD_DATA_DIR": str(data), "PATH": "/usr/bin:/bin"},
@@ -66,7 +68,8 @@ def test_etcd_is_started_and_adopted_even_if_file_with_its_pid_cannot_be_written
 
 def test_log_of_running_etcd_is_rotated_and_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd_process, "LOG_LIMIT_BYTES", 100)
-    program, log = tmp_path / "etcd", tmp_path / "etcd.log"
+    program = tmp_path / "etcd"
+    log = tmp_path / "etcd.log"
     program.write_text("#!/bin/sh\nn=0\nwhile true; do echo line $n of etcd; n=$((n + 1)); sleep 0.01; done\n")
     program.chmod(0o755)
 

@@ -20,7 +20,8 @@ OWN = LiveStatus(
     revision=1,
     db_size_bytes=1,
 )
-UP, DOWN = OtherMember(name="up", status=OWN), OtherMember(name="down")
+UP = OtherMember(name="up", status=OWN)
+DOWN = OtherMember(name="down")
 
 
 @pytest.mark.parametrize(

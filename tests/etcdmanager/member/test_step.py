@@ -188,7 +188,8 @@ def test_data_that_does_not_match_member_state_is_left_untouched_and_etcd_is_not
     hold = check_unexplained_data(model.view())
     if hold is None or (model.intent is not None and model.intent.phase is RestorePhase.COMMITTING):
         return
-    data, process = model.data, model.process
+    data = model.data
+    process = model.process
     taken = list(model.settle())
     assert taken[-1] == steps.HoldMember(hold)
     assert (model.data, model.process) == (data, process)
@@ -344,7 +345,8 @@ def test_diagram_in_module_docstring_mentions_every_step() -> None:
 def test_etcd_closed_to_clients_stays_stopped_only_for_prepared_restore_and_for_limited_time(
     phase: RestorePhase, quarantined: bool
 ) -> None:
-    stored, intent = ParsedMemberState(cluster_state("T", quarantined=quarantined)), restore_intent(phase)
+    stored = ParsedMemberState(cluster_state("T", quarantined=quarantined))
+    intent = restore_intent(phase)
     waits = quarantined and phase is RestorePhase.PREPARED
 
     assert compute_quarantine_downtime_end(stored, intent, ended=NOW) == (NOW + MAX_FENCED_DOWNTIME if waits else None)

@@ -98,7 +98,8 @@ def test_wait_for_upstream_to_exit_returns_immediately_if_upstream_is_not_runnin
 
 def test_wait_for_upstream_to_exit_returns_false_if_manager_is_stopped() -> None:
     async def scenario() -> bool:
-        daemon, loop = Daemon("a"), asyncio.get_running_loop()
+        daemon = Daemon("a")
+        loop = asyncio.get_running_loop()
 
         def on_waiting(_former: UpstreamRemnants, _since: datetime) -> None:
             loop.call_soon_threadsafe(daemon.stopping.set)
@@ -172,10 +173,8 @@ def test_migration_from_upstream_manager_preserves_member_id_and_etcd_data(group
     ) as former:
         asyncio.run(wait_until_serving(group))
         asyncio.run(put_key(group, b"during"))
-        before, control = (
-            asyncio.run(read_ids_and_keys(group)),
-            sorted(entry.key for entry in group.store.child("control").list()),
-        )
+        before = asyncio.run(read_ids_and_keys(group))
+        control = sorted(entry.key for entry in group.store.child("control").list())
 
         start_waiting_manager(group, former)
 
@@ -235,7 +234,8 @@ def test_member_waits_and_reports_process_if_another_etcd_uses_its_data(
     async def second(former: UpstreamManagerStub) -> None:
         async with running_member(world, "etcd-a", "127.0.0.1") as node, node.client() as client:
             await wait_serving(client)
-            record, hold = node.member.process.record, node.member.hold
+            record = node.member.process.record
+            hold = node.member.hold
             assert record is None
             assert hold is not None
             assert hold.code == "EM-M7-data-held"

@@ -47,7 +47,8 @@ class PairConnection:
     """A connection from one manager of the pair to the other."""
 
     def __init__(self, pair: ManagerPair, whom: str) -> None:
-        self._pair, self._whom = pair, whom
+        self._pair = pair
+        self._whom = whom
 
     async def ping(self, info: PeerInfo, *, deadline: timedelta) -> PeerInfo:
         return await self._pair.ping(self._whom, info, deadline)

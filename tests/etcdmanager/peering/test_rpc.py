@@ -255,7 +255,8 @@ def test_quarantined_commit_and_keeping_reach_their_handlers(place: PeerNetwork)
 
 def test_wakeup_on_follower_is_relayed_to_leader(place: PeerNetwork, tmp_path: Path) -> None:
     async def scenario() -> None:
-        leading, path = FakeMember(), wake_socket_path("etcd-manager@main", str(tmp_path / "status.json"))
+        leading = FakeMember()
+        path = wake_socket_path("etcd-manager@main", str(tmp_path / "status.json"))
         send_wakeup(path)  # No relay is listening yet.
         gossip = place.make_gossip("a")
         gossip.add_reported_peers([place.make_peer_info("b")])
@@ -430,7 +431,8 @@ def test_rpc_is_rejected_if_client_certificate_is_not_for_manager(place: PeerNet
 
 def test_renewed_certificate_is_served_without_restart(place: PeerNetwork) -> None:
     async def scenario() -> None:
-        a, b = place.make_gossip("a", "b"), place.make_gossip("b")
+        a = place.make_gossip("a", "b")
+        b = place.make_gossip("b")
         async with place.run_manager(a, FakeMember()), place.run_manager(b, FakeMember()):
             await wait_for_healthy_peers(a, "a", "b")
             before = place.kept["b"].get_server_tls().certificate
@@ -484,7 +486,9 @@ def test_peers_discover_each_other_from_one_seed(place: PeerNetwork) -> None:
     """Peers a and c have b as their seed. Peer b has no seeds and learns of both from their pings."""
 
     async def scenario() -> None:
-        a, b, c = place.make_gossip("a", "b"), place.make_gossip("b"), place.make_gossip("c", "b")
+        a = place.make_gossip("a", "b")
+        b = place.make_gossip("b")
+        c = place.make_gossip("c", "b")
         async with (
             place.run_manager(a, FakeMember()),
             place.run_manager(b, FakeMember()),
@@ -502,7 +506,8 @@ def test_peers_discover_each_other_from_one_seed(place: PeerNetwork) -> None:
 
 def test_stopped_peer_becomes_unhealthy_with_last_error(place: PeerNetwork) -> None:
     async def scenario() -> None:
-        a, b = place.make_gossip("a", "b"), place.make_gossip("b")
+        a = place.make_gossip("a", "b")
+        b = place.make_gossip("b")
         async with place.run_manager(a, FakeMember()):
             async with place.run_manager(b, FakeMember()):
                 await wait_for_healthy_peers(a, "a", "b")
@@ -514,7 +519,8 @@ def test_stopped_peer_becomes_unhealthy_with_last_error(place: PeerNetwork) -> N
 
 def test_one_upstream_peer_switches_gossip_to_upstream_timers(place: PeerNetwork) -> None:
     async def scenario() -> None:
-        a, b = place.make_gossip("a", "b"), place.make_gossip("b", ours=False)
+        a = place.make_gossip("a", "b")
+        b = place.make_gossip("b", ours=False)
         assert a.timers == FAST_TIMERS
         async with place.run_manager(a, FakeMember()), place.run_manager(b, FakeMember()):
             await wait_for_healthy_peers(a, "a", "b")

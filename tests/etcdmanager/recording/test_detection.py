@@ -148,7 +148,8 @@ def test_given_endpoints_get_the_detected_certificates(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("program", ["k3s", "rke2"])
 def test_encryption_config_and_kubeconfig_of_rancher_server_are_found(tmp_path: Path, program: str) -> None:
-    config, kubeconfig = f"var/lib/rancher/{program}/server/cred/encryption-config.json", f"etc/rancher/{program}"
+    config = f"var/lib/rancher/{program}/server/cred/encryption-config.json"
+    kubeconfig = f"etc/rancher/{program}"
     write(tmp_path, {config: "{}", f"{kubeconfig}/{program}.yaml": ""})
     if program == "rke2":
         container = {"command": ["kube-apiserver"], "args": [f"--encryption-provider-config={tmp_path / config}"]}

@@ -122,7 +122,9 @@ def test_stopped_etcd_is_not_reported_as_tls_problem(etcd: TlsEtcd) -> None:
 
 
 def test_unusable_files_are_named(etcd: TlsEtcd, tmp_path: Path) -> None:
-    other, locked, corrupt = write_keypair(tmp_path / "other")[1], tmp_path / "locked.key", tmp_path / "corrupt.crt"
+    other = write_keypair(tmp_path / "other")[1]
+    locked = tmp_path / "locked.key"
+    corrupt = tmp_path / "corrupt.crt"
     subprocess.run(["openssl", "pkey", "-in", etcd.key, "-aes128", "-passout", "pass:abcd", "-out", locked], check=True)
     corrupt.write_text(etcd.ca.read_text().replace("MII", "AAA", 1))
 

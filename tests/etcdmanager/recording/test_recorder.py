@@ -47,7 +47,8 @@ def _get(site: RecordingSite, key: str, at: str) -> str:
 def test_recorder_only_reads_and_writes_the_last_change_when_it_is_stopped(site: RecordingSite) -> None:
     etcd = UnmanagedEtcd(site, "one").start()
     lease = etcd.ctl("lease", "grant", "600").stdout.split()[1]
-    index, requests = etcd.status()["raftIndex"], _count_requests(etcd)
+    index = etcd.status()["raftIndex"]
+    requests = _count_requests(etcd)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         name = f"recorder-test-{time.monotonic_ns()}"
         systemd.bind(f"\0{name}")
@@ -76,7 +77,8 @@ def test_recorder_only_reads_and_writes_the_last_change_when_it_is_stopped(site:
     ["passed", *(pytest.param(case, marks=pytest.mark.slow) for case in ("behind", "bumped", "identical", "running"))],
 )
 def test_restore_with_the_same_cluster_id_starts_a_new_history(site: RecordingSite, case: str) -> None:
-    etcd, snapshot = UnmanagedEtcd(site, "one").start(), site.directory / "snapshot.db"
+    etcd = UnmanagedEtcd(site, "one").start()
+    snapshot = site.directory / "snapshot.db"
     for _ in range(8):
         etcd.put("/key", "first")
     etcd.ctl("snapshot", "save", str(snapshot))
@@ -171,7 +173,8 @@ def test_recorder_skips_a_learner_and_leaves_a_member_that_hangs(site: Recording
         member.start(wait=member is voters[-1])
     add = ("member", "add", "learner", "--learner", f"--peer-urls={learner.peer_url}")
     wait_until(lambda: voters[0].ctl(*add, check=False).returncode == 0, "the learner")
-    learner.cluster, learner.flags = f"{cluster},{learner.cluster}", ["--initial-cluster-state=existing"]
+    learner.cluster = f"{cluster},{learner.cluster}"
+    learner.flags = ["--initial-cluster-state=existing"]
     learner.start(wait=False)
     wait_until(lambda: learner.ctl("endpoint", "status", check=False).returncode == 0, "the learner's status")
     recorder = site.record(f"{learner.url},{voters[0].url}")
@@ -204,7 +207,8 @@ def test_store_of_another_cluster_is_refused_until_that_cluster_is_adopted(site:
 
 @pytest.mark.slow
 def test_renewed_certificate_is_used_and_everything_is_encrypted_and_copied(site: RecordingSite) -> None:
-    etcd, path = UnmanagedEtcd(site, "one"), site.directory
+    etcd = UnmanagedEtcd(site, "one")
+    path = site.directory
 
     def issue(days: int) -> None:
         """Replace the certificate, which is its own CA and serves both sides."""
@@ -277,7 +281,8 @@ def test_recorder_merges_old_deltas_and_then_expires_them(site: RecordingSite) -
         assert site.run("backup-now").returncode == 0
         recorder.stop()
 
-    etcd, file = UnmanagedEtcd(site, "one").start(), site.directory / "snapshot.db"
+    etcd = UnmanagedEtcd(site, "one").start()
+    file = site.directory / "snapshot.db"
     etcd.put("/key", "first")
     recorder = site.record(etcd.url)
     recorder.wait_for_backup()

@@ -79,7 +79,8 @@ def test_command_that_needs_a_manager_is_refused(
 
 
 def test_no_restore_can_be_queued_in_a_recorders_store(tmp_path: Path) -> None:
-    store, spec = open_store(str(tmp_path), environment={}), ClusterSpec(member_count=1, etcd_version="3.5.0")
+    store = open_store(str(tmp_path), environment={})
+    spec = ClusterSpec(member_count=1, etcd_version="3.5.0")
     claim_store(store, {})
     assert is_recorder_store(store)
 
@@ -118,7 +119,8 @@ def test_restored_cluster_is_accepted_and_another_is_refused(
 
 @pytest.mark.parametrize("ignored", [(), ("create", "replace")])
 def test_lock_passes_to_another_recorder_only_after_it_expires_or_is_released(ignored: tuple[str, ...]) -> None:
-    store, clock = UnconditionalStore(*ignored), _Clock()
+    store = UnconditionalStore(*ignored)
+    clock = _Clock()
     first, second = (RecorderLock(store, "same-host", clock) for _ in range(2))
     assert (first.hold(), second.hold()) == (True, False)
 

@@ -49,7 +49,9 @@ POD = {"containers": [{"name": "c", "image": "c"}], "restartPolicy": "Never"}
 
 class Cluster:
     def __init__(self, group: ManagerGroup, kubeconfig: Path) -> None:
-        self.group, self.kubeconfig, self.directory = group, kubeconfig, group.directory
+        self.group = group
+        self.kubeconfig = kubeconfig
+        self.directory = group.directory
         self.api = KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig)), timeout=timedelta(seconds=10))
         self.running: set[str] = set()
         self.backup = ""
@@ -138,7 +140,8 @@ def write_etcd_credentials(directory: Path) -> Iterator[str]:
 @pytest.fixture(scope="module")
 def running_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     require_program(PROGRAM, "Kubernetes' API server")
-    directory, stop = tmp_path_factory.mktemp("cluster"), threading.Event()
+    directory = tmp_path_factory.mktemp("cluster")
+    stop = threading.Event()
     with manager_group(directory, 1) as group:
         group.start_all()
         asyncio.run(group.until_written("etcd-a", b"key", b"value"))
@@ -160,7 +163,8 @@ def running_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluste
 @pytest.fixture(scope="module")
 def cluster(running_cluster: Cluster) -> Cluster:
     """A cluster in which the machine `new` has replaced `old` since the backup, and has taken its pod range."""
-    cluster, api = running_cluster, running_cluster.api
+    cluster = running_cluster
+    api = running_cluster.api
     cluster.add_machine("kept", "100.96.0.0/24", "v1.30.1")
     cluster.add_machine("old", "100.96.1.0/24", "v1.30.1")
     cluster.attach("kept", "old")

@@ -83,7 +83,8 @@ def test_plain_etcd_does_not_mention_kubernetes(restore: Run) -> None:
 
 @pytest.mark.usefixtures("restore")
 def test_plan_does_not_download_a_verified_backup_again(etcd: RecordedCluster, tmp_path: Path) -> None:
-    target, unpacked = Target(cluster=CLUSTER_NAME, etcd="main", store=etcd.backups.store), UnpackedBackup()
+    target = Target(cluster=CLUSTER_NAME, etcd="main", store=etcd.backups.store)
+    unpacked = UnpackedBackup()
     verification = LocalVerification(
         is_required=True, scratch=tmp_path, progress_for=lambda _: ignore_progress, inspect=unpacked.inspect
     )

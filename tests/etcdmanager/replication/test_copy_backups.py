@@ -137,7 +137,8 @@ def test_backup_without_data_is_not_reported_as_copied(sample: SampleBackups, se
 def test_damaged_copy_of_a_delta_is_replaced(sample: SampleBackups, second: Path, is_source_intact: bool) -> None:
     add_deltas(sample.directory, sample.keys + 2)
     copy(sample, second)
-    (original,), (copied,) = sample.directory.glob("deltas/*/*"), second.glob("deltas/*/*")
+    (original,) = sample.directory.glob("deltas/*/*")
+    (copied,) = second.glob("deltas/*/*")
     copied.write_bytes(b"cut")
     if not is_source_intact:
         original.write_bytes(b"corrupt")

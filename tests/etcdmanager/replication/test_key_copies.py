@@ -208,7 +208,8 @@ def test_rotated_backup_key_leads_to_a_new_copy(site: Site) -> None:
 
 
 def test_failure_to_copy_the_keys_is_reported_and_does_not_stop_replication(site: Site) -> None:
-    source, target = BackupStore(LocalStore(site.base / "backups/etcd/main")), LocalStore(site.root / "second")
+    source = BackupStore(LocalStore(site.base / "backups/etcd/main"))
+    target = LocalStore(site.root / "second")
     copies = KeyCopyStore(target, create_key_source(f"{site.root}/keys"))
     secondary = SecondaryStore(
         source,

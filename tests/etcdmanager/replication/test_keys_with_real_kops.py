@@ -89,8 +89,10 @@ def test_kops_keeps_restored_keys_in_the_same_and_in_a_new_bucket(tmp_path: Path
         run(KOPS, "edit", "cluster", "--set=spec.api.publicName=127.0.0.1", "--set=spec.encryptionConfig=true")
         run(KOPS, "create", "secret", "encryptionconfig", "-f", f"{tmp_path}/encryption.yaml")
         run(KOPS, "update", "cluster", "--yes")
-        keys, groups = read_keys("s3://old"), json.loads(run(KOPS, "get", "instancegroups", "--output=json"))
-        manager, key_file = (sys.executable, "-m", "etcdmanager.cli"), f"--key-file={tmp_path}/keys"
+        keys = read_keys("s3://old")
+        groups = json.loads(run(KOPS, "get", "instancegroups", "--output=json"))
+        manager = (sys.executable, "-m", "etcdmanager.cli")
+        key_file = f"--key-file={tmp_path}/keys"
         backups = open_store(f"s3://old/{NAME}/backups/etcd/main", environment=environment)
         sample = sample_backups(tmp_path / "sample")
         for path in (sample.directory / sample.newest).iterdir():

@@ -31,7 +31,8 @@ from tests.support.snapshot import sample_backups
 
 NOW = datetime(2026, 1, 4, tzinfo=UTC)
 CHAIN = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
-GENUINE, FORGED = "2026-01-01T00:00:00Z-000001", "2026-01-03T00:00:00Z-000003"
+GENUINE = "2026-01-01T00:00:00Z-000001"
+FORGED = "2026-01-03T00:00:00Z-000003"
 VARIABLE = "ETCD_MANAGER_REQUIRE_ENCRYPTION"
 
 
@@ -118,7 +119,8 @@ def test_backup_spooled_before_the_requirement_is_not_lost(strict: BackupStore, 
 
 
 def test_nothing_is_written_if_encryption_is_required_without_a_key(tmp_path: Path) -> None:
-    store, keys = LocalStore(tmp_path), create_key_source("", require_encryption=True)
+    store = LocalStore(tmp_path)
+    keys = create_key_source("", require_encryption=True)
 
     with pytest.raises(SpecError, match="no key"):
         BackupStore(store, keys=keys).write_snapshot(GENUINE, [b"data"])

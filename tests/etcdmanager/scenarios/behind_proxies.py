@@ -15,7 +15,8 @@ def start_behind_proxies(group: ManagerGroup, name: str, stack: ExitStack) -> tu
     proxies = tuple(
         stack.enter_context(tcp_proxy((behind, port), host=group.address(name), port=port)) for port in ports
     )
-    usual, group.extra = group.extra, (*group.extra, f"--etcd-address={behind}")
+    usual = group.extra
+    group.extra = (*group.extra, f"--etcd-address={behind}")
     group.start(name)
     group.extra = usual
     return proxies

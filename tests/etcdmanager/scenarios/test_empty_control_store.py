@@ -31,7 +31,8 @@ def test_deleted_cluster_created_marker_file_is_rewritten_despite_simultaneous_f
             await group.until_healthy()
             await group.until_written("etcd-a", b"key", b"value")
             await group.until(lambda: group.control.is_created() and len(group.backups.list()) > 0)
-            before, identity = capture_footprint(group), await read_cluster_id(group, "etcd-a")
+            before = capture_footprint(group)
+            identity = await read_cluster_id(group, "etcd-a")
             for backup in group.backups.list():
                 shutil.rmtree(store_path(group, backup.text))
             group.store.delete("control/etcd-cluster-created")

@@ -18,7 +18,8 @@ from tests.support.small_disk import on_small_disk
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount a small file system")
 def test_retention_frees_space_on_full_backup_disk(tmp_path: Path) -> None:
     etcd_binaries()
-    small, large = tmp_path / "small", tmp_path / "large"
+    small = tmp_path / "small"
+    large = tmp_path / "large"
     small.mkdir()
     large.mkdir()
 

@@ -54,7 +54,8 @@ def test_restore_requires_clone_flag_only_for_backup_of_another_cluster(
         return out
 
     async def scenario(group: ManagerGroup, other: ManagerGroup) -> None:
-        own, foreign = await start_and_back_up(group), await start_and_back_up(other)
+        own = await start_and_back_up(group)
+        foreign = await start_and_back_up(other)
         second = await take_backup(group, "second")
         copy_backup(other.backups, group.backups, foreign)
         # kops' etcd-manager writes no manifest.

@@ -39,7 +39,8 @@ _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
 
 def assert_matches_golden(name: str, sections: dict[str, str]) -> bool:
     """Assert that the golden file contains these sections, and return True. `GOLDEN=write` updates the file first."""
-    path, found = GOLDEN / name, "".join(f"=== {title}\n{text}\n" for title, text in sections.items())
+    path = GOLDEN / name
+    found = "".join(f"=== {title}\n{text}\n" for title, text in sections.items())
     if os.environ.get("GOLDEN") == "write":
         path.write_text(found)
     assert found == path.read_text()
@@ -48,8 +49,11 @@ def assert_matches_golden(name: str, sections: dict[str, str]) -> bool:
 
 @pytest.mark.parametrize("name", VIEWS)
 def test_manager_status_documents_and_metrics_match_golden_files(name: str) -> None:
-    state, host, metrics = VIEWS[name](NOON), FakeHost(), Metrics()
-    status, report = build_status(state), build_leader_report(state)
+    state = VIEWS[name](NOON)
+    host = FakeHost()
+    metrics = Metrics()
+    status = build_status(state)
+    report = build_leader_report(state)
     write_status(host, status, "/status.json")
     register_gauges(metrics, lambda: state)
     gauges = [

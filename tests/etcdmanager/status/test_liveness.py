@@ -24,7 +24,8 @@ from etcdmanager.daemon.status.read import build_empty_report
 def test_leader_with_wrong_clock_is_alive_if_store_dates_its_lock_as_recent(
     tmp_path: Path, offset: timedelta, ttl: timedelta
 ) -> None:
-    store, now = LocalStore(tmp_path), datetime.now(UTC)
+    store = LocalStore(tmp_path)
+    now = datetime.now(UTC)
     lock = build_acquired_record(None, LockCandidate(id="etcd-a", instance="1"), now=now + offset, ttl=ttl)
     store.write("control/_lock.json", encode_lock_record(lock))
     empty = build_empty_report("main", "", created=True, leader="etcd-a", pause=None)
@@ -38,7 +39,8 @@ def test_expired_record_of_a_majority_is_trusted_only_if_its_leader_has_reported
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, report_age: timedelta, *, is_stale: bool
 ) -> None:
     monkeypatch.setattr(liveness, "time", SimpleNamespace(sleep=lambda _: None, monotonic=count().__next__))
-    now, me = datetime.now(UTC), LockCandidate(id="etcd-a", instance="1")
+    now = datetime.now(UTC)
+    me = LockCandidate(id="etcd-a", instance="1")
     lock = replace(build_acquired_record(None, me, now=now - timedelta(seconds=85), ttl=LONG_TTL), by_majority=True)
     store = LocalStore(tmp_path)
     store.write("control/_lock.json", encode_lock_record(lock))

@@ -66,7 +66,8 @@ def test_only_leader_reports_cluster_gauges() -> None:
 
 
 def test_leader_actions_and_failures_are_counted() -> None:
-    metrics, view = Metrics(), running_world(3).view()
+    metrics = Metrics()
+    view = running_world(3).view()
     counters = ManagerCounters(metrics)
     counters.leads(3)
     counters.done("periodic_backup", a.TakeBackup(peers=("a",), why="schedule"), view, SECOND)
@@ -97,7 +98,8 @@ def test_leader_actions_and_failures_are_counted() -> None:
 
 
 def test_delta_base_backups_are_counted_separately_from_requested_backups() -> None:
-    metrics, view = Metrics(), running_world(1).view()
+    metrics = Metrics()
+    view = running_world(1).view()
     counters = ManagerCounters(metrics)
     deltas = BackupRequest(id="d", requested_by="a", requested_at=view.now, reason="deltas")
     operator_request = BackupRequest(id="r", requested_by="ann", requested_at=view.now)
@@ -140,7 +142,8 @@ def test_documented_restore_phases_match_outcome_labels() -> None:
 
 
 def test_restore_is_counted_by_outcome_and_timed_by_phase() -> None:
-    metrics, world = Metrics(), running_world(3)
+    metrics = Metrics()
+    world = running_world(3)
     counters = ManagerCounters(metrics)
     queue_restore(world)
     for _ in range(100):
@@ -163,7 +166,8 @@ def test_restore_outcome_labels_include_last_phase_reached(action: a.Action, end
 
 def test_alarm_is_counted_once_each_time_it_is_raised() -> None:
     metrics = Metrics()
-    counters, healthy_state = ManagerCounters(metrics), make_observed_state(leads=True)
+    counters = ManagerCounters(metrics)
+    healthy_state = make_observed_state(leads=True)
     assert healthy_state.news.view is not None
     peer = healthy_state.news.view.peers[0]
     assert peer.etcd is not None
@@ -219,7 +223,8 @@ def test_free_space_gauge_covers_data_and_scratch_directories(tmp_path: Path) ->
 
 
 def test_measurements_are_counted_only_after_listener_is_set() -> None:
-    metrics, measurements = Metrics(), MeasurementRelay()
+    metrics = Metrics()
+    measurements = MeasurementRelay()
     measurements.report(EtcdRestarted(reason="ended"))
     measurements.set_listener(ManagerCounters(metrics).record_measurement)
     for measured in (

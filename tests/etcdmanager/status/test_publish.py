@@ -35,7 +35,8 @@ from tests.simulator.virtual_time import START, VirtualClock, VirtualLoop
 
 def test_status_is_still_published_on_schedule_if_clock_is_set_back(tmp_path: Path) -> None:
     loop = VirtualLoop()
-    clock, written = VirtualClock(loop), list[float]()
+    clock = VirtualClock(loop)
+    written = list[float]()
     config = ManagerConfig(
         cluster_name="etcd", backup_store=f"file://{tmp_path}", status_file=str(tmp_path / "status.json")
     )
@@ -73,7 +74,8 @@ def make_leader_news(*, cluster_id: int, revision: int) -> LeaderLoopStatus:
 def test_leader_report_is_rewritten_promptly_if_restore_checks_depend_on_the_change(
     tmp_path: Path, before: tuple[int, int], after: tuple[int, int], reported: tuple[int, int]
 ) -> None:
-    loop, sources = VirtualLoop(), cast("SimpleNamespace", IdleFollower().sources())
+    loop = VirtualLoop()
+    sources = cast("SimpleNamespace", IdleFollower().sources())
     sources.store, sources.lock.lease = LocalStore(tmp_path), object()
     config = ManagerConfig(
         cluster_name="etcd", backup_store=f"file://{tmp_path}", status_file=str(tmp_path / "status.json")
@@ -106,13 +108,16 @@ def test_leader_report_is_rewritten_promptly_if_restore_checks_depend_on_the_cha
 def test_manager_without_majority_marks_the_leaders_report_as_outdated(
     tmp_path: Path, me: str, seconds: int, *, is_marked: bool
 ) -> None:
-    store, now = LocalStore(tmp_path), datetime.now(UTC)
+    store = LocalStore(tmp_path)
+    now = datetime.now(UTC)
     lock = replace(LOCK, holder="etcd-a", renewed_at=now, expires_at=now + LONG_TTL, by_majority=True)
     store.write("control/_lock.json", encode_lock_record(lock))
     store.write("control/_status.json", dump_json(build_manager_status_document(build_status(leading(now)))).encode())
-    loop, sources = VirtualLoop(), cast("SimpleNamespace", IdleFollower().sources())
+    loop = VirtualLoop()
+    sources = cast("SimpleNamespace", IdleFollower().sources())
     sources.store, sources.identity = store, SimpleNamespace(peer_id=me)
-    sources.lock.is_held, sources.lock.count_missing_voters = False, lambda: 1
+    sources.lock.is_held = False
+    sources.lock.count_missing_voters = lambda: 1
     config = ManagerConfig(cluster_name="etcd", backup_store=store.url, status_file=str(tmp_path / "status.json"))
     publisher = StatusPublisher(
         config, LocalHost(), cast("Clock", VirtualClock(loop)), cast("StatusSources", sources), show=lambda _: None
@@ -130,7 +135,8 @@ def test_manager_without_majority_marks_the_leaders_report_as_outdated(
 
 
 def test_leader_publishes_local_status_while_store_hangs(tmp_path: Path) -> None:
-    read_started, test_finished = threading.Event(), threading.Event()
+    read_started = threading.Event()
+    test_finished = threading.Event()
 
     class Hanging(LocalStore):
         def child(self, prefix: str) -> Hanging:

@@ -60,7 +60,8 @@ def test_missing_leader_is_reported_after_30_seconds() -> None:
 
 
 def test_lock_reports_problem_until_store_becomes_writable(tmp_path: Path) -> None:
-    clock, path = FakeClock(), tmp_path / "store"
+    clock = FakeClock()
+    path = tmp_path / "store"
     path.write_text("a file where a directory should be")
     lock = LeaderLock(
         LocalStore(path / "control"), LockCandidate(id="a", instance="1"), now=clock.now, elapsed=clock.monotonic
@@ -85,12 +86,14 @@ def is_held(lock: LeaderLock) -> bool:
 
 
 def test_lock_counts_as_held_until_it_expires_or_is_released() -> None:
-    store, clock = MemoryStore(), FakeClock()
+    store = MemoryStore()
+    clock = FakeClock()
 
     def lock(name: str) -> LeaderLock:
         return LeaderLock(store, LockCandidate(id=name, instance="1"), now=clock.now, elapsed=clock.monotonic)
 
-    holder, other = lock("a"), lock("b")
+    holder = lock("a")
+    other = lock("b")
     assert not is_held(other)
     holder.step()
     other.step()
@@ -120,7 +123,8 @@ def test_lock_counts_as_held_while_upstream_manager_leads() -> None:
 
 
 def test_lock_expires_if_store_is_unavailable() -> None:
-    store, clock = FaultyStore(MemoryStore()), FakeClock()
+    store = FaultyStore(MemoryStore())
+    clock = FakeClock()
     lock = LeaderLock(store, LockCandidate(id="a", instance="1"), now=clock.now, elapsed=clock.monotonic)
     controller = LockController(lock, clock)
     asyncio.run(controller.step())

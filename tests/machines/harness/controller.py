@@ -24,9 +24,13 @@ class Controller:
     def __init__(
         self, bed: Bed, *, cluster: str, store: str, group: str, environment: Mapping[str, str] | None = None
     ) -> None:
-        self._bed, self._cluster, self._store, self._group = bed, cluster, store, group
+        self._bed = bed
+        self._cluster = cluster
+        self._store = store
+        self._group = group
         self._environment = {"PYTHONPATH": str(ROOT), **(environment or {})}
-        self._world, self._log = bed.directory / "world.json", bed.directory / "controller.jsonl"
+        self._world = bed.directory / "world.json"
+        self._log = bed.directory / "controller.jsonl"
         self._known: dict[str, object] = {}
         self._process: subprocess.Popen[bytes] | None = None
         self.change()

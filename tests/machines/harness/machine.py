@@ -85,8 +85,12 @@ class Machine:
     """One test machine. Use `boot` for the first start and `start` for later ones."""
 
     def __init__(self, network: Network, directory: Path, tree: Path, *, name: str, number: int) -> None:
-        self.name, self.number, self.address = name, number, f"{PREFIX}.{number}"
-        self._network, self._directory, self._tree = network, directory, tree
+        self.name = name
+        self.number = number
+        self.address = f"{PREFIX}.{number}"
+        self._network = network
+        self._directory = directory
+        self._tree = tree
         #: The machine's network namespace. A test can run a service in it to imitate a host-network pod.
         self.namespace = f"{network.namespace}-{number}"
         self._group = f"node-agents/{network.namespace}-{number}"

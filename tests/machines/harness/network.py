@@ -80,7 +80,8 @@ class Network:
 
     def plug(self, machine_namespace: str, number: int) -> None:
         """Give a machine's namespace an eth0 with the address PREFIX.number, plugged into the bridge."""
-        port, address = f"m{number}", f"{PREFIX}.{number}"
+        port = f"m{number}"
+        address = f"{PREFIX}.{number}"
         host("ip", "netns", "del", machine_namespace, check=False)
         host("ip", "-n", self.namespace, "link", "del", port, check=False)
         host("ip", "netns", "add", machine_namespace)

@@ -13,7 +13,8 @@ from tests.machines.harness.shell import eventually
 ROOT = Path(__file__).resolve().parents[3]
 CLUSTER = "first.example.com"
 BUCKET = "kops-state"
-S3_PORT, WEB_PORT = 9000, 8000
+S3_PORT = 9000
+WEB_PORT = 8000
 
 S3_ENVIRONMENT = {
     "S3_ENDPOINT": f"http://{GATEWAY}:{S3_PORT}",
@@ -27,7 +28,8 @@ class Site:
     """The supporting services of one cluster. They stop when the test bed is closed."""
 
     def __init__(self, bed: Bed, executable: Path, etcd: Path) -> None:
-        self._bed, self._executable = bed, executable
+        self._bed = bed
+        self._executable = executable
         self._web = bed.directory / "web"
         self._web.mkdir()
         self.serve(executable)

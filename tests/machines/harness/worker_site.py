@@ -28,7 +28,8 @@ class WorkerSite:
     """The services that a cluster's workers need. They stop when the test bed is closed."""
 
     def __init__(self, bed: Bed, executable: Path) -> None:
-        self._bed, self._executable = bed, executable
+        self._bed = bed
+        self._executable = executable
         self.store = bed.directory / "store" / CLUSTER
         web = self._web = bed.directory / "web"
         (web / "assets").mkdir(parents=True)

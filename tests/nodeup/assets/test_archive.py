@@ -57,7 +57,9 @@ def test_unpack_skips_symlinks_hard_links_and_special_files(tmp_path: Path) -> N
     def become_links(info: tarfile.TarInfo) -> None:
         kinds = {"link": tarfile.SYMTYPE, "hard": tarfile.LNKTYPE, "null": tarfile.CHRTYPE, "pipe": tarfile.FIFOTYPE}
         if info.name in kinds:
-            info.type, info.linkname, info.size = kinds[info.name], "/etc", 0
+            info.type = kinds[info.name]
+            info.linkname = "/etc"
+            info.size = 0
 
     archive = write_archive(
         tmp_path / "a.tgz", {"link": b"", "hard": b"", "null": b"", "pipe": b"", "file": b"x"}, edit=become_links

@@ -20,7 +20,8 @@ ARM64 = (b"\x7fELF\x02\x01\x01".ljust(16, b"\0") + b"\x02\x00\xb7\x00").ljust(64
 
 def _build_cache(directory: Path, algorithm: str, served: bytes) -> tuple[AssetCache, str]:
     (directory / "runc.amd64").write_bytes(served)
-    host, url = RootedHost(directory), (directory / "runc.amd64").as_uri()
+    host = RootedHost(directory)
+    url = (directory / "runc.amd64").as_uri()
     source = AssetSource(urls=(url,), hash=f"{algorithm}:{hashlib.new(algorithm, CONTENT).hexdigest()}")
     return AssetCache(host, "/cache", [source], digest=lambda path: hashlib.sha256(host.read(path)).hexdigest()), url
 

@@ -19,7 +19,9 @@ def cache_name(number: int, base: str = "kubelet") -> str:
     return f"sha256:{number:064x}_{base}"
 
 
-OLD, NEW, ARCHIVE = cache_name(1), cache_name(2), cache_name(3, "cni_tgz")
+OLD = cache_name(1)
+NEW = cache_name(2)
+ARCHIVE = cache_name(3, "cni_tgz")
 
 
 def make_host(root: Path, *files: str) -> RootedHost:

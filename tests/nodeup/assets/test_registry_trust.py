@@ -47,7 +47,8 @@ def mirror(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     ],
 )
 def test_download_trusts_only_what_certs_d_names_for_that_host(hosts, is_trusted, mirror, tmp_path) -> None:
-    host, registry = RootedHost(tmp_path), f"127.0.0.1:{free_port()}"
+    host = RootedHost(tmp_path)
+    registry = f"127.0.0.1:{free_port()}"
     host.write(f"/etc/containerd/certs.d/{registry}/site.crt", get_test_ca().certificate_pem)
     if hosts is not None:
         host.write(f"/etc/containerd/certs.d/{registry}/hosts.toml", hosts.replace("URL", mirror).encode())
@@ -61,10 +62,8 @@ def test_download_trusts_only_what_certs_d_names_for_that_host(hosts, is_trusted
 @pytest.mark.parametrize(("path", "waits"), [("certs.d/a/hosts.toml", True), ("config.toml", False)])
 def test_etcd_image_waits_for_containerd_only_with_registry_files(path: str, waits: bool) -> None:
     image = ImageFiles(image="a/b:1", paths=(PATH,), directory="/opt/e", architecture="amd64", before_services=("e",))
-    file, containerd = (
-        File(path=f"/etc/containerd/{path}", content=LiteralContent(b"")),
-        Unit(name="containerd.service"),
-    )
+    file = File(path=f"/etc/containerd/{path}", content=LiteralContent(b""))
+    containerd = Unit(name="containerd.service")
 
     dependencies = build_graph([image, file, containerd]).dependencies
 

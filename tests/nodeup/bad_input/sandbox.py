@@ -29,7 +29,8 @@ from tests.support.http import FakeResponse, Request, http_server
 
 ROOT = Path(__file__).resolve().parents[3]
 CLUSTER = "demo.example.com"
-CONTROL_PLANE, WORKER = "control-plane-main", "nodes-main"
+CONTROL_PLANE = "control-plane-main"
+WORKER = "nodes-main"
 _ROLES = {CONTROL_PLANE: "control-plane", WORKER: "node"}
 
 

@@ -276,7 +276,8 @@ def test_read_only_or_full_disk_fails_without_changing_files(room: NodeSandbox, 
 def test_apply_completes_after_full_disk_is_enlarged(room: NodeSandbox) -> None:
     """Files written before the disk filled up are complete, and the next run creates the missing ones."""
     again = " ".join(f"'{word}'" for word in room.argv("apply"))
-    root, kept = room.root, room.directory / "kept"
+    root = room.root
+    kept = room.directory / "kept"
     shell = (
         f"{FULL.format(root=root) % '200k'}; {again} > {kept}.first 2>&1 && exit 1; "
         f"find {root} -name '*.node-agents-new' | grep . && exit 1; "

@@ -178,7 +178,8 @@ def test_ready_upstream_worker_is_previewed_and_migrated_with_a_copy_of_its_conf
     room: NodeSandbox, controller: KopsController
 ) -> None:
     simulate_ready_upstream_worker(room, controller)
-    files, certificates = room.file_digests(), certificate_digests(room)
+    files = room.file_digests()
+    certificates = certificate_digests(room)
     option = f"--node-config={room.node_config_path(WORKER)}"
 
     preview = room.run(room.argv("plan", option, group=WORKER))

@@ -41,7 +41,8 @@ def test_retry_delay_honors_retry_after_and_is_at_most_seven_minutes(
 
 @given(REFUSALS, st.integers(min_value=1, max_value=30))
 def test_retry_delay_never_decreases_for_repeated_failure(refusal: BootstrapFailure, times: int) -> None:
-    fewer, more = count_failures(*[refusal] * times), count_failures(*[refusal] * (times + 1))
+    fewer = count_failures(*[refusal] * times)
+    more = count_failures(*[refusal] * (times + 1))
 
     assert compute_retry_delay(refusal, fewer, lambda: 0.5) <= compute_retry_delay(refusal, more, lambda: 0.5)
 
@@ -58,10 +59,8 @@ def test_backoff_doubles_from_one_second_to_thirty_while_kops_controller_is_unre
 
 
 def test_backoff_after_throttling_is_up_to_one_minute_regardless_of_earlier_failures() -> None:
-    absent, throttled = (
-        BootstrapFailure(reason=BootstrapFailureReason.UNREACHABLE, message=""),
-        BootstrapFailure(reason=BootstrapFailureReason.THROTTLED, message=""),
-    )
+    absent = BootstrapFailure(reason=BootstrapFailureReason.UNREACHABLE, message="")
+    throttled = BootstrapFailure(reason=BootstrapFailureReason.THROTTLED, message="")
 
     pause = compute_retry_delay(throttled, count_failures(absent, absent, throttled), lambda: 1.0)
 
@@ -69,7 +68,8 @@ def test_backoff_after_throttling_is_up_to_one_minute_regardless_of_earlier_fail
 
 
 def test_retry_delays_are_uniformly_distributed() -> None:
-    chance, refusal = random.Random(1), BootstrapFailure(reason=BootstrapFailureReason.THROTTLED, message="")
+    chance = random.Random(1)
+    refusal = BootstrapFailure(reason=BootstrapFailureReason.THROTTLED, message="")
 
     pauses = [compute_retry_delay(refusal, count_failures(refusal), chance.random).total_seconds() for _ in range(6000)]
 

@@ -48,7 +48,8 @@ def serve_api(ca: Keypair) -> Iterator[str]:
     """Run a fake API server with a certificate that the worker trusts, and yield its URL."""
     cluster = RenewalCluster(user="system:node:worker-a")
     cluster.node("worker-a")
-    now, key = datetime.now(UTC), generate_ec_key()
+    now = datetime.now(UTC)
+    key = generate_ec_key()
     request = CertificateRequest(common_name="master", alternate_names=("127.0.0.1",), usage=CertificateUsage.SERVER)
     serving = issue_certificate(
         request, signer=ca, key=key, not_before=now - timedelta(days=1), not_after=now + timedelta(days=1)
@@ -75,8 +76,10 @@ def sign_requests_until_stopped(stop: threading.Event, kubeconfig: bytes, ca: Ke
 
 def test_joined_worker_renews_certificates_without_kops_controller(worker: Worker, ca: Keypair) -> None:
     worker.nodeup("apply")
-    path, serving = worker.root / KUBECONFIG, worker.root / "srv/kubernetes/kubelet-server.crt"
-    before, served_with = path.read_bytes(), serving.read_bytes()
+    path = worker.root / KUBECONFIG
+    serving = worker.root / "srv/kubernetes/kubelet-server.crt"
+    before = path.read_bytes()
+    served_with = serving.read_bytes()
     listed = worker.nodeup("certs")
 
     with serve_api(ca) as url:
@@ -118,7 +121,8 @@ def test_valid_for_flag_is_rejected_on_worker(worker: Worker) -> None:
 
 def test_worker_gets_certificates_from_kops_controller_after_expiry(worker: Worker, ca: Keypair) -> None:
     worker.nodeup("apply")
-    saved, now = worker.root / certificate_path("kubelet").lstrip("/"), datetime.now(UTC)
+    saved = worker.root / certificate_path("kubelet").lstrip("/")
+    now = datetime.now(UTC)
     expired = issue_certificate(
         CertificateRequest(common_name="system:node:worker-a", organization=("system:nodes",)),
         signer=ca,

@@ -111,7 +111,8 @@ def test_throttled_request_backs_off_instead_of_trying_next_server() -> None:
 
 
 def test_each_attempt_uses_new_token_and_challenge() -> None:
-    clock, challenges = FakeClock(), FakeChallenges()
+    clock = FakeClock()
+    challenges = FakeChallenges()
     closed = []
 
     @contextmanager

@@ -100,7 +100,8 @@ class Node:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    host, clock = RootedHost(tmp_path), FakeClock()
+    host = RootedHost(tmp_path)
+    clock = FakeClock()
     controller = KopsController(cluster_name=CLUSTER, now=clock.now, node_config=CONFIG)
     controller.node_secrets["dockerconfig"] = b'{"auths":{}}'
     key = generate_ec_key()

@@ -109,7 +109,8 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExampleBundle]
 
 def copy_example(example: ExampleBundle, directory: Path) -> tuple[ExampleBundle, Path]:
     """Copy the state store into a directory, and return the new example and the path of its node configuration."""
-    store, conf = directory / "demo.example.com", directory / "kube_env.yaml"
+    store = directory / "demo.example.com"
+    conf = directory / "kube_env.yaml"
     shutil.copytree(example.store, store)
     lines = [
         line
@@ -138,7 +139,8 @@ def read_node_files(root: Path) -> dict[str, tuple[int, bytes | str]]:
 
 
 def test_offline_bundle_apply_produces_same_files_as_online_apply(example: ExampleBundle, tmp_path: Path) -> None:
-    direct, bundled = create_machine_root(tmp_path / "direct"), create_machine_root(tmp_path / "bundled")
+    direct = create_machine_root(tmp_path / "direct")
+    bundled = create_machine_root(tmp_path / "bundled")
     # The etcd binaries come from an image whose registry is not available in tests. Copy them into `direct`, as if an
     # earlier run had extracted them.
     nodeup(
@@ -177,7 +179,8 @@ def test_bundle_with_private_keys_prints_warning_and_has_mode_0600(example: Exam
 
 
 def test_bundle_without_secrets_reads_keys_from_state_store(example: ExampleBundle, tmp_path: Path) -> None:
-    bundle, root = tmp_path / "x.tar", create_machine_root(tmp_path / "machine")
+    bundle = tmp_path / "x.tar"
+    root = create_machine_root(tmp_path / "machine")
     said = example.create(bundle, "--without-secrets").stdout
 
     assert "PRIVATE KEYS" not in said
@@ -346,7 +349,8 @@ def test_bundle_is_not_installed_while_apply_is_blocked_after_rollback(example: 
 
 
 def test_reinstalling_bundle_rewrites_only_missing_or_corrupt_files(example: ExampleBundle, tmp_path: Path) -> None:
-    host, cache = RootedHost(create_machine_root(tmp_path / "machine")), tmp_path / "machine/var/cache/nodeup"
+    host = RootedHost(create_machine_root(tmp_path / "machine"))
+    cache = tmp_path / "machine/var/cache/nodeup"
     install_bundle(example.bundle, host, "/var/cache/nodeup")
     before = {path: path.stat().st_ino for path in cache.iterdir()}
     damaged, lost, *_ = sorted(before)
@@ -415,9 +419,11 @@ def test_bundle_accepts_asset_hashes_that_apply_accepts(example: ExampleBundle, 
 def test_bundle_of_signed_release_is_applied_offline_only_with_valid_signature(
     example: ExampleBundle, tmp_path: Path
 ) -> None:
-    publisher, operator = write_keys(tmp_path, "publisher"), write_keys(tmp_path, "operator")
+    publisher = write_keys(tmp_path, "publisher")
+    operator = write_keys(tmp_path, "operator")
     release = write_signed_release(tmp_path / "release", publisher, {detect_architecture(): b"signed"})
-    bundle, root = tmp_path / "node.tar", create_machine_root(tmp_path / "machine")
+    bundle = tmp_path / "node.tar"
+    root = create_machine_root(tmp_path / "machine")
     options = ("--agents", str(release), "--public-key", publisher.public, "--signing-key", operator.private)
     output = example.create(bundle, *options).stdout
     command = f"nodeup bundle create --conf {example.conf} --out {bundle} {' '.join(options)}"

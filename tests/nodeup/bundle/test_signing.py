@@ -97,7 +97,8 @@ def test_public_key_is_never_ignored(run, bundle, keys):
 
 @pytest.mark.parametrize("keeps_manifest", [False, True])
 def test_bundle_that_changes_after_verification_installs_nothing(bundle, tmp_path, keeps_manifest):
-    manifest, target = verify_bundle(bundle), tmp_path / "installed"
+    manifest = verify_bundle(bundle)
+    target = tmp_path / "installed"
     if keeps_manifest:
         bundle.write_bytes(bundle.read_bytes().replace(b"genuine", b"forged!"))
     else:
@@ -128,7 +129,8 @@ def test_empty_root_is_refused_instead_of_installing_into_the_working_directory(
 
 @pytest.mark.parametrize(("machine", "own", "other"), [(62, "amd64", "arm64"), (183, "arm64", "amd64")])
 def test_executable_is_bundled_only_for_its_own_architecture(tmp_path, monkeypatch, machine, own, other):
-    path, member = tmp_path / "nodeup", tarfile.TarInfo("bin/python3")
+    path = tmp_path / "nodeup"
+    member = tarfile.TarInfo("bin/python3")
     member.size = 20
     with path.open("wb") as file:
         file.write(b"#!/bin/sh\n#=== archive ===\n")

@@ -50,7 +50,8 @@ class RenewalSetup:
     """A worker with three certificates issued by kops-controller, and a control plane."""
 
     def __init__(self, cluster: RenewalCluster, url: str, clock: CallbackClock, *, signer: str = "1") -> None:
-        self.cluster, self.clock = cluster, clock
+        self.cluster = cluster
+        self.clock = clock
         cluster.node("node-1")
         self.worker = FakeHost({KUBECONFIG: kubeconfig(url)})
         wanted = state.RequiredCertificates(
@@ -62,7 +63,8 @@ class RenewalSetup:
         )
         state.write_request(self.worker, wanted)
         state.write_keys(self.worker, KEYS)
-        begin, end = clock.now() - 2 * DAY, clock.now() + 150 * DAY
+        begin = clock.now() - 2 * DAY
+        end = clock.now() + 150 * DAY
         issued = {
             name: issue_certificate(request, signer=keypair(signer), key=KEYS[name], not_before=begin, not_after=end)
             for name, request in REQUESTS.items()

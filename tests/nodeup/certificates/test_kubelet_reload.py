@@ -27,8 +27,11 @@ from tests.fakes.plan_context import file_text, plan_context
 from tests.fakes.run_context import keypair, run_context, scratch
 from tests.fakes.systemd import FakeSystemd
 
-FLAGS, SERVING, CA = "/etc/sysconfig/kubelet", "/srv/kubernetes/kubelet-server.crt", "/srv/kubernetes/ca.crt"
-NOW, DAY = FakeClock().now(), timedelta(days=1)
+FLAGS = "/etc/sysconfig/kubelet"
+SERVING = "/srv/kubernetes/kubelet-server.crt"
+CA = "/srv/kubernetes/ca.crt"
+NOW = FakeClock().now()
+DAY = timedelta(days=1)
 
 
 def plan_for(

@@ -280,7 +280,8 @@ def test_csr_name_depends_on_private_key(scene: RenewalSetup) -> None:
 
 
 def create_request_as(scene: RenewalSetup, user: str, name: str, certificate: bytes) -> None:
-    node, scene.cluster.user = scene.cluster.user, user
+    node = scene.cluster.user
+    scene.cluster.user = user
     with KubeApi(read_kubeconfig_access(scene.worker, KUBECONFIG)) as api:
         create_renewal_request(api, name, certificate, b"")
     scene.cluster.user = node

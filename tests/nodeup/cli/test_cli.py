@@ -232,7 +232,8 @@ def test_lifetime_given_with_valid_for_flag_also_applies_to_later_certificate_re
 def test_certs_renew_replaces_only_named_certificate(applied: Node) -> None:
     node = applied
     argv = ["--conf", str(node.conf), "--root", str(node.root)]
-    kubeconfig, other = node.root / "var/lib/kubelet/kubeconfig", node.root / "var/lib/kube-proxy/kubeconfig"
+    kubeconfig = node.root / "var/lib/kubelet/kubeconfig"
+    other = node.root / "var/lib/kube-proxy/kubeconfig"
     before = kubeconfig.read_text(), other.read_text()
 
     items = json.loads(node.nodeup("certs", *argv, "--json").stdout)["items"]

@@ -90,10 +90,8 @@ def parse_service_section(text: str) -> dict[str, str]:
 
 def test_installed_unit_has_same_restart_settings_as_packaged_unit() -> None:
     """These settings cover OOM kills, crashes, and a stop during package installation that must signal only nodeup."""
-    ours, of_images = (
-        parse_service_section(render_nodeup_unit(("/a",))),
-        parse_service_section((ROOT / "systemd/nodeup.service").read_text()),
-    )
+    ours = parse_service_section(render_nodeup_unit(("/a",)))
+    of_images = parse_service_section((ROOT / "systemd/nodeup.service").read_text())
 
     for name in ("Restart", "RestartSec", "RestartPreventExitStatus", "OOMScoreAdjust", "KillMode"):
         assert ours[name] == of_images[name], name
@@ -211,7 +209,8 @@ def test_reinstall_keeps_credentials_from_systemd_unit_that_are_not_set_in_shell
 
 
 def test_installation_is_retried_while_systemd_does_not_respond() -> None:
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     host.answer(("systemctl",), exit_code=1, stderr="Connection timed out")
 
     def attempt() -> None:
@@ -225,7 +224,8 @@ def test_installation_is_retried_while_systemd_does_not_respond() -> None:
 
 
 def test_install_gives_up_after_ten_minutes_of_failures() -> None:
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     host.answer(("systemctl",), exit_code=1, stderr="Connection timed out")
 
     with pytest.raises(TransientError, match="timed out"):

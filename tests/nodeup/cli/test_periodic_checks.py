@@ -23,7 +23,8 @@ def verify(node: Node, code: int) -> list[str]:
 
 
 def test_changed_and_removed_files_are_listed_until_the_next_apply(applied: Node) -> None:
-    changed, removed = "/etc/containerd/config.toml", "/etc/kubernetes/manifests/kube-apiserver.manifest"
+    changed = "/etc/containerd/config.toml"
+    removed = "/etc/kubernetes/manifests/kube-apiserver.manifest"
     (applied.root / changed[1:]).write_text("# edited\n")
     (applied.root / removed[1:]).unlink()
     assert verify(applied, ExitCode.FINDING) == [changed, removed]

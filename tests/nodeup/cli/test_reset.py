@@ -29,7 +29,8 @@ class HostWithRunningNodeup(RootedHost):
 
     def __init__(self, root: Path, nodeup: subprocess.Popen[str], *, is_unit: bool) -> None:
         super().__init__(root)
-        self.nodeup, self.is_unit = nodeup, is_unit
+        self.nodeup = nodeup
+        self.is_unit = is_unit
         self.commands: list[tuple[str, ...]] = []
 
     def run(

@@ -27,7 +27,8 @@ ENVIRONMENT = {
     "S3_SECRET_ACCESS_KEY": "storekeyCanary0123456789abcdefABCDEF",
     "S3_REGION": "us-east-1",
 }
-PULL_PASSWORD, AT_REST = "pullpasswordCanary", base64.b64encode(b"at-rest-canary-at-rest-canary-32").decode()
+PULL_PASSWORD = "pullpasswordCanary"
+AT_REST = base64.b64encode(b"at-rest-canary-at-rest-canary-32").decode()
 GIVEN = {
     "dockerconfig": json.dumps(
         {"auths": {"registry.example.com": {"auth": base64.b64encode(f"bot:{PULL_PASSWORD}".encode()).decode()}}}

@@ -21,7 +21,8 @@ def test_manual_shows_the_repair_of_an_edited_file(applied: Node) -> None:
     original = path.read_text()
     path.write_text(original.replace("net.ipv4.ip_forward=1", "net.ipv4.ip_forward=0"))
 
-    plan, result = applied.plan(code=ExitCode.FINDING), applied.apply().stdout
+    plan = applied.plan(code=ExitCode.FINDING)
+    result = applied.apply().stdout
 
     assert path.read_text() == original
     check_transcript("nodeup-plan", ("nodeup plan", elide(plan, LEFT_OUT)), ("nodeup apply", result))

@@ -310,7 +310,8 @@ def test_logs_collector_skips_binary_journal_messages() -> None:
 
 
 def test_certificate_is_checked_against_cluster_ca_and_private_key() -> None:
-    ours, other = keypair("1"), keypair("2")
+    ours = keypair("1")
+    other = keypair("2")
     host = FakeHost(
         {
             "/srv/kubernetes/ca.crt": ours.certificate_pem,
@@ -334,7 +335,8 @@ def test_certificate_is_checked_against_cluster_ca_and_private_key() -> None:
 
 def test_doctor_checks_expiry_of_newest_ca_and_ignores_old_certificate_copies_kept_by_nodeup() -> None:
     """The previous CA stays trusted after a rotation, and nodeup keeps copies of obsolete certificates."""
-    key, begin = generate_rsa_key(), datetime(2020, 1, 1, tzinfo=UTC)
+    key = generate_rsa_key()
+    begin = datetime(2020, 1, 1, tzinfo=UTC)
     former, today = (
         create_self_signed_ca("ca", key=key, not_before=begin, not_after=begin + timedelta(days=days))
         for days in (900, 3650)

@@ -55,7 +55,8 @@ def triggered_rules(seen: NodeView) -> list[str]:
 
 
 def test_cni_log_error_is_ignored_if_node_is_ready() -> None:
-    ready, not_ready = ServicesView(conditions=(READY,)), ServicesView(conditions=(replace(READY, status="Unknown"),))
+    ready = ServicesView(conditions=(READY,))
+    not_ready = ServicesView(conditions=(replace(READY, status="Unknown"),))
 
     assert triggered_rules(view_with_log_line(NO_NETWORK, services=ready)) == []
     assert triggered_rules(view_with_log_line(NO_NETWORK, services=not_ready)) == ["ND076", "ND109"]

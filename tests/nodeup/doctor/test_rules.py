@@ -203,7 +203,8 @@ def test_swap_is_not_reported_if_fail_swap_on_is_false() -> None:
 
 
 def test_port_conflict_is_reported_only_for_unexpected_process() -> None:
-    mine, other = PortListener(port=10250, process="kubelet"), PortListener(port=3987, process="python3")
+    mine = PortListener(port=10250, process="kubelet")
+    other = PortListener(port=3987, process="python3")
     wrapped = PortListener(port=10248, process="wrapper", unit="kubelet.service")
     joining = PortListener(port=3987, process="ld-linux.so", unit="kops-configuration.service")
 

@@ -63,7 +63,8 @@ def test_converge_creates_missing_files_and_is_idempotent(host: FakeHost, tmp_pa
 
 
 def test_thread_switch_interval_is_lowered_only_during_converge(host: FakeHost, tmp_path: Path) -> None:
-    before, seen = sys.getswitchinterval(), list[float]()
+    before = sys.getswitchinterval()
+    seen = list[float]()
 
     run_converge(host, tmp_path, make_file("/a"), before_change=lambda *_: seen.append(sys.getswitchinterval()))
 

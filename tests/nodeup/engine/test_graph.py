@@ -175,10 +175,8 @@ def test_bootstrap_request_depends_on_etc_hosts() -> None:
 
 
 def test_unused_assets_are_not_downloaded() -> None:
-    kubelet, kubectl = (
-        Asset(key="kubelet", url="https://e.com/kubelet"),
-        Asset(key="kubectl", url="https://e.com/kubectl"),
-    )
+    kubelet = Asset(key="kubelet", url="https://e.com/kubelet")
+    kubectl = Asset(key="kubectl", url="https://e.com/kubectl")
     cni = Asset(key="cni.tgz", url="https://e.com/cni.tgz")
     file = File(path="/usr/local/bin/kubelet", content=FromAsset("kubelet", kubelet.url), mode=0o755)
     members = ArchiveMembers(key="cni.tgz", url=cni.url, pattern=".*", directory="/opt/cni/bin")
@@ -191,10 +189,8 @@ def test_unused_assets_are_not_downloaded() -> None:
 
 
 def test_archive_member_depends_on_archive_download() -> None:
-    archive, plain = (
-        Asset(key="containerd.tar.gz", url="https://e.com/containerd.tar.gz"),
-        Asset(key="runc", url="https://e.com/runc"),
-    )
+    archive = Asset(key="containerd.tar.gz", url="https://e.com/containerd.tar.gz")
+    plain = Asset(key="runc", url="https://e.com/runc")
     file = File(path="/usr/bin/ctr", content=FromAsset("ctr", "bin/ctr"))
 
     graph = build_graph([file], [archive, plain])
@@ -338,7 +334,8 @@ def test_static_pod_is_added_after_obsolete_pods_are_removed() -> None:
 
 
 def test_obsolete_service_is_stopped_after_the_socket_that_would_start_it_again() -> None:
-    service, socket = UnitRevert(name="protokube-spare.service"), UnitRevert(name="protokube-spare.socket")
+    service = UnitRevert(name="protokube-spare.service")
+    socket = UnitRevert(name="protokube-spare.socket")
 
     graph = build_graph([], (), (service, socket))
 

@@ -11,7 +11,9 @@ from nodeup.resources.unit import Unit
 from tests.fakes.run_context import run_context
 from tests.support.simulated_machine import UNITS, Machine, make_file_resource
 
-TOML, SCRIPT, KUBECONFIG = "/etc/containerd/config.toml", "/opt/format.sh", "/var/lib/kubelet/kubeconfig"
+TOML = "/etc/containerd/config.toml"
+SCRIPT = "/opt/format.sh"
+KUBECONFIG = "/var/lib/kubelet/kubeconfig"
 ONESHOT = f"[Service]\nType=oneshot\nExecStart={SCRIPT}\n"
 REMAINING = f"{ONESHOT}RemainAfterExit=yes\nExecStop=/bin/umount /scratch\n"
 CONTAINERD = Unit(name="containerd.service", running=True, restart_on=(TOML,))
@@ -19,12 +21,14 @@ CONTAINERD = Unit(name="containerd.service", running=True, restart_on=(TOML,))
 
 def install_like_upstream(machine: Machine, definition: str, name: str = "nvme.service") -> Unit:
     """Leave a hook as upstream's nodeup does after a reboot, and return the planned hook."""
-    host, context = machine.host, run_context(machine.host)
+    host = machine.host
+    context = run_context(machine.host)
     for path, text in ((f"{UNITS}/{name}", definition), (KUBECONFIG, "")):
         host.write(path, text.encode(), mode=0o644)
     host.touch(KUBECONFIG, context.now() + timedelta(seconds=1))
     unit = machine.systemd.unit(name)
-    unit.kind, unit.is_forgotten = "oneshot", definition == ONESHOT
+    unit.kind = "oneshot"
+    unit.is_forgotten = definition == ONESHOT
     unit.active = unit.becomes = "inactive" if unit.is_forgotten else "active"
     return Unit(name=name, definition=definition, running=True, is_hook=True)
 
@@ -32,7 +36,8 @@ def install_like_upstream(machine: Machine, definition: str, name: str = "nvme.s
 @pytest.mark.parametrize("rendering", ["", "[Unit]\nBefore=kubelet.service\n"])
 @pytest.mark.parametrize("definition", [ONESHOT, REMAINING])
 def test_hook_is_adopted_and_runs_only_after_a_later_change(definition: str, rendering: str) -> None:
-    machine, script = Machine(), make_file_resource(SCRIPT, "#!/bin/sh\n", mode=0o550)
+    machine = Machine()
+    script = make_file_resource(SCRIPT, "#!/bin/sh\n", mode=0o550)
     hook = replace(install_like_upstream(machine, definition), definition=definition + rendering)
     machine.host.write(SCRIPT, b"#!/bin/sh\n", mode=0o440)
 

@@ -26,8 +26,11 @@ from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import run_context
 from tests.support.simulated_machine import STATE, UNITS, Machine, PowerCutError, make_file_resource
 
-FLAGS, TOML, KUBECONFIG = "/etc/sysconfig/kubelet", "/etc/containerd/config.toml", "/var/lib/kubelet/kubeconfig"
-BASE, TABLE = b"version = 2\n", b"[plugins.x]\n"
+FLAGS = "/etc/sysconfig/kubelet"
+TOML = "/etc/containerd/config.toml"
+KUBECONFIG = "/var/lib/kubelet/kubeconfig"
+BASE = b"version = 2\n"
+TABLE = b"[plugins.x]\n"
 SERVICES = tuple(
     Unit(name=f"{name}.service", definition="[Service]\nRestart=always\n", running=True, restart_on=(path,))
     for name, path in (("containerd", TOML), ("kubelet", FLAGS))
@@ -49,12 +52,17 @@ class Node:
     """A machine on which one hook appends a table to containerd's configuration whenever it is started."""
 
     def __init__(self, *hooks: Hook, editor: str = "append.service") -> None:
-        self.machine, self.hooks, self.flags, self.editor = Machine(), hooks, "--v=2", editor
-        self.host, self.unit = self.machine.host, self.machine.systemd.unit
+        self.machine = Machine()
+        self.hooks = hooks
+        self.flags = "--v=2"
+        self.editor = editor
+        self.host = self.machine.host
+        self.unit = self.machine.systemd.unit
         self.started: list[str] = []
         for name in ("format", "container", "append", "active"):
             unit = self.unit(f"{name}.service")
-            unit.kind, unit.becomes = "oneshot", "active" if name == "active" else "inactive"
+            unit.kind = "oneshot"
+            unit.becomes = "active" if name == "active" else "inactive"
         self.host.answer(("systemctl",), effect=self._systemctl)
 
     def _systemctl(self, argv: tuple[str, ...]) -> CommandResult:
@@ -74,7 +82,8 @@ class Node:
     def apply(self) -> set[str]:
         """Apply the plan, and return the hooks that were started."""
         self.started.clear()
-        result, graph = self.machine.apply(*self.resources()), self.machine.graph(self.resources())
+        result = self.machine.apply(*self.resources())
+        graph = self.machine.graph(self.resources())
         assert check_stability(result, graph, self.host, run_context(self.host)).is_complete
         return set(self.started) - {"containerd", "kubelet"}
 
@@ -144,7 +153,8 @@ def test_interrupted_boot_is_not_mistaken_for_a_complete_one(changes: int) -> No
     node = Node(ACTIVE, append_hook())
     node.apply()
     node.reboot()
-    node.flags, node.machine.mortal.lives = "--v=4", changes
+    node.flags = "--v=4"
+    node.machine.mortal.lives = changes
     with suppress(PowerCutError):
         node.machine.apply(*node.resources())
     node.machine.mortal.lives = None
@@ -192,7 +202,9 @@ def test_edit_after_the_run_is_no_reason_to_run_a_hook() -> None:
     assert (node.apply(), node.host.read(TOML)) == (set(), BASE + TABLE)
 
 
-BINARY, CA, DROP_IN = "/usr/local/bin/kubelet", "/srv/kubernetes/ca.crt", "/etc/systemd/system/kubelet.service.d/a.conf"
+BINARY = "/usr/local/bin/kubelet"
+CA = "/srv/kubernetes/ca.crt"
+DROP_IN = "/etc/systemd/system/kubelet.service.d/a.conf"
 
 
 def _plan_version(node: Node, version: str, *paths: str) -> list[AnyResource]:
@@ -222,7 +234,8 @@ def test_upgrade_with_deferred_flags_changes_only_certificates_until_a_reboot() 
 
 
 def test_deferred_change_keeps_obsolete_files_until_a_reboot_except_those_that_block_a_service() -> None:
-    named, pod = "/srv/kubernetes/oidc-ca.crt", "/etc/kubernetes/manifests/etcd-main.manifest"
+    named = "/srv/kubernetes/oidc-ca.crt"
+    pod = "/etc/kubernetes/manifests/etcd-main.manifest"
     paths = (named, pod, "/etc/systemd/system/kubelet.service.d/nodeup-warm-pool.conf")
     node = Node(ACTIVE, append_hook())
     node.machine.apply(*node.resources(), *map(make_file_resource, paths))
@@ -243,7 +256,8 @@ def test_archive_with_the_binary_waits_for_a_deferred_configuration() -> None:
     node.host.write("/usr/bin/containerd", b"old")
     archive = ArchiveMembers(key="containerd", url="https://example.com/c.tgz", pattern="^bin/", directory="/usr/bin")
     service = replace(SERVICES[0], definition="[Service]\nExecStart=/usr/bin/containerd\n")
-    steps, context = (archive, service, node.resources()[-1]), run_context(node.host)
+    steps = (archive, service, node.resources()[-1])
+    context = run_context(node.host)
 
     overwrites = assign_hooks([Overwrite(path=TOML, origin=EditOrigin.UNKNOWN)], steps, node.host, context)
 
@@ -253,7 +267,8 @@ def test_archive_with_the_binary_waits_for_a_deferred_configuration() -> None:
 
 def test_retry_installs_the_binary_if_an_earlier_attempt_has_written_the_flags() -> None:
     node = Node(ACTIVE)
-    graph, context = node.machine.graph(_plan_version(node, "new", BINARY)), run_context(node.host)
+    graph = node.machine.graph(_plan_version(node, "new", BINARY))
+    context = run_context(node.host)
     recorder = create_recorder(node.host, FakeClock(), "apply")
     recorder.written[FLAGS] = list_planned_states(graph.steps, context)[FLAGS]
     flags = Overwrite(path=FLAGS, origin=EditOrigin.PROGRAM, kept_for=("active.service",))

@@ -26,7 +26,9 @@ from tests.fakes.plan_context import plan_context
 from tests.fakes.run_context import run_context
 from tests.support.simulated_machine import STATE, UNITS, Machine, PowerCutError, make_file_resource
 
-FLAGS, CONFIG, UNIT_FILE = "/etc/sysconfig/kubelet", "/var/lib/kubelet/kubelet.conf", f"{UNITS}/kubelet.service"
+FLAGS = "/etc/sysconfig/kubelet"
+CONFIG = "/var/lib/kubelet/kubelet.conf"
+UNIT_FILE = f"{UNITS}/kubelet.service"
 TOML = "/etc/containerd/config.toml"
 EDIT = b"\n# tuned\n"
 KUBELET = Unit(
@@ -41,9 +43,12 @@ class Site:
     """A machine with a hook that appends to a file without checking. The hook runs only while nodeup waits for it."""
 
     def __init__(self, path: str = FLAGS, *, settings: str = "ExecStart=/opt/tune\n", is_ordered: bool = True) -> None:
-        self.machine, self.path = Machine(), path
-        self.host, self.hook = self.machine.host, self.machine.systemd.unit("tune.service")
-        self.hook.kind, self.hook.becomes = "oneshot", "activating"
+        self.machine = Machine()
+        self.path = path
+        self.host = self.machine.host
+        self.hook = self.machine.systemd.unit("tune.service")
+        self.hook.kind = "oneshot"
+        self.hook.becomes = "activating"
         self.hook.ends = "active" if "RemainAfterExit" in settings else "inactive"
         #: The content of the file at each start of the kubelet.
         self.loaded: list[bytes] = []
@@ -59,10 +64,12 @@ class Site:
             self.hook.looks = 4
         elif argv[1] == "restart":
             self.loaded.append(self.host.read(self.path))
-        was_running, result = self.hook.looks > 0, self.machine.systemd.answer(argv)
+        was_running = self.hook.looks > 0
+        result = self.machine.systemd.answer(argv)
         if was_running and not self.hook.looks and self.hook.ends != "failed":
             # The hook outlives a crash of nodeup.
-            lives, self.machine.mortal.lives = self.machine.mortal.lives, None
+            lives = self.machine.mortal.lives
+            self.machine.mortal.lives = None
             self.host.write(self.path, self.host.read(self.path) + EDIT, mode=0o640)
             self.machine.mortal.lives = lives
         return result
@@ -135,7 +142,8 @@ def test_changed_file_waits_for_reboot_if_its_hook_remains_active(command: str) 
     assert (site.hook.started, site.loaded) == (1, [b"ARGS=--v=2" + EDIT])
     assert site.machine.plan(*site.resources(4))[0].endswith("(tune.service); the planned content needs a reboot")
 
-    site.hook.active, site.hook.started = "inactive", 0
+    site.hook.active = "inactive"
+    site.hook.started = 0
     for name in site.host.list(RAN_MARKER_DIRECTORY):
         site.host.remove(f"{RAN_MARKER_DIRECTORY}/{name}")
     site.apply(4)
@@ -182,7 +190,8 @@ def test_rollback_and_next_run_end_with_one_edit(path: str) -> None:
     site.apply(2)
     before = site.host.read(path)
     site.apply(4)
-    runs, runs_of_hook = read_runs(site.host), site.hook.started
+    runs = read_runs(site.host)
+    runs_of_hook = site.hook.started
     recorder = ChangeRecorder(site.host, RecordedRun(id=f"{runs[-1].id}+1", began=runs[-1].began, verb="rollback"))
 
     assert execute_rollback(
@@ -240,7 +249,8 @@ def test_plan_shows_kept_edit_as_note_and_not_as_change() -> None:
 
 
 def test_plan_names_edit_of_another_program_without_its_secrets() -> None:
-    machine, planned = Machine(), make_file_resource(TOML, "version = 2\n")
+    machine = Machine()
+    planned = make_file_resource(TOML, "version = 2\n")
     machine.apply(planned)
     machine.host.write(TOML, b'version = 2\npassword = "hunter2hunter2"\n', mode=0o640)
     graph = machine.graph((planned,))

@@ -266,7 +266,8 @@ plans = st.builds(build_resources, _FILES, _UNITS)
 def test_final_state_is_independent_of_earlier_plans_and_stable(
     first: tuple[AnyResource, ...], second: tuple[AnyResource, ...], foreign: dict[str, tuple[str, int]]
 ) -> None:
-    straight, detour = Machine(), Machine()
+    straight = Machine()
+    detour = Machine()
     for machine in (straight, detour):
         for path, (text, mode) in foreign.items():
             machine.host.write(path, text.encode(), mode=mode)

@@ -18,7 +18,8 @@ def test_state_of_removed_unit_is_recorded_regardless_of_its_description(is_runn
     machine = Machine()
     machine.apply(make_unit_resource("x.service"))
     machine.systemd.unit("x.service").active = "active" if is_running else "inactive"
-    step, context = UnitRevert(name="x.service"), run_context(machine.host)
+    step = UnitRevert(name="x.service")
+    context = run_context(machine.host)
     actual = step.read(machine.host, context)
     assert actual is not None
 

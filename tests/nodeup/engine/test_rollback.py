@@ -242,7 +242,9 @@ def test_rollback_reverts_target_run_and_all_later_runs(
     for path, (text, mode) in foreign.items():
         machine.host.write(path, text.encode(), mode=mode)
     machine.apply(*first)
-    files, units, known = machine.files(), active_units(machine), read_last_run_id(machine.host)
+    files = machine.files()
+    units = active_units(machine)
+    known = read_last_run_id(machine.host)
     for plan in later:
         machine.apply(*plan)
     since = [run for run in read_runs(machine.host) if run.id > known]
@@ -268,7 +270,8 @@ def test_rollback_killed_at_any_point_is_completed_by_retry() -> None:
     for lives in range(200):
         machine = Machine()
         machine.apply(*FIRST)
-        before, known = machine.files(), read_last_run_id(machine.host)
+        before = machine.files()
+        known = read_last_run_id(machine.host)
         machine.apply(*SECOND)
         target = next(run.id for run in read_runs(machine.host) if run.id > known)
         machine.mortal.lives = lives
@@ -289,7 +292,8 @@ def test_killed_apply_can_be_rolled_back() -> None:
     for lives in range(200):
         machine = Machine()
         machine.apply(*FIRST)
-        before, known = machine.files(), read_last_run_id(machine.host)
+        before = machine.files()
+        known = read_last_run_id(machine.host)
         machine.mortal.lives = lives
         machine.apply(*SECOND)
         finished = machine.mortal.lives >= 0

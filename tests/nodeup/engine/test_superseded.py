@@ -46,7 +46,8 @@ def list_pods(host: FakeHost) -> tuple[str, ...]:
 
 
 def test_upstream_etcd_pods_are_removed_after_one_preflight_check_of_new_configuration() -> None:
-    host, seen = make_host(*PODS), []
+    host = make_host(*PODS)
+    seen = []
     host.answer(CHECK, effect=lambda _: seen.append((list_pods(host), CONFIG in host.files())))
 
     assert take_over(host).is_complete

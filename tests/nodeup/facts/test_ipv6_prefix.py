@@ -62,7 +62,8 @@ def test_missing_interface_metadata_is_transient_error(values: dict[str, str]) -
 
 
 def test_assigned_ipv6_prefix_is_recorded_per_network_interface() -> None:
-    host, asked = FakeHost(), []
+    host = FakeHost()
+    asked = []
 
     def assign() -> str:
         asked.append("x")

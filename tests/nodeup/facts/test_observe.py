@@ -121,7 +121,8 @@ class FakeResolver:
 def test_cached_local_addresses_are_kept_if_resolver_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    host, resolver = FakeHost(FILES), FakeResolver(monkeypatch)
+    host = FakeHost(FILES)
+    resolver = FakeResolver(monkeypatch)
     resolver.says = ("127.0.0.1", "10.255.255.254")
     assert fetch_network_facts(host, "scaleway", FakeMetadata({})).hostname_addresses == resolver.says
 

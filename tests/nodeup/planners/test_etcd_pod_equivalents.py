@@ -84,7 +84,8 @@ def test_etcd_stub_pod_contains_no_credentials_and_needs_only_the_sandbox_image(
 
 
 def test_etcd_stub_pod_is_not_mistaken_for_upstream_etcd_manager_pod(tmp_path: Path) -> None:
-    host, content = RootedHost(tmp_path), planned_files(node())[PLACEHOLDER]
+    host = RootedHost(tmp_path)
+    content = planned_files(node())[PLACEHOLDER]
     host.write(PLACEHOLDER, content)
     assert find_upstream_manifests("etcd", host) == ()
     assert find_etcd_clusters(host) == ()

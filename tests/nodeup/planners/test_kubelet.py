@@ -229,7 +229,8 @@ def test_worker_kubelet_certificates_come_from_kops_controller_and_only_kubelet_
 
 def test_control_plane_issues_its_own_kubelet_certificates() -> None:
     planned = by_id(plan_kubelet(plan_context(role="ControlPlane")))
-    serving, client = planned["certificate:kubelet-server"], planned["certificate:kubelet"]
+    serving = planned["certificate:kubelet-server"]
+    client = planned["certificate:kubelet"]
     kubeconfig = planned["kubeconfig:kubelet"]
     assert isinstance(serving, Certificate)
     assert isinstance(client, Certificate)
@@ -262,7 +263,8 @@ def test_linode_kubelet_certificates_use_instance_label() -> None:
     context = plan_context(role="ControlPlane", cloud="linode")
     context = replace(context, facts=replace(context.facts, cloud=OtherCloudFacts(label="Node-cp-1")))
     planned = by_id(plan_kubelet(context))
-    serving, client = planned["certificate:kubelet-server"], planned["certificate:kubelet"]
+    serving = planned["certificate:kubelet-server"]
+    client = planned["certificate:kubelet"]
     assert isinstance(serving, Certificate)
     assert isinstance(client, Certificate)
     assert serving.alternate_names == ("10.0.0.9", "Node-cp-1")

@@ -34,7 +34,8 @@ def test_completing_autoscaling_lifecycle_hook_is_last_step() -> None:
 
 
 def test_lifecycle_hook_is_completed_once_per_boot_and_state() -> None:
-    host, completions = FakeHost(), []
+    host = FakeHost()
+    completions = []
     context = replace(run_context(host), completes=lambda *what: completions.append(what))
 
     assert DONE.read(host, context) is None

@@ -39,7 +39,8 @@ def test_kops_channels_pod_is_planned_in_every_profile(profile: Profile) -> None
     planned = by_id(plan_channels(context))
 
     assert "file:/etc/kubernetes/manifests/kops-channels.manifest" in planned
-    kubeconfig, user = planned["file:/var/lib/kops/kubeconfig"], planned["user:kops-channels"]
+    kubeconfig = planned["file:/var/lib/kops/kubeconfig"]
+    user = planned["user:kops-channels"]
     # The pod reads the kubeconfig as this user.
     assert isinstance(kubeconfig, File)
     assert isinstance(user, User)

@@ -43,6 +43,7 @@ def test_package_names_are_split_on_commas_and_whitespace() -> None:
 
 def test_nftables_is_installed_only_in_native_profile_if_kube_proxy_enabled_field_is_unset() -> None:
     config = {"KubeProxy": {"proxyMode": "nftables"}}
-    native, kops = plan_context(config=config), plan_context(config=config, profile=Profile.KOPS)
+    native = plan_context(config=config)
+    kops = plan_context(config=config, profile=Profile.KOPS)
     assert "package:nftables" in {resource.id for resource in plan_packages(native)}
     assert "package:nftables" not in {resource.id for resource in plan_packages(kops)}

@@ -81,7 +81,8 @@ def test_balancer_is_seeded_with_configured_api_servers() -> None:
 
 def test_systemd_fallback_socket_holds_balancer_port_while_protokube_is_down() -> None:
     planned = by_id(plan_native_agents(worker("metal", "10.0.0.4")))
-    port, way = planned["unit:protokube-spare.socket"], planned["unit:protokube-spare.service"]
+    port = planned["unit:protokube-spare.socket"]
+    way = planned["unit:protokube-spare.service"]
     assert isinstance(port, Unit)
     assert isinstance(way, Unit)
     assert port.enabled

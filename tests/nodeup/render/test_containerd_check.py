@@ -24,7 +24,8 @@ from nodeup.render.containerd_types import (
 )
 from tests.fakes.plan_context import MEMBERS, file_text, plan_context
 
-RUNTIME, IMAGES = "io.containerd.cri.v1.runtime", "io.containerd.cri.v1.images"
+RUNTIME = "io.containerd.cri.v1.runtime"
+IMAGES = "io.containerd.cri.v1.images"
 #: A setting whose type differs between plugins, and a floating-point setting.
 _OTHERS = frozenset({"stats_collect_period", "pause_threshold"})
 

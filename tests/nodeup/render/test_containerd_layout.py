@@ -11,7 +11,9 @@ from nodeup.planners.context import Profile
 from nodeup.render.containerd_layout import migrate_setting_path, parse_setting_path
 from tests.fakes.plan_context import MEMBERS, file_text, plan_context
 
-CRI, RUNTIME, IMAGES = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime", "io.containerd.cri.v1.images"
+CRI = "io.containerd.grpc.v1.cri"
+RUNTIME = "io.containerd.cri.v1.runtime"
+IMAGES = "io.containerd.cri.v1.images"
 
 
 def render_config(
@@ -69,7 +71,8 @@ def test_config_additions_key_is_migrated_to_key_that_installed_containerd_versi
 
 
 def test_config_key_of_installed_containerd_version_wins_if_setting_is_given_twice() -> None:
-    old, new = f'plugins."{CRI}".enable_selinux', f'plugins."{RUNTIME}".enable_selinux'
+    old = f'plugins."{CRI}".enable_selinux'
+    new = f'plugins."{RUNTIME}".enable_selinux'
 
     assert value_at(render_config({old: "false", new: "true"}), new) is True
     assert value_at(render_config({old: "false", new: "true"}, version="1.7.28"), old) is False

@@ -99,7 +99,8 @@ def test_pull_goes_to_the_mirror(tmp_path: Path, version: str, minor: int, regis
 def test_mirror_with_tls_setting_is_used_by_containerd_1(
     tmp_path: Path, version: str, minor: int, setting: str
 ) -> None:
-    certificate, key = tmp_path / "mirror.crt", tmp_path / "mirror.key"
+    certificate = tmp_path / "mirror.crt"
+    key = tmp_path / "mirror.key"
     request = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=mirror"]
     subprocess.run(
         [*request, "-addext", "subjectAltName=IP:127.0.0.2", "-out", certificate, "-keyout", key], check=True

@@ -51,9 +51,11 @@ def _split_like_systemd(line: str) -> list[str]:
         if letter == "\\":
             word = (word or "") + next(letters)
         elif letter == '"':
-            quoted, word = not quoted, word or ""
+            quoted = not quoted
+            word = word or ""
         elif letter == " " and not quoted:
-            words, word = [*words, word] if word is not None else words, None
+            words = [*words, word] if word is not None else words
+            word = None
         else:
             word = (word or "") + letter
     return [*words, word] if word is not None else words

@@ -41,7 +41,8 @@ class HostWithContainers(FakeHost):
     def ctr(self, argv: tuple[str, ...]) -> CommandResult:
         assert argv[argv.index("--namespace") + 1] == "k8s.io"
         verbs = argv[argv.index("k8s.io") + 1 :]
-        output, code = "", 0
+        output = ""
+        code = 0
         match verbs:
             case ("containers", "list", "--quiet"):
                 output = "".join(f"{one}\n" for one in self.containers)

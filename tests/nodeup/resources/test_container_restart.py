@@ -168,7 +168,8 @@ def test_container_whose_manifest_changed_too_is_stopped_only_if_kubelet_keeps_i
     runtime.add("old", pod="kube-apiserver-node", container="kube-apiserver", began=NOW - timedelta(hours=1))
     clock = KubeletClock(NOW - timedelta(days=1))
     clock.advance(timedelta(days=1))
-    step, context = ContainerRestarts(readers=(API_SERVER,)), run_context(host, clock=clock)
+    step = ContainerRestarts(readers=(API_SERVER,))
+    context = run_context(host, clock=clock)
 
     step.apply(host, context, None)
 
@@ -177,7 +178,8 @@ def test_container_whose_manifest_changed_too_is_stopped_only_if_kubelet_keeps_i
 
 
 def test_file_then_manifest_then_restart_is_the_order_in_applies_and_rollbacks() -> None:
-    step, paths = ContainerRestarts(readers=(API_SERVER,)), (API_SERVER.manifest, CERTIFICATE)
+    step = ContainerRestarts(readers=(API_SERVER,))
+    paths = (API_SERVER.manifest, CERTIFICATE)
     applied = build_graph([make_file_resource(path) for path in paths], (), (step,))
     undone = build_graph((), (), (step, *(FileRevert(path=path, version=SavedVersion()) for path in paths)))
 
@@ -207,7 +209,8 @@ def test_api_server_restarts_first_and_pods_that_need_it_last(host: RootedHost, 
 
 @pytest.mark.extended
 def test_api_server_that_has_closed_its_port_is_killed(host: RootedHost) -> None:
-    listener, killed = socket.create_server(("127.0.0.1", 0)), threading.Event()
+    listener = socket.create_server(("127.0.0.1", 0))
+    killed = threading.Event()
 
     class RuntimeWithWatches(FakeRuntime):
         def stop(self, request, context):
@@ -218,7 +221,8 @@ def test_api_server_that_has_closed_its_port_is_killed(host: RootedHost) -> None
                 killed.set()
             return super().stop(request, context)
 
-    runtime, reader = RuntimeWithWatches(restarts_at=NOW), replace(STEP.readers[0], api_port=listener.getsockname()[1])
+    runtime = RuntimeWithWatches(restarts_at=NOW)
+    reader = replace(STEP.readers[0], api_port=listener.getsockname()[1])
     write_certificate(host, NOW - timedelta(minutes=1))
     runtime.add("old", pod=POD, container=reader.container, began=NOW - timedelta(days=1))
 

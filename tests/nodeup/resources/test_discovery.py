@@ -35,7 +35,8 @@ class TlsMaterial:
 @pytest.fixture(scope="module")
 def material(tmp_path_factory: pytest.TempPathFactory) -> TlsMaterial:
     directory = tmp_path_factory.mktemp("pki")
-    start, end = datetime.now(UTC) - timedelta(days=1), datetime.now(UTC) + timedelta(days=1)
+    start = datetime.now(UTC) - timedelta(days=1)
+    end = datetime.now(UTC) + timedelta(days=1)
     ca_key, server_key, client_key = (generate_rsa_key() for _ in range(3))
     ca = Keypair(
         certificate_pem=create_self_signed_ca("discovery-ca", key=ca_key, not_before=start, not_after=end), key=ca_key

@@ -77,7 +77,8 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 
 def test_previously_mounted_disk_is_found_by_uuid_if_device_name_changes(machine: Machine) -> None:
-    ours, etcds = machine.create_device("ours"), machine.create_device("etcd")
+    ours = machine.create_device("ours")
+    etcds = machine.create_device("etcd")
     run_checked("mkfs.ext4", "-q", etcds)
     machine.boot(ours, ours, etcds)
     assert machine.apply() == "as wanted"
@@ -92,7 +93,8 @@ def test_previously_mounted_disk_is_found_by_uuid_if_device_name_changes(machine
 
 
 def test_blank_disk_replaces_missing_previously_mounted_disk(machine: Machine) -> None:
-    first, second = machine.create_device("first"), machine.create_device("second")
+    first = machine.create_device("first")
+    second = machine.create_device("second")
     machine.boot(first, first)
     assert machine.apply() == "as wanted"
     before = (machine.directory / "disk.conf").read_text()

@@ -13,7 +13,8 @@ from agents.errors import VerificationError
 from nodeup.resources.image_names import decompress, normalize_image_name, read_archive_image_names
 from tests.fakes.image_archive import docker_archive, make_tar, oci_archive
 
-NAME, REFERENCE = "io.containerd.image.name", "org.opencontainers.image.ref.name"
+NAME = "io.containerd.image.name"
+REFERENCE = "org.opencontainers.image.ref.name"
 ZEROS = "sha256:" + "0" * 64
 
 

@@ -18,7 +18,8 @@ PERIOD = timedelta(milliseconds=20)
 
 
 def test_command_outlasts_stall_timeout_while_it_makes_progress(tmp_path: Path) -> None:
-    done, polls = tmp_path / "done", []
+    done = tmp_path / "done"
+    polls = []
 
     def read_progress() -> int:
         polls.append(None)
@@ -41,7 +42,8 @@ def test_stalled_command_is_killed(tmp_path: Path) -> None:
 
 def _progress(size: str, age: str, unpacked: int) -> object:
     """Return the progress for output in the format of ctr 1.6.20 and 2.1.9."""
-    host, key = FakeHost(), "extract-1-AbCd sha256:01"
+    host = FakeHost()
+    key = "extract-1-AbCd sha256:01"
     host.answer(("ctr", "content", "active"), stdout=f"REF\t\tSIZE\tAGE\t\nlayer-sha256:02\t{size}\t{age}\t\n")
     host.answer(("ctr", "snapshots", "list"), stdout=f"KEY PARENT KIND\n{key}        Active\n")
     host.answer(("ctr", "snapshots", "usage", "-b", key), stdout=f"KEY SIZE INODES\n{key} {unpacked} 3\n")

@@ -173,7 +173,9 @@ class LockRaceApt(FakeApt):
 
     def __init__(self, host: FakeHost, path: str, *, times: int) -> None:
         super().__init__(host)
-        self.left, self.path, self.machine = times, path, host
+        self.left = times
+        self.path = path
+        self.machine = host
 
     def install(self, argv: tuple[str, ...]) -> CommandResult:
         if not self.left:
@@ -319,7 +321,8 @@ def simulate_lock(
 def test_install_waits_for_lock_and_reports_its_holder(host: FakeHost, path: str) -> None:
     FakeApt(host)
     simulate_lock(host, path)
-    clock, waited = FakeClock(), []
+    clock = FakeClock()
+    waited = []
 
     def sleep(duration: timedelta) -> None:
         host.write("/proc/locks", b"")
@@ -408,11 +411,13 @@ def test_lock_held_by_real_process_is_found(tmp_path: Path) -> None:
 @pytest.mark.skipif(shutil.which("dpkg") is None, reason="needs dpkg")
 def test_wait_for_package_lock_lasts_until_real_dpkg_exits(tmp_path: Path) -> None:
     """dpkg takes its lock in a private root and blocks in preinst. nodeup reports it and waits until it exits."""
-    root, deb = tmp_path / "root", tmp_path / "deb"
+    root = tmp_path / "root"
+    deb = tmp_path / "deb"
     for directory in (root / "var/lib/dpkg/info", root / "var/lib/dpkg/updates", deb / "DEBIAN"):
         directory.mkdir(parents=True)
     (root / "var/lib/dpkg/status").touch()
-    started, gate = tmp_path / "started", tmp_path / "gate"
+    started = tmp_path / "started"
+    gate = tmp_path / "gate"
     for fifo in (started, gate):
         os.mkfifo(fifo)
     (deb / "DEBIAN/control").write_text(
@@ -435,7 +440,8 @@ def test_wait_for_package_lock_lasts_until_real_dpkg_exits(tmp_path: Path) -> No
         "--install",
         str(tmp_path / "slow.deb"),
     ]
-    clock, waited = FakeClock(), []
+    clock = FakeClock()
+    waited = []
 
     # dpkg needs ldconfig, which is not in an unprivileged user's PATH.
     environment = os.environ | {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}

@@ -34,7 +34,8 @@ class AptSandboxHost(LocalHost):
     def __init__(self, directory: Path) -> None:
         super().__init__()
         self.directory = directory
-        self.root, self.mirror = directory / "root", directory / "mirror"
+        self.root = directory / "root"
+        self.mirror = directory / "mirror"
         for name in (
             "etc/apt/sources.list.d",
             "var/lib/apt/lists/partial",
@@ -68,7 +69,8 @@ class AptSandboxHost(LocalHost):
             f"Package: {name}\nVersion: 1\nArchitecture: all\nMaintainer: a <a@example.com>\nDescription: a test\n"
             f"{needs}"
         )
-        source, target = self.directory / name, self.mirror / f"{name}.deb"
+        source = self.directory / name
+        target = self.mirror / f"{name}.deb"
         (source / "DEBIAN").mkdir(parents=True)
         (source / "DEBIAN/control").write_text(control)
         for script in ("preinst", "postinst", "prerm", "postrm"):

@@ -136,7 +136,8 @@ def test_crash_loop_before_readiness_fails_early_with_last_log_line(tmp_path: Pa
     def end_again(endpoint: ReadinessEndpoint) -> str:
         # The unit runs for one second, and systemd waits one second before restarting it.
         now = int(world.clock.monotonic())
-        unit.restarts, unit.sub = 3 + now // 2, "auto-restart" if now % 2 else "running"
+        unit.restarts = 3 + now // 2
+        unit.sub = "auto-restart" if now % 2 else "running"
         return f"{endpoint}: Connection refused"
 
     world.ask = end_again

@@ -21,7 +21,8 @@ RELOAD = ("systemctl", "daemon-reload")
 
 
 def test_sequential_reloads_are_not_merged() -> None:
-    host, reloads = FakeHost(), DaemonReloadBatcher()
+    host = FakeHost()
+    reloads = DaemonReloadBatcher()
     host.answer(RELOAD)
 
     reloads.reload(host)
@@ -63,7 +64,8 @@ def test_concurrent_reload_requests_share_next_reload(
     monkeypatch.setattr("nodeup.resources.reloads.Lock", lambda: turn)
     host = FakeHost()
     context = run_context(host)
-    started, release = threading.Event(), threading.Event()
+    started = threading.Event()
+    release = threading.Event()
 
     def hold(argv: tuple[str, ...]) -> CommandResult | None:
         started.set()
@@ -85,8 +87,11 @@ def test_concurrent_reload_requests_share_next_reload(
 
 
 def test_reload_is_skipped_if_running_reload_made_it_unnecessary() -> None:
-    host, reloads = FakeHost(), DaemonReloadBatcher()
-    started, release, is_over = threading.Event(), threading.Event(), threading.Event()
+    host = FakeHost()
+    reloads = DaemonReloadBatcher()
+    started = threading.Event()
+    release = threading.Event()
+    is_over = threading.Event()
 
     def hold(argv: tuple[str, ...]) -> CommandResult | None:
         started.set()
@@ -107,7 +112,8 @@ def test_reload_is_skipped_if_running_reload_made_it_unnecessary() -> None:
 
 
 def test_reload_runs_again_after_failure() -> None:
-    host, reloads = FakeHost(), DaemonReloadBatcher()
+    host = FakeHost()
+    reloads = DaemonReloadBatcher()
     host.answer(RELOAD, exit_code=1, stderr="Connection timed out")
     with pytest.raises(TransientError):
         reloads.reload(host)
@@ -119,7 +125,8 @@ def test_reload_runs_again_after_failure() -> None:
 
 
 def test_deferred_reload_runs_once_unless_another_reload_ran_first() -> None:
-    host, reloads = FakeHost(), DaemonReloadBatcher()
+    host = FakeHost()
+    reloads = DaemonReloadBatcher()
     host.answer(RELOAD)
     counts = []
     for steps in (

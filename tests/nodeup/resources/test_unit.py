@@ -134,7 +134,8 @@ def test_unit_state_is_verified_after_systemctl_succeeds(host: FakeHost, systemd
 def test_activating_unit_is_awaited_instead_of_restarted(host: FakeHost, systemd: FakeSystemd) -> None:
     converge_unit(KUBELET, host)
     unit = systemd.unit("kubelet.service")
-    unit.active, unit.looks = "activating", 3
+    unit.active = "activating"
+    unit.looks = 3
 
     assert converge_unit(KUBELET, host) == ""
 
@@ -144,7 +145,8 @@ def test_activating_unit_is_awaited_instead_of_restarted(host: FakeHost, systemd
 def test_activating_unit_with_outdated_inputs_is_restarted(host: FakeHost, systemd: FakeSystemd) -> None:
     converge_unit(KUBELET, host)
     unit = systemd.unit("kubelet.service")
-    unit.active, unit.looks = "activating", 3
+    unit.active = "activating"
+    unit.looks = 3
     host.write("/var/lib/kubelet/kubelet.conf", b"something else")
 
     assert converge_unit(KUBELET, host) == ""
@@ -155,7 +157,8 @@ def test_activating_unit_with_outdated_inputs_is_restarted(host: FakeHost, syste
 def test_crash_looping_unit_is_restarted_instead_of_awaited(host: FakeHost, systemd: FakeSystemd) -> None:
     converge_unit(KUBELET, host)
     unit = systemd.unit("kubelet.service")
-    unit.active, unit.sub = "activating", "auto-restart"
+    unit.active = "activating"
+    unit.sub = "auto-restart"
 
     assert converge_unit(KUBELET, host) == ""
 
@@ -254,7 +257,8 @@ def test_unit_with_unmanaged_state_is_written_but_not_started(host: FakeHost, sy
 
 
 def test_daemon_reload_is_deferred_for_unit_that_is_not_started(host: FakeHost, systemd: FakeSystemd) -> None:
-    unit, context = Unit(name="logrotate.service", definition="[Service]\nExecStart=/bin/new\n"), run_context(host)
+    unit = Unit(name="logrotate.service", definition="[Service]\nExecStart=/bin/new\n")
+    context = run_context(host)
     host.write(unit.path(context), b"[Service]\nExecStart=/bin/old\n", mode=0o644)
 
     unit.apply(host, context, unit.read(host, context))

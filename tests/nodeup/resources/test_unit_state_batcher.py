@@ -15,9 +15,11 @@ NAMES = [f"{letter}.service" for letter in "abcdefg"]
 
 
 def test_concurrent_unit_queries_are_batched_into_next_call() -> None:
-    host, batcher = FakeHost(), UnitStateBatcher()
+    host = FakeHost()
+    batcher = UnitStateBatcher()
     systemd = FakeSystemd(host, units={name: FakeUnit(active=f"{name[0]}-state") for name in NAMES})
-    started, release = threading.Event(), threading.Event()
+    started = threading.Event()
+    release = threading.Event()
 
     def hold(argv: tuple[str, ...]) -> CommandResult:
         started.set()
@@ -40,7 +42,8 @@ def test_concurrent_unit_queries_are_batched_into_next_call() -> None:
 
 
 def test_sequential_unit_queries_are_not_cached() -> None:
-    host, batcher = FakeHost(), UnitStateBatcher()
+    host = FakeHost()
+    batcher = UnitStateBatcher()
     systemd = FakeSystemd(host, units={"a.service": FakeUnit()})
     batcher.show(host, "a.service")
     systemd.unit("a.service").active = "active"

@@ -35,7 +35,8 @@ class _RenewDuringWait(threading.Event):
 
 
 def test_renewal_lock_is_available_while_apply_waits_to_retry(tmp_path: Path) -> None:
-    host, clock = RootedHost(tmp_path), SystemClock()
+    host = RootedHost(tmp_path)
+    clock = SystemClock()
     arguments = _build_parser("apply").parse_args(
         ["apply", "--conf", str(tmp_path / "away"), "--root", str(tmp_path), "--retries", "-1"]
     )
@@ -49,7 +50,8 @@ def test_renewal_lock_is_available_while_apply_waits_to_retry(tmp_path: Path) ->
 
 
 def test_apply_attempt_after_certificate_renewal_is_recorded_as_new_run(tmp_path: Path) -> None:
-    host, clock = RootedHost(tmp_path), SystemClock()
+    host = RootedHost(tmp_path)
+    clock = SystemClock()
     first = create_recorder(host, clock, "apply")
     assert renew_recorder_if_superseded(host, clock, first) is first
 

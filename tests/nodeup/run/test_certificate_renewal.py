@@ -28,7 +28,8 @@ def test_renewal_keeps_certificate_if_config_cannot_be_read(tmp_path: Path) -> N
 
 
 def test_renewal_does_not_overwrite_status_of_last_apply(tmp_path: Path) -> None:
-    host, clock = RootedHost(tmp_path), SystemClock()
+    host = RootedHost(tmp_path)
+    clock = SystemClock()
     ProgressReporter(host, clock).report_failure(TransientError("no mirror delivered kubelet"))
 
     with pytest.raises(NotFoundError):

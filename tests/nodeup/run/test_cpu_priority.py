@@ -15,7 +15,8 @@ from tests.fakes.host import FakeHost
 
 @pytest.mark.parametrize(("settled", "told"), [("20261224T120000Z", [NICENESS]), ("", [])], ids=["made before", "new"])
 def test_priority_is_lowered_only_on_already_configured_machine(settled: str, told: list[int]) -> None:
-    host, nice = FakeHost(), list[int]()
+    host = FakeHost()
+    nice = list[int]()
     write_manifest(host, OwnershipManifest(settled=settled))
 
     lower_priority_if_configured(host, nice.append)

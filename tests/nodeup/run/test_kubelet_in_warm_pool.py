@@ -25,7 +25,8 @@ def _plan(state: str) -> list[AnyResource]:
 @pytest.mark.parametrize("state", ["Warmed:Stopped", "Warmed:Running", "Warmed:Hibernated"])
 def test_kubelet_runs_only_in_service_although_no_images_are_listed(state: str) -> None:
     machine = Machine()
-    kubelet, watcher = machine.systemd.unit("kubelet.service"), machine.systemd.unit("nodeup-warm-pool.service")
+    kubelet = machine.systemd.unit("kubelet.service")
+    watcher = machine.systemd.unit("nodeup-warm-pool.service")
 
     # The second round is an instance that returns to the pool on scale-in.
     for _ in range(2):
@@ -41,7 +42,8 @@ def test_kubelet_runs_only_in_service_although_no_images_are_listed(state: str) 
 def test_warm_run_completes_after_hook_tried_to_start_kubelet() -> None:
     machine = Machine()
     kubelet = machine.systemd.unit("kubelet.service")
-    kubelet.condition, kubelet.tried = False, 1
+    kubelet.condition = False
+    kubelet.tried = 1
 
     assert machine.apply(*_plan("Warmed:Stopped")).is_complete
 

@@ -4,7 +4,9 @@ from pathlib import Path
 
 from nodeup.run.old_versions import find_running_copy, remove_old_copies, select_removable_copies
 
-OWN, OLD, OLDER = "0123456789abcdef", "fedcba9876543210", "00000000000000aa"
+OWN = "0123456789abcdef"
+OLD = "fedcba9876543210"
+OLDER = "00000000000000aa"
 
 
 def create_unpacked_copy(directory: Path, name: str) -> Path:
@@ -23,7 +25,8 @@ def add_fake_process(proc: Path, pid: int, program: Path) -> None:
 
 
 def test_old_unpacked_nodeup_versions_are_removed_unless_in_use(tmp_path: Path) -> None:
-    agents, proc = tmp_path / "agents", tmp_path / "proc"
+    agents = tmp_path / "agents"
+    proc = tmp_path / "proc"
     own, old, older = (create_unpacked_copy(agents, name) for name in (OWN, OLD, OLDER))
     (agents / f"{OLD}.77").mkdir()
     (agents / f"{OLD}.78").mkdir()

@@ -19,7 +19,8 @@ def test_apply_lock_works_if_run_directory_is_full(tmp_path: Path, monkeypatch: 
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(os, "pwrite", full)
-    host, clock = RootedHost(tmp_path), FakeClock()
+    host = RootedHost(tmp_path)
+    clock = FakeClock()
     with (
         hold_apply_lock(host, clock),
         pytest.raises(BusyError, match="already running on this machine: another process"),
@@ -29,7 +30,8 @@ def test_apply_lock_works_if_run_directory_is_full(tmp_path: Path, monkeypatch: 
 
 
 def test_apply_can_share_its_lock_with_one_certificate_renewal_but_not_with_another_apply(tmp_path: Path) -> None:
-    host, clock = RootedHost(tmp_path), FakeClock()
+    host = RootedHost(tmp_path)
+    clock = FakeClock()
     with hold_apply_lock(host, clock) as lock:
         with pytest.raises(BusyError), hold_renewal_lock(host, clock):
             pass
@@ -50,7 +52,8 @@ def test_apply_can_share_its_lock_with_one_certificate_renewal_but_not_with_anot
 
 
 def test_apply_lock_error_mentions_pid_of_certificate_renewal_that_holds_the_lock(tmp_path: Path) -> None:
-    host, clock = RootedHost(tmp_path), FakeClock()
+    host = RootedHost(tmp_path)
+    clock = FakeClock()
     with (
         hold_renewal_lock(host, clock),
         pytest.raises(BusyError, match=f"process {os.getpid()}, since"),

@@ -22,7 +22,8 @@ GOOD = ConvergeResult(
 
 
 def test_final_status_is_persisted_across_reboots() -> None:
-    host, clock = FakeHost({BOOT_ID: b"boot-1\n"}), FakeClock()
+    host = FakeHost({BOOT_ID: b"boot-1\n"})
+    clock = FakeClock()
     progress = ProgressReporter(host, clock)
     progress.start_attempt(1)
     progress.start_phase("load")
@@ -39,7 +40,8 @@ def test_final_status_is_persisted_across_reboots() -> None:
 
 
 def test_timeline_includes_finished_steps_while_others_run() -> None:
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     progress = ProgressReporter(host, clock)
     progress.start_attempt(1)
     progress.start_phase("apply")

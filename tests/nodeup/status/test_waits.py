@@ -10,7 +10,8 @@ from tests.fakes.host import FakeHost
 
 
 def test_wait_reason_of_a_step_stays_in_status_until_it_is_cleared() -> None:
-    host, clock = FakeHost(), FakeClock()
+    host = FakeHost()
+    clock = FakeClock()
     progress = ProgressReporter(host, clock)
     kubelet = WaitingEntry(
         reason="kubelet.service to answer",

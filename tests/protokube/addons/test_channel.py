@@ -137,7 +137,8 @@ def _addon(**fields: str) -> Addon:
 
 
 def test_select_addons_filters_by_kubernetes_version_and_reports_invalid_ranges() -> None:
-    old, new = _addon(kubernetes_version="<1.30.0", id="old"), _addon(kubernetes_version=">=1.30.0", id="new")
+    old = _addon(kubernetes_version="<1.30.0", id="old")
+    new = _addon(kubernetes_version=">=1.30.0", id="new")
     invalid = _addon(name="b", kubernetes_version="1.30")
     selection = select_addons((old, new, invalid), Version.parse("v1.36.2"))
     assert selection.addons == (new,)
@@ -147,5 +148,6 @@ def test_select_addons_filters_by_kubernetes_version_and_reports_invalid_ranges(
 
 
 def test_later_addon_overrides_earlier_one_with_same_name() -> None:
-    first, second = _addon(manifest_hash="1"), _addon(manifest_hash="2")
+    first = _addon(manifest_hash="1")
+    second = _addon(manifest_hash="2")
     assert select_addons((first, second), Version.parse("1.36.2")).addons == (second,)

@@ -52,7 +52,10 @@ class AddonTestbed:
     """A state store in a directory, a cluster, and its control-plane nodes."""
 
     def __init__(self, directory: Path, cluster: KubeCluster, url: str) -> None:
-        self.directory, self.cluster, self.url, self.clock = directory, cluster, url, FakeClock()
+        self.directory = directory
+        self.cluster = cluster
+        self.url = url
+        self.clock = FakeClock()
         self.channel = f"file://{directory}/channel.yaml"
         self.entries: dict[str, dict[str, Any]] = {}
 
@@ -485,6 +488,7 @@ def test_cached_channel_is_used_and_reported_on_any_store_error(status: int) -> 
         FakeResponse(status=status),
     ]
     with http_server(lambda _: answers.pop(0)) as server:
-        cached, url = AddonCache(FakeHost(), {}), f"{server.url}/channel.yaml"
+        cached = AddonCache(FakeHost(), {})
+        url = f"{server.url}/channel.yaml"
         assert cached.read_channel(url) == cached.read_channel(url)
         assert "using the cached copy" in cached.troubles[url]

@@ -51,7 +51,8 @@ class BalancerNode:
     """A node that runs protokube's balancer in a separate thread."""
 
     def __init__(self, cluster: ApiServers, host: FakeHost, given: tuple[str, ...], clock: Clock | None = None) -> None:
-        self._cluster, self.port = cluster, free_port()
+        self._cluster = cluster
+        self.port = free_port()
         balancer = BalancerSettings(listen=f"127.0.0.1:{self.port}", servers=given)
         config = ProtokubeConfig(cluster_name="c.example.com", node_name="node-1", balancer=balancer)
         self._duty = ApiBalancer(config, balancer, host, clock or SystemClock())
@@ -97,7 +98,8 @@ class BalancerNode:
 
     @contextmanager
     def running(self) -> Iterator[BalancerNode]:
-        loop, daemon = asyncio.new_event_loop(), Daemon("protokube")
+        loop = asyncio.new_event_loop()
+        daemon = Daemon("protokube")
 
         def run() -> None:
             loop.run_until_complete(self.run(daemon))
@@ -125,7 +127,8 @@ def make_host(cluster: ApiServers) -> FakeHost:
 
 
 def test_balancer_fails_over_when_active_api_server_is_killed(cluster: ApiServers) -> None:
-    first, second = cluster.start(), cluster.start()
+    first = cluster.start()
+    second = cluster.start()
     with BalancerNode(cluster, make_host(cluster), (first.address, second.address)).running() as node:
         node.wait_for_health((first, "ready"), (second, "ready"))
         node.wait_until_serving()
@@ -145,7 +148,8 @@ def test_balancer_fails_over_when_active_api_server_is_killed(cluster: ApiServer
 
 
 def test_rebooted_node_uses_discovered_servers_if_configured_ones_are_down(cluster: ApiServers) -> None:
-    given, learned = cluster.start(), cluster.start()
+    given = cluster.start()
+    learned = cluster.start()
     host = make_host(cluster)
     with BalancerNode(cluster, host, (given.address,)).running() as node:
         node.wait_for_health((given, "ready"), (learned, "ready"))
@@ -157,7 +161,8 @@ def test_rebooted_node_uses_discovered_servers_if_configured_ones_are_down(clust
 
 
 def test_corrupt_server_list_is_ignored_and_rewritten(cluster: ApiServers) -> None:
-    server, host = cluster.start(), make_host(cluster)
+    server = cluster.start()
+    host = make_host(cluster)
     host.write(KNOWN, b"\0" * 64)
     with BalancerNode(cluster, host, (server.address,)).running() as node:
         node.wait_for_health((server, "ready"))
@@ -218,7 +223,8 @@ def test_server_with_mismatched_certificate_is_not_ready(cluster: ApiServers) ->
 
 
 def test_server_counts_as_ready_before_node_has_client_certificate(cluster: ApiServers) -> None:
-    server, host = cluster.start(), FakeHost()
+    server = cluster.start()
+    host = FakeHost()
     with BalancerNode(cluster, host, (server.address,)).running() as node:
         node.wait_for_health((server, "ready"))
         assert server.looks == 0
@@ -250,7 +256,8 @@ def test_tls_context_is_kept_until_corrupt_kubeconfig_is_repaired(cluster: ApiSe
 
 
 def test_health_timestamp_is_reset_after_clock_is_set_back(cluster: ApiServers) -> None:
-    server, clock = cluster.start(), FakeClock()
+    server = cluster.start()
+    clock = FakeClock()
     with BalancerNode(cluster, make_host(cluster), (server.address,), clock).running() as node:
         node.wait_for_health((server, "ready"))
         clock.jump(-timedelta(hours=2))
@@ -264,7 +271,8 @@ def test_health_timestamp_is_reset_after_clock_is_set_back(cluster: ApiServers) 
 
 
 def test_socket_unit_that_stands_in_for_balancer_is_stopped_only_after_api_server_is_ready(cluster: ApiServers) -> None:
-    server, host = cluster.start(), make_host(cluster)
+    server = cluster.start()
+    host = make_host(cluster)
     server.failing = "poststarthook/start-informers"
     node = BalancerNode(cluster, host, (server.address,))
     spare = socket.create_server(("127.0.0.1", node.port))
@@ -287,7 +295,8 @@ def test_socket_unit_that_stands_in_for_balancer_is_stopped_only_after_api_serve
 
 def test_port_in_use_is_reported_and_bind_is_retried(cluster: ApiServers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(component, "BIND_RETRY_INTERVAL", timedelta(milliseconds=20))
-    server, host = cluster.start(), make_host(cluster)
+    server = cluster.start()
+    host = make_host(cluster)
     host.answer(("systemctl", "stop"))
     node = BalancerNode(cluster, host, (server.address,))
     with socket.create_server(("127.0.0.1", node.port)), node.running():
@@ -301,9 +310,11 @@ def test_port_in_use_is_reported_and_bind_is_retried(cluster: ApiServers, monkey
 
 
 def test_port_bound_during_shutdown_is_released(cluster: ApiServers) -> None:
-    server, host = cluster.start(), make_host(cluster)
+    server = cluster.start()
+    host = make_host(cluster)
     node = BalancerNode(cluster, host, (server.address,))
-    stop_requested, may_continue = threading.Event(), threading.Event()
+    stop_requested = threading.Event()
+    may_continue = threading.Event()
 
     def stop(_: tuple[str, ...]) -> CommandResult | None:
         stop_requested.set()

@@ -24,7 +24,8 @@ from tests.support.kube_api_server import require_program
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 ROOT = Path(__file__).resolve().parents[3]
-SERVERS, NODE = (31, 32), 21
+SERVERS = (31, 32)
+NODE = 21
 #: The third etcd machine has no API server.
 ETCDS = (*SERVERS, 33)
 _PREPARE = """
@@ -42,7 +43,8 @@ class ControlPlane:
     """
 
     def __init__(self, directory: Path, network: Network) -> None:
-        self._directory, self._network = directory, network
+        self._directory = directory
+        self._network = network
         self._program = require_program("KUBE_APISERVER", "Kubernetes' API server")
         self._kubectl = require_program("KUBECTL", "Kubernetes' command line")
         cluster = ApiServers(directory)
@@ -57,7 +59,8 @@ class ControlPlane:
         return f"{self._network.namespace}-{number}"
 
     def _start_etcd(self, number: int) -> subprocess.Popen[bytes]:
-        clients, peers = "http://127.0.0.1:2379", {each: f"http://{PREFIX}.{each}:2380" for each in ETCDS}
+        clients = "http://127.0.0.1:2379"
+        peers = {each: f"http://{PREFIX}.{each}:2380" for each in ETCDS}
         members = ",".join(f"etcd-{each}={url}" for each, url in peers.items())
         return self._network.serve(
             etcd_binaries() / "etcd",

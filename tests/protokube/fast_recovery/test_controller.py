@@ -31,7 +31,8 @@ class RecoveryTestbed:
     """A machine that booted ten seconds ago."""
 
     def __init__(self, cluster: KubeCluster, url: str) -> None:
-        self.cluster, self.clock = cluster, FakeClock()
+        self.cluster = cluster
+        self.clock = FakeClock()
         stat = " ".join(["1 (systemd) S", *(["0"] * 18), "0"])
         self.host = FakeHost({KUBECONFIG: kubeconfig(url), "/proc/uptime": b"10 0", "/proc/1/stat": stat.encode()})
         self.host.answer(REVIVE, stdout="kube-scheduler-cp-a starts again")

@@ -45,7 +45,8 @@ def test_marker_is_published_at_once_even_during_a_task() -> None:
 
 @pytest.mark.parametrize(("abi", "age", "status"), [(41, 60, "True"), (40, 60, "False"), (41, 3600, "False")])
 def test_other_kernel_since_the_boot_needs_no_marker(tmp_path: Path, abi: int, age: int, status: str) -> None:
-    host, initrd = RootedHost(tmp_path), f"/boot/initrd.img-6.1.0-{abi}-amd64"
+    host = RootedHost(tmp_path)
+    initrd = f"/boot/initrd.img-6.1.0-{abi}-amd64"
     for path, content in (PROC | {"/proc/sys/kernel/osrelease": b"6.1.0-40-amd64\n", initrd: b""}).items():
         host.write(path, content)
     os.utime(host.local_path(initrd), (time.time() - age,) * 2)
@@ -56,7 +57,9 @@ def test_other_kernel_since_the_boot_needs_no_marker(tmp_path: Path, abi: int, a
 @pytest.mark.extended
 @pytest.mark.skipif(not shutil.which("rpmbuild"), reason="needs rpm and rpmbuild")
 def test_core_packages_that_rpm_installed_since_the_boot_need_a_reboot(tmp_path: Path) -> None:
-    host, database, now = FakeHost(PROC | {"/usr/bin/rpm": b""}), f"--dbpath={tmp_path}/db", datetime.now(UTC)
+    host = FakeHost(PROC | {"/usr/bin/rpm": b""})
+    database = f"--dbpath={tmp_path}/db"
+    now = datetime.now(UTC)
     host.answer(["rpm"], effect=lambda argv: LocalHost().run([*argv, database], timeout=HOUR))
     with pytest.raises(AgentError, match="cannot list"):
         check_reboot(host, now)

@@ -24,7 +24,8 @@ from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
 from tests.fakes.renewal_cluster import RenewalCluster, kubeconfig
 
-DAY, MINUTE = timedelta(days=1), timedelta(minutes=1)
+DAY = timedelta(days=1)
+MINUTE = timedelta(minutes=1)
 RENEW = (DEFAULT_NODEUP_PATH, "certs", "renew", "kubelet", "--keep-keys", "--yes", "--json")
 
 
@@ -32,7 +33,8 @@ class FakeNodeupCerts:
     """A fake `nodeup certs` command on a machine with one certificate."""
 
     def __init__(self, host: FakeHost, clock: FakeClock, *, valid_for: timedelta) -> None:
-        self._clock, self._valid_for = clock, valid_for
+        self._clock = clock
+        self._valid_for = valid_for
         self.begin, self.end = compute_validity_period(valid_for, clock.now())
         self.renewed: list[datetime] = []
         self.stale = ""
@@ -48,7 +50,8 @@ class FakeNodeupCerts:
         host.touch(KUBECONFIG, self._clock.now())
 
     def _list(self, argv: tuple[str, ...]) -> CommandResult:
-        now, renew_at = self._clock.now(), self.begin + (self.end - self.begin) * 2 / 3
+        now = self._clock.now()
+        renew_at = self.begin + (self.end - self.begin) * 2 / 3
         item = {
             "name": "kubelet",
             "file": KUBECONFIG,
@@ -81,7 +84,8 @@ class RenewalTestbed:
     """A node with access to an API server."""
 
     def __init__(self, url: str, clock: FakeClock) -> None:
-        self.url, self.clock = url, clock
+        self.url = url
+        self.clock = clock
         self.host = FakeHost({KUBECONFIG: kubeconfig(url)})
 
     def make_controller(self, place: RenewalRole = RenewalRole.CONTROL_PLANE) -> RenewalController:
@@ -112,7 +116,8 @@ def scene(cluster: RenewalCluster) -> Iterator[RenewalTestbed]:
 @pytest.mark.parametrize("place", [RenewalRole.API_SERVER, RenewalRole.WORKER])
 def test_ten_minute_certificate_is_always_renewed_before_expiry(scene: RenewalTestbed, place: RenewalRole) -> None:
     nodeup = FakeNodeupCerts(scene.host, scene.clock, valid_for=10 * MINUTE)
-    controller, begin = scene.make_controller(place), scene.clock.now()
+    controller = scene.make_controller(place)
+    begin = scene.clock.now()
 
     scene.run(controller, timedelta(hours=1))
 
@@ -123,10 +128,8 @@ def test_ten_minute_certificate_is_always_renewed_before_expiry(scene: RenewalTe
 
 
 def test_manually_issued_short_lived_certificate_is_renewed_before_expiry(scene: RenewalTestbed) -> None:
-    nodeup, controller = (
-        FakeNodeupCerts(scene.host, scene.clock, valid_for=455 * DAY),
-        scene.make_controller(RenewalRole.API_SERVER),
-    )
+    nodeup = FakeNodeupCerts(scene.host, scene.clock, valid_for=455 * DAY)
+    controller = scene.make_controller(RenewalRole.API_SERVER)
     scene.run(controller, timedelta(hours=1))
 
     nodeup.renew_by_hand(scene.host, valid_for=10 * MINUTE)
@@ -261,10 +264,8 @@ def test_renewal_works_after_clock_was_year_ahead_at_boot(scene: RenewalTestbed)
 
 
 def test_certificate_issued_with_fast_clock_is_reissued_after_clock_is_corrected(scene: RenewalTestbed) -> None:
-    nodeup, controller = (
-        FakeNodeupCerts(scene.host, scene.clock, valid_for=300 * DAY),
-        scene.make_controller(RenewalRole.API_SERVER),
-    )
+    nodeup = FakeNodeupCerts(scene.host, scene.clock, valid_for=300 * DAY)
+    controller = scene.make_controller(RenewalRole.API_SERVER)
     scene.clock.jump(400 * DAY)
     scene.run(controller, 5 * MINUTE)
     assert nodeup.begin > scene.clock.now() - 3 * DAY

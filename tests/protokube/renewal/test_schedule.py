@@ -14,7 +14,8 @@ from protokube.renewal.schedule import (
 )
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-MINUTE, DAY = timedelta(minutes=1), timedelta(days=1)
+MINUTE = timedelta(minutes=1)
+DAY = timedelta(days=1)
 
 
 def make_certificate(name: str, *, valid_for: timedelta, issued: datetime, now: datetime) -> RenewableCertificate:
@@ -32,7 +33,8 @@ def make_certificate(name: str, *, valid_for: timedelta, issued: datetime, now: 
 @pytest.mark.parametrize("lateness", [0.0, 0.5, 0.999])
 def test_ten_minute_certificates_are_renewed_in_time_over_one_day(lateness: float) -> None:
     issued = {"kubelet": NOW, "kops-controller": NOW + timedelta(seconds=9)}
-    now, renewals = NOW, 0
+    now = NOW
+    renewals = 0
     while now < NOW + DAY:
         certificates = tuple(
             make_certificate(name, valid_for=10 * MINUTE, issued=at, now=now) for name, at in issued.items()

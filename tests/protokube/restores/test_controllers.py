@@ -19,7 +19,8 @@ from tests.fakes.clock import FakeClock
 from tests.fakes.host import FakeHost
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-CNI_FILE, ADDRESSES = "/etc/cni/net.d/10-containerd-net.conflist", "/var/lib/cni/networks/k8s-pod-network"
+CNI_FILE = "/etc/cni/net.d/10-containerd-net.conflist"
+ADDRESSES = "/var/lib/cni/networks/k8s-pod-network"
 
 
 def list_observations(history: str) -> list[tuple[str, int]]:
@@ -71,7 +72,8 @@ def test_failed_kubelet_restart_is_repeated_and_corrupt_state_is_ignored() -> No
     ],
 )
 def test_node_inherits_only_from_recently_discarded_nodes(history: str, expected: str) -> None:
-    inventory, now = NodeInventory(), NOW
+    inventory = NodeInventory()
+    now = NOW
     for uid, revision in list_observations(history):
         now += timedelta(minutes=10)
         inventory = inventory.with_listing({uid}, revision, now)

@@ -35,12 +35,15 @@ from tests.support.etcd_server import running_etcd
 
 pytestmark = pytest.mark.kubernetes
 
-STATE, CA = "/var/lib/node-agents/protokube", "/etc/kubernetes/kops-controller/kubernetes-ca"
+STATE = "/var/lib/node-agents/protokube"
+CA = "/etc/kubernetes/kops-controller/kubernetes-ca"
 ROLES = {"discarded": "Node", "deleted": "Node", "control-plane": "ControlPlane"}
 
 
 def test_discarded_node_keeps_labels_and_renewal_and_deleted_node_does_not(tmp_path: Path) -> None:
-    snapshot, tools, ca = tmp_path / "snapshot", etcd_binaries(), get_test_ca()
+    snapshot = tmp_path / "snapshot"
+    tools = etcd_binaries()
+    ca = get_test_ca()
     with ExitStack() as components:
         with running_cluster(tmp_path / "before") as (cluster, etcd_url):
             host(tools / "etcdctl", f"--endpoints={etcd_url}", "snapshot", "save", snapshot)
@@ -102,7 +105,9 @@ def read_state(machine: FakeHost) -> dict[str, object]:
 
 def request_renewal(machine: FakeHost, name: str, uid: str) -> None:
     """Ask for the renewal of a kubelet certificate that names a Node's UID."""
-    key, now, ca = generate_rsa_key(), datetime.now(UTC), get_test_ca()
+    key = generate_rsa_key()
+    now = datetime.now(UTC)
+    ca = get_test_ca()
     subject = CertificateRequest(common_name=f"system:node:{name}", organization=("system:nodes",))
     first = issue_certificate(subject, signer=ca, key=key, not_before=now - timedelta(2), not_after=now + timedelta(99))
     request = build_renewal_csr(first, key)

@@ -74,7 +74,8 @@ def test_task_announced_while_unit_is_exiting_starts_in_the_next_pass() -> None:
 
 
 def test_unit_that_keeps_exiting_is_restarted_with_backoff_and_reported() -> None:
-    machine, times = Machine(), []
+    machine = Machine()
+    times = []
     for second in range(130):
         machine.controller.reconcile(replace(NODE, task="first"))
         if machine.states.pop(TASK_UNIT.name, None):

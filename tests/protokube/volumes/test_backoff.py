@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from protokube.volumes.backoff import MAX_REQUESTED_DELAY, compute_backoff
 
-FIRST, LONGEST = timedelta(seconds=10), timedelta(minutes=1)
+FIRST = timedelta(seconds=10)
+LONGEST = timedelta(minutes=1)
 
 
 def test_backoff_doubles_up_to_maximum() -> None:

@@ -23,7 +23,8 @@ from tests.fakes.host import FakeHost
 from tests.protokube.volumes.views import NOW, STORE_HAS_NO_DATA
 from tests.support.ec2 import CREDENTIALS, Ec2Region, ec2_region
 
-HOURS, SOON = timedelta(hours=2), timedelta(minutes=3)
+HOURS = timedelta(hours=2)
+SOON = timedelta(minutes=3)
 
 
 @pytest.fixture
@@ -38,7 +39,8 @@ class WaitingNode:
     """An instance that waits for the volumes of its etcd clusters."""
 
     def __init__(self, region: Ec2Region, directory: Path, *etcd_clusters: str, group: str = "") -> None:
-        self.instance, self.clock = region.instance(), FakeClock()
+        self.instance = region.instance()
+        self.clock = FakeClock()
         wanted = tuple(
             DesiredVolume(
                 cluster_name=region.cluster,
@@ -64,7 +66,9 @@ def _build_query(region: Ec2Region, etcd_cluster: str, group: str) -> VolumeQuer
 
 
 def test_freed_volume_is_attached_promptly_after_clock_is_set_back(region: Ec2Region, tmp_path: Path) -> None:
-    volume, node, other = region.volume("a"), WaitingNode(region, tmp_path, "main"), region.instance()
+    volume = region.volume("a")
+    node = WaitingNode(region, tmp_path, "main")
+    other = region.instance()
     region.client.attach_volume(VolumeId=volume, InstanceId=other, Device=DEVICE_NAMES[0])
     node.run(node.controllers[0], timedelta(seconds=5))
 
@@ -76,7 +80,8 @@ def test_freed_volume_is_attached_promptly_after_clock_is_set_back(region: Ec2Re
 
 
 def test_failed_attach_is_retried_promptly_after_clock_is_set_back(region: Ec2Region, tmp_path: Path) -> None:
-    volume, node = region.volume("a"), WaitingNode(region, tmp_path, "main")
+    volume = region.volume("a")
+    node = WaitingNode(region, tmp_path, "main")
     region.errors["AttachVolume"] = ["RequestLimitExceeded"] * 2
     node.run(node.controllers[0], timedelta(seconds=5))
     assert region.owners() == {}
@@ -90,7 +95,8 @@ def test_failed_attach_is_retried_promptly_after_clock_is_set_back(region: Ec2Re
 def test_events_volume_does_not_wait_longer_for_main_volume_if_clock_is_set_back(
     region: Ec2Region, tmp_path: Path
 ) -> None:
-    volume, node = region.volume("a", etcd="events"), WaitingNode(region, tmp_path, "main", "events")
+    volume = region.volume("a", etcd="events")
+    node = WaitingNode(region, tmp_path, "main", "events")
     node.run(node.controllers[1], timedelta(seconds=5))
 
     node.clock.jump(-HOURS)
@@ -100,7 +106,8 @@ def test_events_volume_does_not_wait_longer_for_main_volume_if_clock_is_set_back
 
 
 def test_node_keeps_waiting_for_own_volume_after_clock_is_set_forward(region: Ec2Region, tmp_path: Path) -> None:
-    other_volume, node = region.volume("a"), WaitingNode(region, tmp_path, "main", group="control-plane-b")
+    other_volume = region.volume("a")
+    node = WaitingNode(region, tmp_path, "main", group="control-plane-b")
     node.run(node.controllers[0], timedelta(seconds=15))
 
     node.clock.jump(HOURS)

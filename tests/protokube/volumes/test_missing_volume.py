@@ -31,7 +31,8 @@ class BootedNode:
     """A node of one instance group that runs protokube's volume controller on a virtual clock."""
 
     def __init__(self, cloud: Cloud, group: str, directory: Path) -> None:
-        self.instance, self.clock = cloud.instance(cloud.zones[0]), FakeClock()
+        self.instance = cloud.instance(cloud.zones[0])
+        self.clock = FakeClock()
         query = replace(cloud.query(), instance_group=group)
         find = VolumeSelector(by=VolumeLookupMethod.CLOUD, value=cloud.cloud, query=query)
         config = ProtokubeConfig(
@@ -69,7 +70,8 @@ def test_node_gets_its_own_volume_if_that_is_created_late(cloud: Cloud, tmp_path
 
 
 def test_node_takes_other_members_volume_if_no_machine_claims_it(cloud: Cloud, tmp_path: Path) -> None:
-    other, node = cloud.volume("a"), BootedNode(cloud, "control-plane-b", tmp_path)
+    other = cloud.volume("a")
+    node = BootedNode(cloud, "control-plane-b", tmp_path)
     node.run(minutes=9)
     assert cloud.owners() == {}
 
@@ -95,7 +97,8 @@ def test_replacement_node_gets_its_volume_although_another_node_has_waited_for_h
 
 def test_failed_volume_listings_do_not_restart_the_wait_for_own_volume(tmp_path: Path) -> None:
     with CLOUDS["openstack"]() as cloud:
-        other, node = cloud.volume("a"), BootedNode(cloud, "control-plane-b", tmp_path)
+        other = cloud.volume("a")
+        node = BootedNode(cloud, "control-plane-b", tmp_path)
         node.run(minutes=5)
         cloud.refuse(busy=True)
         node.run(minutes=6)

@@ -56,7 +56,8 @@ class Ec2Node:
     """An EC2 instance with a protokube configuration like the one that nodeup writes."""
 
     def __init__(self, sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.sandbox, self.instance = sandbox, region.instance()
+        self.sandbox = sandbox
+        self.instance = region.instance()
         for name, value in region.environment(self.instance).items():
             monkeypatch.setenv(name, value)
         self.store = sandbox.directory / "backups"
@@ -74,7 +75,8 @@ class Ec2Node:
 def test_new_cloud_volume_is_attached_formatted_and_made_available_to_etcd_manager(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, node = region.volume("a"), Ec2Node(sandbox, region, monkeypatch)
+    volume = region.volume("a")
+    node = Ec2Node(sandbox, region, monkeypatch)
 
     waiting = node.settle()
     assert (waiting["phase"], waiting["code"]) == ("attached", "no-device")
@@ -93,7 +95,8 @@ def test_new_cloud_volume_is_attached_formatted_and_made_available_to_etcd_manag
 def test_volume_stays_available_to_etcd_manager_if_cloud_api_is_unreachable(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, node = region.volume("a"), Ec2Node(sandbox, region, monkeypatch)
+    volume = region.volume("a")
+    node = Ec2Node(sandbox, region, monkeypatch)
     sandbox.plug_in(sandbox.create_device(), volume.replace("-", ""))
     node.settle()
     published = sandbox.read_publication()
@@ -110,7 +113,8 @@ def test_volume_stays_available_to_etcd_manager_if_cloud_api_is_unreachable(
 def test_blank_volume_is_formatted_although_the_cluster_had_data(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, node = region.volume("a"), Ec2Node(sandbox, region, monkeypatch)
+    volume = region.volume("a")
+    node = Ec2Node(sandbox, region, monkeypatch)
     (node.store / "control").mkdir()
     (node.store / "control/etcd-cluster-created").write_text("{}")
     device = sandbox.create_device()
@@ -121,7 +125,9 @@ def test_blank_volume_is_formatted_although_the_cluster_had_data(
 def test_deleted_volume_of_a_running_node_is_replaced_by_a_new_one(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old, node, device = region.volume("a"), Ec2Node(sandbox, region, monkeypatch), sandbox.create_device("old")
+    old = region.volume("a")
+    node = Ec2Node(sandbox, region, monkeypatch)
+    device = sandbox.create_device("old")
     node.settle()
     sandbox.plug_in(device, old.replace("-", ""))
     assert node.settle()["phase"] == "published"
@@ -146,7 +152,8 @@ def test_deleted_volume_of_a_running_node_is_replaced_by_a_new_one(
     assert cast("list[str]", result["operations"])[:3] == ["systemctl stop", "systemctl kill", "umount --lazy"]
     assert sandbox("ls", "/run/node-agents/volumes") == ""
 
-    new, device = region.volume("a"), sandbox.create_device("new")
+    new = region.volume("a")
+    device = sandbox.create_device("new")
     fill_with_noise(device)
     assert node.settle()["reason"] == f"attached volume {new} of etcd main to appear as a block device"
     sandbox.plug_in(device, new.replace("-", ""))
@@ -158,7 +165,9 @@ def test_deleted_volume_of_a_running_node_is_replaced_by_a_new_one(
 def test_volume_that_is_mounted_elsewhere_with_other_files_is_used(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, node, device = region.volume("a"), Ec2Node(sandbox, region, monkeypatch), sandbox.create_device()
+    volume = region.volume("a")
+    node = Ec2Node(sandbox, region, monkeypatch)
+    device = sandbox.create_device()
     run_checked("mkfs.ext4", "-q", device)
     sandbox("sh", "-ec", f"mkdir /mnt/other; mount {device} /mnt/other; echo kept > /mnt/other/notes")
     sandbox.plug_in(device, volume.replace("-", ""))
@@ -170,7 +179,8 @@ def test_volume_that_is_mounted_elsewhere_with_other_files_is_used(
 def test_volume_is_refused_if_its_identity_file_and_cloud_tag_disagree_on_member_name(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, node = region.volume("b"), Ec2Node(sandbox, region, monkeypatch)
+    volume = region.volume("b")
+    node = Ec2Node(sandbox, region, monkeypatch)
     tree = sandbox.directory / "tree"
     tree.mkdir()
     marker = {
@@ -209,7 +219,8 @@ class NvmeHost(LocalHost):
 
 
 def test_disk_without_serial_number_is_found_by_requested_device_path(sandbox: Sandbox) -> None:
-    device, place = sandbox.create_device(), sandbox.directory / "xvdu"
+    device = sandbox.create_device()
+    place = sandbox.directory / "xvdu"
     place.symlink_to(device)
     volume = CloudVolume(id="vol-1", serials=("vol-1",), paths=(str(place),))
     assert [found.path for found in BlockDevices(LocalHost()).find_by_cloud_volume(volume)] == [device]
@@ -219,10 +230,8 @@ def test_disk_without_serial_number_is_found_by_requested_device_path(sandbox: S
 def test_events_volume_is_attached_after_main_volume(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volumes, node = (
-        {name: region.volume("a", etcd=name) for name in ("main", "events")},
-        Ec2Node(sandbox, region, monkeypatch),
-    )
+    volumes = {name: region.volume("a", etcd=name) for name in ("main", "events")}
+    node = Ec2Node(sandbox, region, monkeypatch)
     document = yaml.safe_load(node.config.read_text())
     (main,) = document["volumes"]
     find = main["find"] | {"tags": list(region.tags("events")), "nameTag": "k8s.io/etcd/events"}
@@ -236,7 +245,8 @@ def test_events_volume_is_attached_after_main_volume(
 def test_second_instance_waits_and_reports_volume_owner(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, first = region.volume("a"), Ec2Node(sandbox, region, monkeypatch)
+    volume = region.volume("a")
+    first = Ec2Node(sandbox, region, monkeypatch)
     first.settle()
     second = Ec2Node(sandbox, region, monkeypatch)
 
@@ -270,11 +280,9 @@ def test_failed_or_hanging_attach_never_attaches_second_volume(
 def test_volumes_command_shows_cloud_and_kernel_state(
     sandbox: Sandbox, region: Ec2Region, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    volume, elsewhere, node = (
-        region.volume("a"),
-        region.volume("b", zone="eu-west-1b"),
-        Ec2Node(sandbox, region, monkeypatch),
-    )
+    volume = region.volume("a")
+    elsewhere = region.volume("b", zone="eu-west-1b")
+    node = Ec2Node(sandbox, region, monkeypatch)
     node.settle()
     device = sandbox.create_device()
     sandbox.plug_in(device, volume.replace("-", ""))

@@ -73,7 +73,8 @@ def test_new_encrypted_volume_is_attached_formatted_and_made_available_to_etcd_o
     sandbox: Sandbox, name: str
 ) -> None:
     with CLOUDS[name]() as cloud:
-        volume, instance = cloud.volume("a"), cloud.instance(cloud.zones[0])
+        volume = cloud.volume("a")
+        instance = cloud.instance(cloud.zones[0])
         config = write_cloud_config(sandbox, cloud, instance)
 
         waiting = sandbox.reconcile_until_settled(config)
@@ -109,11 +110,14 @@ def test_volume_mounted_by_upstream_is_checked_and_adopted_on_every_cloud(
     sandbox: Sandbox, tmp_path: Path, name: str
 ) -> None:
     with CLOUDS[name]() as cloud:
-        volume, instance = cloud.volume("a"), cloud.instance(cloud.zones[0])
+        volume = cloud.volume("a")
+        instance = cloud.instance(cloud.zones[0])
         config = write_cloud_config(sandbox, cloud, instance)
-        client, timeout = create_volumes_client(name, cloud.environment(instance)), timedelta(minutes=2)
+        client = create_volumes_client(name, cloud.environment(instance))
+        timeout = timedelta(minutes=2)
         client.attach(client.find(cloud.query(), timeout=timeout).volumes[0], timeout=timeout)
-        device, mount_point = sandbox.create_device(), f"/mnt/{UPSTREAM_MOUNT_NAMES[name]}"
+        device = sandbox.create_device()
+        mount_point = f"/mnt/{UPSTREAM_MOUNT_NAMES[name]}"
         format_with_files(device, ("state", b"x"), directory=tmp_path)
         sandbox("mkdir", mount_point)
         sandbox("mount", device, mount_point)

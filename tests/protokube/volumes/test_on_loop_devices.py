@@ -76,7 +76,8 @@ def test_blank_device_is_formatted_mounted_given_identity_file_and_made_availabl
 
     assert settle(sandbox, config)["phase"] == "published"
 
-    published, marker = sandbox.read_publication(), sandbox.read_marker(MOUNT_POINT)
+    published = sandbox.read_publication()
+    marker = sandbox.read_marker(MOUNT_POINT)
     assert sandbox("findmnt", "-rno", "FSTYPE,TARGET", device).split() == ["ext4", MOUNT_POINT]
     assert "errors=remount-ro" in sandbox("findmnt", "-rno", "OPTIONS", device)
     assert {key: marker[key] for key in ("clusterName", "etcdCluster", "memberName", "formatVersion")} == {
@@ -312,7 +313,8 @@ def test_temporarily_busy_device_is_not_reported_as_corrupt(sandbox: Sandbox) ->
         cluster_name=CLUSTER, etcd_cluster="main", find=VolumeSelector(by=VolumeLookupMethod.PATH, value=device.path)
     )
     executor = VolumeStepExecutor(host=LocalHost(), wanted=desired, environment={})
-    check, memory = Check(device=device, filesystem=DeviceFilesystem(kind="ext4")), VolumeMemory(since=NOW)
+    check = Check(device=device, filesystem=DeviceFilesystem(kind="ext4"))
+    memory = VolumeMemory(since=NOW)
     claim = os.open(device.path, os.O_RDONLY | os.O_EXCL)
     try:
         with pytest.raises(TransientError, match="is in use"):
@@ -447,7 +449,8 @@ def test_ext3_volume_is_used(sandbox: Sandbox) -> None:
 
 def test_next_run_recovers_from_kill_before_any_operation(sandbox: Sandbox) -> None:
     """Kill protokube at each operation between a blank disk and a published volume, with a new disk each time."""
-    kill_at, done = 0, False
+    kill_at = 0
+    done = False
     while not done:
         kill_at += 1
         place = f"/mnt/try-{kill_at}"
@@ -470,7 +473,8 @@ def test_next_run_recovers_from_kill_before_any_operation(sandbox: Sandbox) -> N
 @pytest.mark.parametrize("written", [0, 1 << 10, 3 << 20, 20 << 20, 64 << 20])
 def test_next_run_recovers_from_power_loss_during_mkfs(sandbox: Sandbox, written: int, *, encrypted: bool) -> None:
     """Simulate an mkfs that wrote only `written` bytes after the format record. mkfs writes the superblock last."""
-    device, complete = sandbox.create_device(), sandbox.create_device("complete")
+    device = sandbox.create_device()
+    complete = sandbox.create_device("complete")
     if encrypted:
         fill_with_noise(device)
         fill_with_noise(complete)
@@ -550,7 +554,8 @@ def test_bind_mount_of_subdirectory_is_not_used_as_mount_point(sandbox: Sandbox,
 def test_repeated_refusal_to_format_volume_is_logged_once(sandbox: Sandbox, caplog: pytest.LogCaptureFixture) -> None:
     find = VolumeSelector(by=VolumeLookupMethod.PATH, value=sandbox.create_device())
     desired = DesiredVolume(cluster_name=CLUSTER, etcd_cluster="main", find=find, member_name="a", allow_format=False)
-    host, clock = LocalHost(), FakeClock()
+    host = LocalHost()
+    clock = FakeClock()
     controller = VolumeController(host, desired, VolumeStepExecutor(host=host, wanted=desired, environment={}), clock)
 
     for _ in range(40):

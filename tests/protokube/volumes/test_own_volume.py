@@ -68,7 +68,8 @@ def test_each_node_gets_its_own_volume_despite_api_failures(
 ) -> None:
     # Disable the SDK's retry, which sleeps. The next reconcile pass retries instead.
     monkeypatch.setattr(aws_api, "ATTEMPTS", 1)
-    rng, now = Random(seed), START_TIME
+    rng = Random(seed)
+    now = START_TIME
     with CLOUDS[name]() as cloud, run_cloud_fault_proxy(cloud, rng) as (sky, url):
         nodes = [cloud.node(member) for member in members]
         own = {node.volume: node.instance for node in nodes}
@@ -80,7 +81,8 @@ def test_each_node_gets_its_own_volume_despite_api_failures(
             if rng.randrange(4) == 0:
                 cloud.finish()
             assert cloud.owners().items() <= own.items(), f"a node took another node's volume, after {sky.happened}"
-        sky.storm, cloud.slow = 0, False
+        sky.storm = 0
+        cloud.slow = False
         for _ in range(8):
             now += LATER
             cloud.finish()

@@ -221,7 +221,8 @@ def test_successful_volume_steps_always_converge(view: VolumeView) -> None:
 
 
 def test_blank_disk_goes_through_expected_steps_from_format_to_start() -> None:
-    view, taken = NEW, []
+    view = NEW
+    taken = []
     while not isinstance(step := next_volume_step(view), Rest):
         taken.append(type(step))
         view = _apply_step(view, step)
@@ -241,7 +242,8 @@ def test_cloud_volume_is_attached_only_if_node_has_none(view: VolumeView) -> Non
 
 
 def test_new_cloud_volume_goes_through_expected_steps_from_attach_to_start() -> None:
-    view, taken = UNATTACHED, []
+    view = UNATTACHED
+    taken = []
     while not isinstance(step := next_volume_step(view), Rest):
         taken.append(type(step))
         view = _apply_step(view, step)

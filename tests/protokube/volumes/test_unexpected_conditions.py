@@ -113,10 +113,8 @@ def test_directory_volume_waits_for_pending_boot_mount(tmp_path: Path, monkeypat
 
 def test_file_system_is_grown_after_disk_is_enlarged_while_mounted() -> None:
     """An operator enlarges the disk when etcd runs out of space."""
-    size, files = (
-        "/sys/dev/block/254:16/size",
-        {PUBLICATION: dump_versioned_json("EtcdVolume", VOLUME), f"{PLACE}/.etcd-volume.json": dump_marker(MARKER)},
-    )
+    size = "/sys/dev/block/254:16/size"
+    files = {PUBLICATION: dump_versioned_json("EtcdVolume", VOLUME), f"{PLACE}/.etcd-volume.json": dump_marker(MARKER)}
     host = FakeHost({MOUNTS: f"36 35 254:16 / {PLACE} rw - ext4 /dev/vdb rw\n".encode(), size: b"2097152\n", **files})
     memory = VolumeMemory(since=NOW, device=DEVICE, content=EXT4, grown=True, started=True)
 
@@ -150,7 +148,8 @@ def test_mount_is_released_only_if_the_kernel_removed_its_disk(number: str, *, s
 
 
 def test_hanging_disk_is_reported_in_status_while_probe_blocks() -> None:
-    clock, host = FakeClock(), FakeHost({MOUNTS: b""})
+    clock = FakeClock()
+    host = FakeHost({MOUNTS: b""})
     desired = replace(WANTED, find=VolumeSelector(by=VolumeLookupMethod.LABEL, value="main"))
     controller = VolumeController(host, desired, VolumeStepExecutor(host=host, wanted=desired, environment={}), clock)
     statuses: list[AgentStatus] = []

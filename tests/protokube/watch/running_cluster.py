@@ -37,7 +37,9 @@ class Cluster:
     """An API server with NodeRestriction that audits the requests of nodes."""
 
     def __init__(self, directory: Path, etcd_url: str) -> None:
-        self._directory, self._etcd_url, self._stack = directory, etcd_url, ExitStack()
+        self._directory = directory
+        self._etcd_url = etcd_url
+        self._stack = ExitStack()
         rule = {"level": "Metadata", "userGroups": ["system:nodes"], "omitStages": ["RequestReceived"]}
         policy = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]}
         (directory / "policy.json").write_text(json.dumps(policy))
@@ -55,7 +57,8 @@ class Cluster:
         self._stack.close()
 
     def issue_kubeconfig(self, node: str) -> bytes:
-        key, now = generate_rsa_key(), datetime.now(UTC)
+        key = generate_rsa_key()
+        now = datetime.now(UTC)
         request = CertificateRequest(
             common_name=f"system:node:{node}", organization=("system:nodes",), usage=CertificateUsage.CLIENT
         )
@@ -104,7 +107,8 @@ def running_components(machine: NodeMachine, name: str, *, role: str = "Node", *
     config = ProtokubeConfig(
         cluster_name="c", node_name=name, role=role, health=HealthSettings(interval=INTERVAL), **settings
     )
-    components, stopping = build_components(config, machine.host, SystemClock(), {}), threading.Event()
+    components = build_components(config, machine.host, SystemClock(), {})
+    stopping = threading.Event()
 
     async def run() -> None:
         daemon = Daemon("protokube")

@@ -122,7 +122,8 @@ def test_control_plane_starts_coordinator_when_the_record_becomes_active(cluster
 
 
 def test_older_configuration_never_replaces_the_one_that_a_task_reported(cluster: Cluster) -> None:
-    machine, newer = cluster.add_node("racing"), replace(APPLIED, revision="second")
+    machine = cluster.add_node("racing")
+    newer = replace(APPLIED, revision="second")
     write_applied(machine, APPLIED)
     reporter = ConfigurationReporter(machine.host, SystemClock())
     outdated = parse_local_node(cluster.get_node("racing"))
@@ -159,7 +160,8 @@ def test_kubectl_describe_shows_cause_and_fix_and_only_changes_are_written(clust
 
         since = {"type": "NodeAgentsProblem", "lastTransitionTime": "2020-01-01T00:00:00Z"}
         cluster.api.patch(f"{NODES_PATH}/sick/status", {"status": {"conditions": [since]}}, PatchType.STRATEGIC)
-        machine.findings, machine.changed_files = [FULL_DISK], []
+        machine.findings = [FULL_DISK]
+        machine.changed_files = []
         wait_until(lambda: cluster.list_requests("sick").count("create events") == 4)
     after = cluster.get_conditions("sick")
     assert "is full" in after["NodeAgentsProblem"]["message"]

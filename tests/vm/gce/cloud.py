@@ -25,7 +25,8 @@ from tests.support.http import FakeResponse, Request, http_server
 
 ZONE = GceProject.zones[0]
 _METADATA_ADDRESS = "169.254.169.254"
-_COMPUTE, _STORAGE = "compute.googleapis.com", "storage.googleapis.com"
+_COMPUTE = "compute.googleapis.com"
+_STORAGE = "storage.googleapis.com"
 #: The /etc/hosts entries that replace Google's DNS.
 HOSTS = {"metadata.google.internal": _METADATA_ADDRESS, _COMPUTE: GATEWAY, _STORAGE: GATEWAY}
 

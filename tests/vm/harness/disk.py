@@ -15,7 +15,8 @@ class Disk:
     def __init__(self, image: Path, sockets: Path, *, serial: str) -> None:
         #: The flushed contents. Do not write to this file while the disk is attached to a running VM.
         self.image = image
-        self.name, self.serial = image.stem, serial
+        self.name = image.stem
+        self.serial = serial
         self._socket = sockets / f"{self.name}.nbd"
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(self._socket))

@@ -109,7 +109,8 @@ def _require_host_tools() -> None:
 
 def _build(tree: Path, packages: Sequence[str], script: str, scratch: Path) -> Path:
     """Build the image's files in a new directory below `scratch`, and return that directory."""
-    root, out = scratch / "root", scratch / "out"
+    root = scratch / "root"
+    out = scratch / "out"
     out.mkdir()
     host("cp", "-a", tree, root, timeout=600)
     # The tree's module list describes the host's kernel.

@@ -49,15 +49,20 @@ class Vm:
     def __init__(
         self, network: Network, directory: Path, sockets: Path, image: Image, *, name: str, number: int
     ) -> None:
-        self.name, self.number, self.address = name, number, f"{PREFIX}.{number}"
+        self.name = name
+        self.number = number
+        self.address = f"{PREFIX}.{number}"
         # On a busy host, a second virtual CPU mostly spins while it waits for the first.
-        self.memory, self.cpus = "2G", 1
+        self.memory = "2G"
+        self.cpus = 1
         self.kernel_arguments: Sequence[str] = ()
         #: Additional arguments, such as `-smbios` or a SCSI controller.
         self.qemu_arguments: Sequence[str] = ()
         #: The state directory of a TPM 2.0 that swtpm emulates, or None for a VM without a TPM.
         self.tpm_state: Path | None = None
-        self._network, self._directory, self._image = network, directory, image
+        self._network = network
+        self._directory = directory
+        self._image = image
         self._sockets = sockets / name
         self._uuid = str(uuid.uuid4())
         self._qemu: subprocess.Popen[bytes] | None = None

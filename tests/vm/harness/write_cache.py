@@ -41,7 +41,8 @@ class _CachedDisk:
         return data[offset - start :][:length]
 
     def write(self, offset: int, data: bytes) -> None:
-        start, end = offset - offset % _BLOCK, offset + len(data)
+        start = offset - offset % _BLOCK
+        end = offset + len(data)
         padded = self.read(start, offset - start) + data + self.read(end, -end % _BLOCK)
         for position in range(0, len(padded), _BLOCK):
             self._dirty[start + position] = padded[position : position + _BLOCK]

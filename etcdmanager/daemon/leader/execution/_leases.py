@@ -14,7 +14,8 @@ from etcdmanager.stored.control.hold import ControllerLease
 
 log = logging.getLogger(__name__)
 
-_PREFIX, _PREFIX_END = b"/registry/leases/", b"/registry/leases0"
+_PREFIX = b"/registry/leases/"
+_PREFIX_END = b"/registry/leases0"
 #: The largest clusters have 5,000 Leases of under 1 KiB each, which one request reads in a fraction of this time.
 _READ_TIMEOUT = timedelta(seconds=2)
 

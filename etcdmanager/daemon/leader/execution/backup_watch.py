@@ -56,7 +56,8 @@ class BackupWatch:
                 self._memory.running_backup = None
 
     def _record(self, progress: OperationProgress) -> None:
-        self._last, now = progress, self._loop.time()
+        self._last = progress
+        now = self._loop.time()
         left = self._estimator.estimate_time_left(progress.stage, progress.done_bytes, progress.total_bytes, now=now)
         if progress.stage and now - self._recorded_at >= self._interval.total_seconds():
             self._recorded_at = now

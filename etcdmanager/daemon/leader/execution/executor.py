@@ -71,7 +71,8 @@ class ActionExecutor:
             AgentError: If the action failed or completed only partially.
         """
         order.authority.require_valid()
-        action, control = order.action, self._dependencies.control
+        action = order.action
+        control = self._dependencies.control
         if isinstance(action, a.MaintenanceAction):
             await self._record_request_start(order, action)
             await self._maintenance.execute(order, action)
@@ -198,10 +199,12 @@ class ActionExecutor:
         label = next((r.label for r in action.requests if r.label), "")
         replaced = next((r.replaced for r in action.requests if r.replaced is not None), None)
         if replaced is None:
-            taken, doubt = await self._calls.take_backup(order, action.peers, reason=action.kind, label=label), ""
+            taken = await self._calls.take_backup(order, action.peers, reason=action.kind, label=label)
+            doubt = ""
         else:
             taken, doubt = await self._calls.take_pre_restore_backup(order, action, replaced, label=label)
-        around, now = self._dependencies, self._now()
+        around = self._dependencies
+        now = self._now()
         await asyncio.to_thread(
             complete_backup_requests, around.backups, around.control, action.requests, taken.name, now=now, doubt=doubt
         )
@@ -303,7 +306,8 @@ class ActionExecutor:
 
         If this is interrupted after the member list changed, the `join_learner` rule resumes the join.
         """
-        serving, peer = order.select_serving_peer(), order.get_peer(name)
+        serving = order.select_serving_peer()
+        peer = order.get_peer(name)
         size_bytes = serving.etcd.db_size_bytes if serving.etcd is not None else 0
         if list_first and (shortage := find_shortage(need_to_join(size_bytes), peer.disk_free_bytes)):
             raise shortage.to_error(name)

@@ -95,7 +95,9 @@ class MaintenanceExecutor:
         order.authority.require_valid()
         done = dict(order.memory.maintenance.defragmented) | {name: order.view.now}
         order.memory.maintenance = replace(order.memory.maintenance, defragmented=tuple(sorted(done.items())))
-        client, before, started = self._calls.get_etcd_client(peer), peer.etcd, self._now()
+        client = self._calls.get_etcd_client(peer)
+        before = peer.etcd
+        started = self._now()
         if peer.work is None:
             await client.defragment(deadline=DEFRAGMENT_TIMEOUT)
         else:

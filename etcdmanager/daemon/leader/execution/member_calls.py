@@ -318,7 +318,8 @@ async def _request_backup(
     order: ActionContext, peer_id: str, connection: PeerClient, request: m.TakeBackupRequest
 ) -> m.TakenBackup:
     """Have one peer take a backup, and wait for as long as it can be making progress."""
-    peer, header = order.get_peer(peer_id), order.authority.header
+    peer = order.get_peer(peer_id)
+    header = order.authority.header
     if not peer.is_ours:
         size_bytes = peer.etcd.db_size_bytes if peer.etcd is not None else 0
         deadline = BACKUP_TIMEOUT + timedelta(seconds=size_bytes // _SLOWEST_UPSTREAM_BYTES_PER_SECOND)

@@ -247,7 +247,8 @@ class RestoreExecutor:
     async def _prepare_member(
         self, order: ActionContext, peer: str, request: m.PrepareRestoreRequest, claim: RestoreClaim
     ) -> None:
-        publish, header = self._get_progress_report(claim).make_member_callback(peer), order.authority.header
+        publish = self._get_progress_report(claim).make_member_callback(peer)
+        header = order.authority.header
         try:
             async with timeout_on_stall(PREPARE_TIMEOUT) as record_progress:
 
@@ -379,7 +380,8 @@ class RestoreExecutor:
         This writes the `etcd-cluster-created` marker and the restore's `_receipt.json`. The spec in the restore command
         is written only if the store has no spec, because a spec written by an operator is newer.
         """
-        claim, control = action.claim, self._dependencies.control
+        claim = action.claim
+        control = self._dependencies.control
         await self._report_phase("done", claim)
         await asyncio.to_thread(control.record_replaced_tokens, claim.replaced_tokens)
         # Record the new cluster token now. Another restore may already be queued, and it must know which cluster it

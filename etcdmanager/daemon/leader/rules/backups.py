@@ -170,7 +170,8 @@ def backup_after_restore(view: Running) -> RuleResult:
 
 
 def _has_backup_since_last_restore(view: Running, restored: datetime | None) -> bool:
-    backups, stored = view.seen.maintenance.backups, view.seen.stored_at
+    backups = view.seen.maintenance.backups
+    stored = view.seen.stored_at
     if any(is_backup_of_running_cluster(view, backup) for backup in (backups.newest, backups.verified)):
         return True
     lacks_cluster_id = backups.newest is None or not backups.newest.cluster_id

@@ -120,7 +120,8 @@ def disarm_corrupt(view: Running) -> RuleResult:
     The comparison must be recent and must cover every listed member. The alarm then no longer protects anything, and
     etcd raises it again if its own checks find more corruption.
     """
-    alarms, comparison = _get_corrupt_alarms(view), view.seen.maintenance.hashes
+    alarms = _get_corrupt_alarms(view)
+    comparison = view.seen.maintenance.hashes
     if not alarms or comparison is None or not _have_corrupt_members_left(view):
         return None
     return (
@@ -181,7 +182,9 @@ def compare_hashes(view: Running) -> RuleResult:
     members = view.seen.members
     if members is None or len(view.healthy_peers) < 2 or len(view.healthy_peers) < len(members):
         return None
-    comparison, since, now = view.seen.maintenance.hashes, view.seen.maintenance.since, view.seen.now
+    comparison = view.seen.maintenance.hashes
+    since = view.seen.maintenance.since
+    now = view.seen.now
     every = view.seen.maintenance.policy.compare_hashes_every
     failure = view.seen.get_failure("compare_hashes")
     if failure is not None and failure.code == HASH_TIMED_OUT:

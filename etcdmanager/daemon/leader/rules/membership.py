@@ -341,7 +341,8 @@ def remove_stuck_learner(view: Running) -> a.RuleResult:
 
 def add_learner(view: Running) -> a.RuleResult:
     """Add one empty peer as a learner if the cluster has too few members and no other learner exists."""
-    members, spec = view.seen.members, view.seen.spec
+    members = view.seen.members
+    spec = view.seen.spec
     if members is None or spec is None or len(members) >= spec.member_count or list_learners(view):
         return None
     free = find_spare_peers(view)
@@ -363,7 +364,8 @@ def remove_superfluous_member(view: Running) -> a.RuleResult:
     it is the raft leader. The rule counts etcd members and not managers, because a removed member's machine may keep
     running and a listed member's machine may be gone.
     """
-    members, spec = view.seen.members, view.seen.spec
+    members = view.seen.members
+    spec = view.seen.spec
     if members is None or spec is None or spec.member_count < 1 or len(members) <= spec.member_count:
         return None
     chosen = max(members, key=lambda m: _removal_priority(view, m))
@@ -529,7 +531,8 @@ def _has_lost_its_data(view: Running, member: Member) -> bool:
     only upstream managers add voters directly. Such a learner does not, because this project's leader added it and
     `join_learner` will start it.
     """
-    peer, probe = _find_peer_for_member(view, member), view.seen.get_probe(member.id)
+    peer = _find_peer_for_member(view, member)
+    probe = view.seen.get_probe(member.id)
     if peer is None or not peer.is_blank or (member.is_learner and not member.name):
         return False
     return not view.seen.has_duplicate(peer.id) and (probe is None or not probe.answers_at)
@@ -545,7 +548,8 @@ def _has_been_down_for(view: Running, member: Member, at_least: timedelta) -> bo
 
     A member is never removed on the report of its manager alone.
     """
-    since, probe = dict(view.seen.unhealthy_since).get(member.id), view.seen.get_probe(member.id)
+    since = dict(view.seen.unhealthy_since).get(member.id)
+    probe = view.seen.get_probe(member.id)
     return since is not None and view.seen.now - since >= at_least and probe is not None and not probe.answers_at
 
 

@@ -86,7 +86,8 @@ def _plan_move_leader(view: Running, request: MemberRequest) -> RuleResult:
 
 
 def _plan_remove(view: Running, request: MemberRequest) -> RuleResult:
-    members, spec = view.seen.members or (), view.seen.spec
+    members = view.seen.members or ()
+    spec = view.seen.spec
     member = next((m for m in members if get_member_name(view, m) == request.member), None)
     if member is None:
         return AnswerMemberRequest(request=request, text=f"{request.member} is not in etcd's member list")
@@ -103,7 +104,8 @@ def _plan_remove(view: Running, request: MemberRequest) -> RuleResult:
 
 
 def _plan_replace(view: Running, request: MemberRequest) -> RuleResult:
-    members, spec = view.seen.members or (), view.seen.spec
+    members = view.seen.members or ()
+    spec = view.seen.spec
     if list_learners(view):
         return None
     member = next((m for m in members if get_member_name(view, m) == request.member), None)

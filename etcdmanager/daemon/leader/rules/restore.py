@@ -215,7 +215,8 @@ def verify_restored(view: Restoring) -> a.RuleResult:
         )
     if claim.verified_at is not None:
         return None
-    peers, failing = tuple(p.id for p in serving), view.seen.get_failure("verify_restored")
+    peers = tuple(p.id for p in serving)
+    failing = view.seen.get_failure("verify_restored")
     if (
         failing is not None
         and not failing.damage
@@ -231,7 +232,8 @@ def verify_restored(view: Restoring) -> a.RuleResult:
 
 def fence_differing(view: Restoring) -> a.RuleResult:
     """Cut the restored members off from clients if their keys differ. An operator must then intervene."""
-    claim, failure = view.claim, view.seen.get_failure("verify_restored")
+    claim = view.claim
+    failure = view.seen.get_failure("verify_restored")
     if claim is None or claim.verified_at is not None or failure is None or not failure.damage:
         return None
     open_to_clients = tuple(

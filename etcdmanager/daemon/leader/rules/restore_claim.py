@@ -177,7 +177,8 @@ def claim_restore(view: Restoring) -> a.RuleResult:
     if view.claim is not None or spec is None:
         return None
     members = select_restore_members(view.seen.peers, spec.member_count)
-    replaces, failure = identify_replaced_data(view.seen.configured_peers), view.seen.get_failure("claim_restore")
+    replaces = identify_replaced_data(view.seen.configured_peers)
+    failure = view.seen.get_failure("claim_restore")
     save_first = (
         rank_backup_sources(view.seen.configured_peers)
         if replaces is None and (failure is None or not failure.damage)

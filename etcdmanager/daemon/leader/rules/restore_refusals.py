@@ -53,7 +53,8 @@ def reject_stale(view: Restoring) -> RuleResult:
     # A command without a timestamp is dated at the Unix epoch, and its age is unknown.
     if view.queued.not_after is not None or not queued_at.timestamp() or view.seen.now - queued_at <= STALE_AFTER:
         return None
-    end, newest = BackupPosition(revision=0), view.seen.maintenance.backups.newest
+    end = BackupPosition(revision=0)
+    newest = view.seen.maintenance.backups.newest
     if newest is not None and newest.name == view.command.backup:
         end = BackupPosition(revision=newest.revision, cluster_id=newest.cluster_id)
     holders = [
@@ -93,7 +94,8 @@ def reject_without_spec(view: Restoring) -> RuleResult:
 
 def reject_partial_restore(view: Restoring) -> RuleResult:
     """Reject a restore onto fewer members than are running, because the others would keep serving the old data."""
-    spec, running = view.command.spec, len(view.seen.configured_peers)
+    spec = view.command.spec
+    running = len(view.seen.configured_peers)
     if spec is None or running <= spec.member_count:
         return None
     members = count_of(running, "member is", "members are")

@@ -97,7 +97,8 @@ def relieve_nospace(view: Running) -> RuleResult:
     serving = [p for p in view.peers if p.etcd is not None]
     if all(_has_quota_headroom(p) for p in serving):
         return Disarm(alarms=raised)
-    maintenance, now = view.seen.maintenance, view.seen.now
+    maintenance = view.seen.maintenance
+    now = view.seen.now
     revision = maintenance.find_compactable_revision(now)
     if maintenance.policy.may_compact and revision > maintenance.compacted_at:
         return Compact(revision=revision)
@@ -134,8 +135,10 @@ def defragment(view: Running) -> RuleResult:
 
     A member that does not report its free space is left alone. Its manager is upstream's, which never defragments.
     """
-    maintenance, now = view.seen.maintenance, view.seen.now
-    policy, done = maintenance.policy, dict(maintenance.defragmented)
+    maintenance = view.seen.maintenance
+    now = view.seen.now
+    policy = maintenance.policy
+    done = dict(maintenance.defragmented)
     if view.seen.alarms or any(now - at < policy.defragment_gap for at in done.values()):
         return None
     fragmented = tuple(
@@ -160,7 +163,8 @@ def plan_defragmentation(view: Running, peers: tuple[ObservedPeer, ...], *, requ
     if shortages and not fitting:
         reason = "; ".join(shortage.describe(name) for name, shortage in shortages.items())
         return Notice(code=NO_ROOM_TO_DEFRAGMENT, reason=reason, hint=shortages[peers[0].id].need.hint)
-    maintenance, now = view.seen.maintenance, view.seen.now
+    maintenance = view.seen.maintenance
+    now = view.seen.now
     is_new = maintenance.since is None or now - maintenance.since < maintenance.policy.defragment_after
     if is_new and any(p.work is None for p in view.seen.peers):
         return Notice(

@@ -60,7 +60,8 @@ def check_member_count(view: Running, change: PendingRestart) -> RuleResult:
 
     With members missing, the quorum could depend on the member that restarts.
     """
-    spec, members = view.seen.spec, view.seen.members
+    spec = view.seen.spec
+    members = view.seen.members
     if members is None:
         return Notice(
             code="upgrade-waits-for-members", reason=f"{change.description}: etcd's member list is unavailable"
@@ -261,7 +262,8 @@ def _describe_unready_member(peer: ObservedPeer, furthest: int) -> str:
     status = peer.etcd
     if status is None or not peer.is_serving:
         return f"is not serving{': ' + peer.problem if peer.problem else ''}"
-    configured, running = try_parse_version(peer.etcd_version), try_parse_version(status.version)
+    configured = try_parse_version(peer.etcd_version)
+    running = try_parse_version(status.version)
     # kops installs newer patch releases under an older version's name. Such a release satisfies the configured version.
     if configured is not None and running is not None and not satisfies_version(running, configured):
         return f"runs {running}, but is configured to run {configured}"

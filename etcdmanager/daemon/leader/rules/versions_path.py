@@ -99,7 +99,8 @@ def next_version_step(
     if all(r.asked == wanted for r in runners):
         return None
     lines = {get_major_minor(r.version) for r in runners}
-    low, high = min(lines), max(lines)
+    low = min(lines)
+    high = max(lines)
     if get_major_minor(wanted) < high:
         return _next_downgrade_step(wanted, runners, enabled=enabled)
     if get_major_minor(wanted) == low:

@@ -64,7 +64,8 @@ def build_version_plan(  # noqa: C901
 
     `runners` holds the members' versions, and must be in restart order with the raft leader last.
     """
-    members, steps = list(runners), list[VersionPlanStep]()
+    members = list(runners)
+    steps = list[VersionPlanStep]()
     for index, member in enumerate(runners):
         if member.runs is None and can_revert(member.asked, to=wanted) and wanted in available:
             text = "roll back this member, which is down, unless etcd has already converted its data"

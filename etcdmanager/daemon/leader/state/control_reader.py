@@ -117,7 +117,8 @@ class ControlReader:
     def _has_doorbell_rung(self, now: datetime) -> bool:
         content = self._dependencies.control.read_doorbell()
         if content != self._doorbell:
-            self._doorbell, self._rung_at = content, now
+            self._doorbell = content
+            self._rung_at = now
         return self._rung_at is not None and timedelta() <= now - self._rung_at < _LISTING_PERIOD_AFTER_RING
 
     def _list_control_store(self) -> ControlStoreView:
@@ -140,14 +141,17 @@ class ControlReader:
             read_spec = batch.start(lambda: self._static_spec or control.read_spec())
             has_marker = batch.start(lambda: self._has_created_marker(listed))
             read_formation = batch.start(control.read_formation)
-        spec, problem, is_unreadable = None, "", False
+        spec = None
+        problem = ""
+        is_unreadable = False
         try:
             spec = read_spec()
         except SpecError as error:
             problem = str(error)
         except AccessError as error:
             raise_if_reads_are_denied(self._dependencies.backups.store, error)
-            problem, is_unreadable = str(error), True
+            problem = str(error)
+            is_unreadable = True
         marker = has_marker()
         try:
             stored = read_formation()

@@ -176,7 +176,8 @@ class MaintenanceState:
         A hash mismatch no longer matters after the differing member has left. If `corrupt` is True, meaning that etcd's
         CORRUPT alarm is raised, the IDs of the differing members that left are recorded in the `odd_left` field.
         """
-        comparison, left = self.hashes, self.odd_left if corrupt else frozenset[int]()
+        comparison = self.hashes
+        left = self.odd_left if corrupt else frozenset[int]()
         if comparison is None or comparison.covers_exactly_member_ids(members):
             return self if left == self.odd_left else replace(self, odd_left=left)
         kept = tuple(h for h in comparison.hashes if h.member_id in members)

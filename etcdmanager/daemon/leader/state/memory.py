@@ -121,8 +121,10 @@ class LeaderMemory:
         self.absent = {peer: replace(absent, since=absent.since + by) for peer, absent in self.absent.items()}
         self.taken = {name: at + by for name, at in self.taken.items()}
         self.held_since = {token: at + by for token, at in self.held_since.items()}
-        self.last_cleanup, self.blind_since = shift_time(self.last_cleanup, by), shift_time(self.blind_since, by)
-        self.is_idle, self.nothing_expired_at = False, None
+        self.last_cleanup = shift_time(self.last_cleanup, by)
+        self.blind_since = shift_time(self.blind_since, by)
+        self.is_idle = False
+        self.nothing_expired_at = None
         self.invalidate_backup_listing()
         self.maintenance = self.maintenance.shift_times(by)
 
@@ -170,9 +172,11 @@ class LeaderMemory:
         The first observation includes the downtime that previous leaders recorded. After a long series of failed
         observations, downtime is counted from zero again.
         """
-        watched, self.watched = self.watched or {}, {}
+        watched = self.watched or {}
+        self.watched = {}
         if self.blind_since is not None and now - self.blind_since > MAX_OBSERVATION_GAP:
-            watched, self.unhealthy = {}, {}
+            watched = {}
+            self.unhealthy = {}
         self.blind_since = None
         self.unhealthy = {
             i: compute_unhealthy_since(self.unhealthy, watched, i, now) for i in set(listed) - set(serving)
@@ -204,7 +208,8 @@ class LeaderMemory:
 
     def inherit_health_record(self, kept: UnhealthyMembers | None) -> None:
         """Load the member downtime that previous leaders observed, so that the count continues from there."""
-        self.kept, self.watched = kept, compute_inherited_downtime(kept, self.former)
+        self.kept = kept
+        self.watched = compute_inherited_downtime(kept, self.former)
 
     def record_peer_absent(self, peer_id: str, reason: str, now: datetime) -> AbsentPeer:
         """Record that a peer does not respond, keeping the time of the first failure and the latest reason."""

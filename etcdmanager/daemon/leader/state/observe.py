@@ -111,7 +111,8 @@ class ClusterObserver:
             AgentError: If the store cannot be read.
             TransientError: If `store_away` is True and the store has never been read.
         """
-        was_idle, memory.is_idle = memory.is_idle, False
+        was_idle = memory.is_idle
+        memory.is_idle = False
         read_store = (
             self._control.get_last_state
             if store_away
@@ -123,7 +124,9 @@ class ClusterObserver:
         memory.is_view_cached = stored.is_cached and not store_away
         if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
             memory.invalidate_backup_listing()
-        (peers, absent), control, documents = described, stored.control, stored.documents
+        (peers, absent) = described
+        control = stored.control
+        documents = stored.documents
         peers = tuple(mark_if_replaced(peer, control.replaced) for peer in peers)
         control = replace(control, commands=_select_pending_commands(control, peers, handled=memory.answered))
         members = await self._read_member_list(peers)
@@ -188,7 +191,8 @@ class ClusterObserver:
             store_away=store_away,
             pause=control.pause,
         )
-        version, previous = await self._query_cluster_version(view), memory.maintenance
+        version = await self._query_cluster_version(view)
+        previous = memory.maintenance
         previous = replace(previous, policy=self._maintenance, cluster_version=version, since=previous.since or now)
         maintenance = previous.with_revision_sample(
             now, max((p.etcd.revision for p in view.serving_peers if p.etcd is not None), default=0)
@@ -296,7 +300,8 @@ class ClusterObserver:
     async def _describe_all_peers(self, memory: LeaderMemory, now: datetime) -> _Peers:
         ids = self._dependencies.group.list_peer_ids()
         results = await asyncio.gather(*(self._describe_peer(peer_id) for peer_id in ids))
-        peers, absent = [], []
+        peers = []
+        absent = []
         for peer_id, result in zip(ids, results, strict=True):
             if isinstance(result, ObservedPeer):
                 memory.record_peer_present(peer_id)
@@ -387,7 +392,8 @@ class ClusterObserver:
         if all(queued.claim is None for queued in control.commands):
             # Reading the backup statistics takes time, so skip that while a restore is in progress. If a restore is
             # only queued, the backup rules still need the statistics.
-            until, behind = now + MAX_CLOCK_SKEW, _compute_clock_lag(control, now)
+            until = now + MAX_CLOCK_SKEW
+            behind = _compute_clock_lag(control, now)
             last = find_latest_backups(
                 self._dependencies.backups, listed, taken=memory.taken, until=until, behind=behind
             )
@@ -400,7 +406,8 @@ class ClusterObserver:
         recent = (memory.last_cleanup, memory.nothing_expired_at)
         if any(at is not None and now - at < self._policy.cleanup_interval for at in recent):
             return ()
-        backups, protected = self._dependencies.backups, [q.command.backup for q in control.commands]
+        backups = self._dependencies.backups
+        protected = [q.command.backup for q in control.commands]
         expired = (*backups.find_orphans(), *backups.find_expired(now, self._retention, protected=protected))
         memory.nothing_expired_at = None if expired else now
         return expired
@@ -430,7 +437,9 @@ def _compute_clock_lag(control: ControlStoreView, now: datetime) -> timedelta:
 
 def peer_from_description(described: MemberDescription) -> ObservedPeer:
     """Convert a manager's description of its member to the `ObservedPeer` that the rules use. No I/O."""
-    holds, process, restore = _classify_data_dir(described), described.process, described.restore
+    holds = _classify_data_dir(described)
+    process = described.process
+    restore = described.restore
     state = described.info.state if holds is DataDirState.CLUSTER and described.info.state is not None else EtcdState()
     cluster = state.cluster or EtcdCluster(token="")
     own = cluster.find_node(described.peer_id)

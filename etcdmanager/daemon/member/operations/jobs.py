@@ -158,7 +158,8 @@ class MemberJobs:
 
     async def _locate_own_data(self, order: BackupParameters) -> tuple[Path, ClusterSpec]:
         """Return the local etcd's data directory, and the backup's spec with the etcd version that can read it."""
-        setup, state = self._member.setup, (await self._member.read_state()).state
+        setup = self._member.setup
+        state = (await self._member.read_state()).state
         if state is None or state.cluster is None:
             raise RefusedError("etcd not running", code="etcd-not-running")
         return Path(setup.host.local_path(setup.layout.data_path(state.cluster.token))), replace(
@@ -207,7 +208,8 @@ class MemberJobs:
                 current.
         """
         await asyncio.to_thread(self._member.setup.require_ground)
-        address, state = await self._address(), (await self._member.read_state()).state
+        address = await self._address()
+        state = (await self._member.read_state()).state
         if address is None or state is None or state.quarantined:
             raise RefusedError(
                 "cannot spool a backup to the local disk: the local etcd is not open to clients",
@@ -297,7 +299,8 @@ class MemberJobs:
             RefusedError: If the local etcd is not quarantined.
         """
         await asyncio.to_thread(self._member.setup.require_ground)
-        address, state = await self._address(), (await self._member.read_state()).state
+        address = await self._address()
+        state = (await self._member.read_state()).state
         if address is None or state is None:
             raise RefusedError("etcd not running", code="etcd-not-running")
         if not state.quarantined:
@@ -403,7 +406,8 @@ class MemberJobs:
     async def _run_preparation(
         self, intent: RestoreIntent, request: m.PrepareRestoreRequest, report: ProgressCallback
     ) -> m.PreparedRestore:
-        member, setup = self._member, self._member.setup
+        member = self._member
+        setup = self._member.setup
         member.preparing = intent.token
         try:
             await asyncio.to_thread(member.intent_file.write, intent)
@@ -448,7 +452,8 @@ class MemberJobs:
         return await asyncio.to_thread(self._member.intent_file.read)
 
     async def _open_backup_store(self, url: str) -> BackupStore:
-        config, host = self._member.setup.config, self._member.setup.host
+        config = self._member.setup.config
+        host = self._member.setup.host
         source = config.backup_encryption_key_file
         location = host.local_path(source) if source.startswith("/") else source
         keys = create_key_source(location, config.environment, require_encryption=config.require_encryption)

@@ -29,7 +29,8 @@ class JoinReservation:
         held = self.reserved_token(now)
         if held and held != token:
             raise BusyError(f"concurrent prepare in progress: for cluster {held}", code="prepared-for-another")
-        self._token, self._until = token, now + VALIDITY.total_seconds()
+        self._token = token
+        self._until = now + VALIDITY.total_seconds()
 
     def cancel(self, token: str, now: float) -> None:
         """Cancel the reservation, if there is one. Raise ConflictError if it is for another token."""

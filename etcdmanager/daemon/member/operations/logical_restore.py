@@ -130,7 +130,8 @@ async def _verify_copy(source: EtcdClient, target: EtcdClient, backup: str) -> N
 
 async def _count_and_hash(etcd: EtcdClient) -> tuple[int, str]:
     """Return the number of keys, and a hash of all keys, values and lease IDs."""
-    digest, count = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    count = 0
     async for page in etcd.iter_pages():
         for kv in page.keys:
             count += 1

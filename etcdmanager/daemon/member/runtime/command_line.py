@@ -111,7 +111,8 @@ def replace_url_host(url: str, host: str) -> str:
 
 
 def _build_base_environment(settings: EtcdSettings) -> dict[str, str]:
-    state, node = settings.state, settings.node
+    state = settings.state
+    node = settings.node
     if state.cluster is None:
         raise SpecError("cannot start etcd: the desired state has no cluster")
     client_urls = node.serving_urls(quarantined=state.quarantined)

@@ -272,7 +272,8 @@ def _do_addresses_conflict(taken: str, desired: str) -> bool:
     detect, because a listener on "::" may leave IPv4 free. A host name never conflicts, because etcd does not accept
     names as listen addresses.
     """
-    taken_ip, desired_ip = try_parse_ip(taken), try_parse_ip(desired)
+    taken_ip = try_parse_ip(taken)
+    desired_ip = try_parse_ip(desired)
     if taken_ip is None or desired_ip is None:
         return False
     return desired_ip.is_unspecified or (

@@ -85,17 +85,20 @@ class EtcdLaunchPlanner:
 
     def find_harmful_setting(self, record: EtcdRunRecord) -> str:
         """Return why the running etcd must not restart with the configured variables, or ""."""
-        running, size = read_environment(record.pid), self._disk.read_database_size(record.token)
+        running = read_environment(record.pid)
+        size = self._disk.read_database_size(record.token)
         return find_quota_problem(running, self._setup.config.etcd_environment, db_size_bytes=size) if running else ""
 
     def _has_outdated_cas(self, running: Mapping[str, str], record: EtcdRunRecord) -> bool:
-        authorities, pki = self._setup.authorities, self._setup.layout.pki_path(record.token)
+        authorities = self._setup.authorities
+        pki = self._setup.layout.pki_path(record.token)
         if authorities is None:
             return False
         if _CA_DIGEST_VARIABLE in running:
             return running[_CA_DIGEST_VARIABLE] != _compute_ca_digest(authorities)
         # Releases up to 0.3.0 leave no digest. Every release writes etcd's bundles only if their content changes.
-        host, started = self._setup.host, record.started.timestamp()
+        host = self._setup.host
+        started = record.started.timestamp()
         certificates = (("peers", "me.crt", authorities.peers), ("clients", "server.crt", authorities.clients))
         return any(
             host.read(f"{pki}/{side}/ca.crt") != authority.bundle
@@ -112,7 +115,8 @@ class EtcdLaunchPlanner:
         Pass `running=True` if etcd is up. An existing certificate is then kept until its renewal is due, even if it was
         signed by an older CA in the bundle. See `CertificateIssuer.ensure_etcd_certificates`.
         """
-        authorities, cluster = self._setup.authorities, state.cluster
+        authorities = self._setup.authorities
+        cluster = state.cluster
         if authorities is None or cluster is None:
             return None
         return self._certificates.ensure_etcd_certificates(
@@ -164,7 +168,8 @@ class EtcdLaunchPlanner:
     def _build_settings(
         self, state: EtcdState, version: Version, tls: tuple[EtcdTlsFiles, EtcdTlsFiles] | None
     ) -> EtcdSettings:
-        setup, token = self._setup, state.cluster.token if state.cluster else ""
+        setup = self._setup
+        token = state.cluster.token if state.cluster else ""
         pki = setup.layout.pki_path(token) if token else ""
         if tls is None and setup.authorities is not None:
             # The keys may have other paths, but neither the digest nor the comparison of variables depends on them.

@@ -33,7 +33,9 @@ def build_local_address(client_url: str, *, listen_host: str, name: str) -> Loca
 
     If etcd listens on all addresses, the loopback address is used.
     """
-    parts, host, address = urlsplit(client_url), listen_host, try_parse_ip(listen_host)
+    parts = urlsplit(client_url)
+    host = listen_host
+    address = try_parse_ip(listen_host)
     if address is not None and address.is_unspecified:
         host = "127.0.0.1" if address.version == 4 else "::1"
     return LocalEtcdAddress(url=f"{parts.scheme}://{bracket_ipv6(host)}:{parts.port}", server_name=name)
@@ -78,7 +80,9 @@ class LocalEtcd:
 
     async def close(self) -> None:
         """Close the cached connection."""
-        client, self._client, self._connected_to = self._client, None, None
+        client = self._client
+        self._client = None
+        self._connected_to = None
         if client is not None:
             await client.close()
 

@@ -295,7 +295,8 @@ class EtcdProcess:
 
     def detach(self) -> None:
         """Stop monitoring etcd and leave it running for the next manager to adopt."""
-        running, self._running = self._running, None
+        running = self._running
+        self._running = None
         if running is None:
             return
         running.handle.close()

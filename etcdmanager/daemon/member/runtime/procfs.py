@@ -44,7 +44,9 @@ def has_exited(pid: int, start_ticks: int) -> bool:
         # The read also fails if this process has run out of file descriptors.
         return not (_PROC / str(pid)).exists()
     # The main thread can be a zombie while other threads still hold the process's files and ports.
-    state, threads, started = fields[0], int(fields[17]), int(fields[19])
+    state = fields[0]
+    threads = int(fields[17])
+    started = int(fields[19])
     return (state in {"Z", "X"} and threads <= 1) or start_ticks not in {started, 0}
 
 
@@ -53,7 +55,8 @@ def inspect_etcd_process(pid: int) -> EtcdProcessInfo | None:
     ticks = read_start_ticks(pid)
     if ticks is None:
         return None
-    data_dir, executable = read_environment(pid).get("ETCD_DATA_DIR"), next(iter(read_command_line(pid)), "")
+    data_dir = read_environment(pid).get("ETCD_DATA_DIR")
+    executable = next(iter(read_command_line(pid)), "")
     return (
         None
         if data_dir is None

@@ -28,7 +28,8 @@ INCOMING_PREFIX = ".incoming-"
 #: Prefix and suffix of the work directory of a restore that is being prepared. They must match the name used in
 #: `etcdmanager.stored.backups.restoring.restore`: the incoming directory's name with a leading dot and a `.work`
 #: suffix.
-UNFINISHED_PREFIX, UNFINISHED_SUFFIX = f".{INCOMING_PREFIX}", ".work"
+UNFINISHED_PREFIX = f".{INCOMING_PREFIX}"
+UNFINISHED_SUFFIX = ".work"
 #: A cluster token is used as a directory name, so it must be a plain name. Upstream has the same check.
 _TOKEN = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,127}")
 

@@ -69,7 +69,8 @@ def encode_intent(intent: RestoreIntent) -> bytes:
 
     The cluster's fields are stored at the top level, with the token as `clusterToken`.
     """
-    cluster, document = to_document(intent.cluster), to_document(intent)
+    cluster = to_document(intent.cluster)
+    document = to_document(intent)
     del document["cluster"]
     phase = document.pop("phase")
     return (

@@ -254,10 +254,8 @@ class CertificateIssuer:
         """
         key_file = key_file or key_file_paths(stem)[0]
         kind = KeyKind.RSA if key_file == key_file_paths(stem)[0] else KeyKind.EC
-        certificate, key_pem = (
-            read_bytes_if_exists(self._host, f"{stem}.crt") or b"",
-            read_bytes_if_exists(self._host, key_file),
-        )
+        certificate = read_bytes_if_exists(self._host, f"{stem}.crt") or b""
+        key_pem = read_bytes_if_exists(self._host, key_file)
         key = Secret(key_pem) if key_pem else None
         if key is not None and kind is KeyKind.RSA and not running and not _is_rsa(key.reveal()):
             log.info("%s is not an RSA key, which upstream etcd-manager requires; generating a new key", key_file)

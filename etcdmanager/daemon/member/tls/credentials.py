@@ -54,7 +54,8 @@ class EtcdCredentials:
         """
         if self._authorities is None:
             return None
-        authority, now = self._authorities.clients, self._now()
+        authority = self._authorities.clients
+        now = self._now()
         if (
             self._issued is None
             or self._issued.authority != authority

@@ -84,7 +84,8 @@ def iter_expected_certificates(
         return
     if not config.insecure:
         ca = f"{config.pki_dir}/{MANAGER_CA}.crt"
-        server, client = format_server_name(identity.peer_id), format_client_name(identity.peer_id)
+        server = format_server_name(identity.peer_id)
+        client = format_client_name(identity.peer_id)
         yield ExpectedCertificate(path=f"{config.pki_dir}/{server}.crt", role="manager", authority=ca, names=(server,))
         yield ExpectedCertificate(path=f"{config.pki_dir}/{client}.crt", role="manager", authority=ca)
     if config.etcd_insecure:
@@ -93,7 +94,8 @@ def iter_expected_certificates(
     layout = MemberLayout(identity.data_dir)
     for token in tokens:
         pki = layout.pki_path(token)
-        peers, clients = build_peer_certificate_request(node, identity.address), build_server_certificate_request(node)
+        peers = build_peer_certificate_request(node, identity.address)
+        clients = build_server_certificate_request(node)
         yield ExpectedCertificate(
             path=f"{pki}/peers/me.crt",
             role="etcd",

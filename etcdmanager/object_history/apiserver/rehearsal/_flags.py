@@ -79,7 +79,8 @@ def list_unchecked_features(server: ComponentContainer) -> list[str]:
 
 def _redirect_etcd(flag: str) -> str:
     """Replace the etcd servers in a flag. These flags are lists, so they cannot be overridden by appending."""
-    name, value = get_flag_name(flag), flag.partition("=")[2]
+    name = get_flag_name(flag)
+    value = flag.partition("=")[2]
     if name == "--etcd-servers" and value:
         return f"{name}={ETCD_URL}"
     if name == _OVERRIDES_FLAG:

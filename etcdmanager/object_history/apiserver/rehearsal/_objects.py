@@ -75,13 +75,16 @@ class ObjectReader:
         for objects in resources:
             first = next(iter(objects))
             limit = max(1, min(PAGE_SIZE, _PAGE_BYTES // max(map(state.stored_bytes, objects.values()))))
-            unread, error, version = dict(objects), "", ""
+            unread = dict(objects)
+            error = ""
+            version = ""
             for version in self._find_versions(first):
                 error = self._list(f"{version}/{quote(first.resource, safe='')}", limit, unread)
                 if _CONVERSION_ERROR not in error:
                     break
             if not version:
-                examples, stored = tuple(islice(objects, _MAX_EXAMPLES)), len(objects)
+                examples = tuple(islice(objects, _MAX_EXAMPLES))
+                stored = len(objects)
                 result.unreadable.append(UnreadableObjects(examples=examples, is_complete=True, stored=stored))
             elif _CONVERSION_ERROR in error:
                 result.need_conversion.append(first.qualified_resource)
@@ -103,7 +106,8 @@ class ObjectReader:
 
     def _list(self, path: str, limit: int, unread: dict[ObjectKey, bytes]) -> str:
         """List a resource, and remove its objects from `unread`. Return the server's error, or "" if there is none."""
-        query, first = {"limit": str(limit)}, next(iter(unread), None)
+        query = {"limit": str(limit)}
+        first = next(iter(unread), None)
         while first is not None:
             try:
                 page = self._api.get(path, query)

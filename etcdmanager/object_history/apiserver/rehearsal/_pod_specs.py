@@ -26,7 +26,8 @@ def find_pod_losses(scratch: KubeApi, page_sizes: Mapping[str, int]) -> dict[str
     users = defaultdict(list)
     for path in (path for path in _WORKLOADS if path in page_sizes):
         for item in scratch.iter_objects(path, page_size=page_sizes[path]):
-            spec, metadata = _extract_pod_spec(item["spec"]), item["metadata"]
+            spec = _extract_pod_spec(item["spec"])
+            metadata = item["metadata"]
             if (fields := frozenset(_list_fields(spec))) not in tried:
                 tried[fields] = _try_pod(scratch, spec, fields)
             for loss in tried[fields]:

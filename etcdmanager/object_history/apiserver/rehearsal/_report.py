@@ -45,7 +45,8 @@ class UnreadableObjects:
         )
 
     def __str__(self) -> str:
-        resource, names = self.resource, self.names[:_NAMED_OBJECTS]
+        resource = self.resource
+        names = self.names[:_NAMED_OBJECTS]
         listed = ", ".join([*names, "…"] if len(self.examples) > _NAMED_OBJECTS else names)
         if not self.error:
             return f"kube-apiserver does not serve {resource}, but etcd has {self.stored} ({listed})"

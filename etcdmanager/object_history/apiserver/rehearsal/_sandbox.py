@@ -24,10 +24,16 @@ from agents.errors import AccessError
 from etcdmanager.object_history.apiserver.static_pod import ComponentContainer
 
 #: From Linux's sched.h, mount.h, sockios.h and if.h. Python has os.unshare only since 3.12.
-_CLONE_NEWNS, _CLONE_NEWNET = 0x20000, 0x40000000
-_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 0x1, 0x20, 0x1000, 0x4000, 0x40000
+_CLONE_NEWNS = 0x20000
+_CLONE_NEWNET = 0x40000000
+_MS_RDONLY = 0x1
+_MS_REMOUNT = 0x20
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
+_MS_PRIVATE = 0x40000
 _MNT_DETACH = 2
-_SIOCSIFFLAGS, _IFF_UP = 0x8914, 0x1
+_SIOCSIFFLAGS = 0x8914
+_IFF_UP = 0x1
 #: Devices that every container has, and the libraries for a binary that is linked dynamically.
 _SYSTEM_PATHS = ("/dev/null", "/dev/urandom", "/etc/hosts", "/lib", "/lib64", "/usr/lib64")
 

@@ -62,7 +62,8 @@ if TYPE_CHECKING:
 #: A webhook that fails closed would keep kube-apiserver from updating its default roles, and the server would exit.
 _ADMISSION_WEBHOOKS = (b"/registry/mutatingwebhookconfigurations/", b"/registry/validatingwebhookconfigurations/")
 #: The memory for etcd, kube-apiserver and its binary on an empty cluster, and for each other component.
-_BASE_MEMORY_BYTES, _COMPONENT_MEMORY_BYTES = 512 << 20, 160 << 20
+_BASE_MEMORY_BYTES = 512 << 20
+_COMPONENT_MEMORY_BYTES = 160 << 20
 #: kube-apiserver's informers hold decoded pods, nodes and Secrets, which are several times larger than in etcd.
 _MEMORY_PER_STORED_BYTE = 4
 #: If objects that kube-apiserver needs are unreadable, it exits after 30 s with an error that does not name them.
@@ -150,7 +151,8 @@ class _Rehearsal:
     async def run(self) -> ReadResult:
         container = self.setup.api_server.container
         command = [*self._build_root(self.setup.api_server), *build_rehearsal_flags(container)]
-        access, log_path = self._write_credentials(), self.work_dir / f"{container.program}.log"
+        access = self._write_credentials()
+        log_path = self.work_dir / f"{container.program}.log"
         async with (
             run_etcd(self.setup.etcd, self.work_dir, [f"--listen-client-urls={SCRATCH_CLIENT_URL},{ETCD_URL}"]) as etcd,
             run_server(command, log_path, container.environment) as process,

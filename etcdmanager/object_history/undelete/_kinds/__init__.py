@@ -30,5 +30,6 @@ def load_handlers() -> Mapping[str, Handler]:
 
 @cache
 def _find_handler(resource: str, group: str) -> Handler:
-    key, handlers = ObjectKey(resource, group, "", ""), load_handlers()
+    key = ObjectKey(resource, group, "", "")
+    handlers = load_handlers()
     return handlers.get(key.qualified_resource) or (handlers[ANY_CUSTOM] if is_custom_resource(key) else Handler())

@@ -21,7 +21,8 @@ class Autoscaler(Handler):
         return ObjectKey("statefulsets", "apps", candidate.key.namespace, target["name"])
 
     def adapt(self, candidate: Candidate, surroundings: Surroundings) -> Candidate:
-        key, live = self.find_reference(candidate), surroundings.live.objects
+        key = self.find_reference(candidate)
+        live = surroundings.live.objects
         if key is None or key not in live or not scales_down_destructively(key, live[key]):
             return candidate
         if live[key]["spec"].get("replicas", 1) <= candidate.document["spec"]["maxReplicas"]:

@@ -58,7 +58,8 @@ class Claim(Handler):
         )
 
     def find_left_volume(self, candidate: Candidate, live: LiveObjects) -> LeftVolume | None:
-        key, current = self.find_reference(candidate), live.objects.get(candidate.key)
+        key = self.find_reference(candidate)
+        current = live.objects.get(candidate.key)
         if key is None or (volume := live.objects.get(key)) is None or (current and self.find_volume(current) == key):
             return None
         if not (is_retained(volume) and _is_free_for(volume, candidate.key)):
@@ -70,7 +71,8 @@ class Claim(Handler):
         volume = live.objects.get(volume_key(name))
         manifest = copy.deepcopy(step.manifest)
         remove_keys(manifest["metadata"], "annotations", _BINDING_ANNOTATIONS)
-        step, spec = replace(step, manifest=manifest), manifest["spec"]
+        step = replace(step, manifest=manifest)
+        spec = manifest["spec"]
         if name and volume and is_retained(volume) and _is_free_for(volume, step.key):
             # Provisioners and populators ignore the data source of a claim that names its volume.
             spec["volumeName"] = name
@@ -93,7 +95,8 @@ class Claim(Handler):
         return replace(step, losses=(_describe_loss(name, volume, step.key),)) if name else step
 
     def plan_completion(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
-        key, claim = self.find_reference(candidate), live.objects[step.key]
+        key = self.find_reference(candidate)
+        claim = live.objects[step.key]
         is_waiting = self.find_volume(claim) == key and get_field(claim, "status", "phase") != "Bound"
         volume = live.objects.get(key) if key and is_waiting else None
         if key and volume and build_binding_patch(volume, step.key, get_uid(claim)):
@@ -161,7 +164,8 @@ def _is_free_for(volume: Document, claim: ObjectKey) -> bool:
 
 
 def _describe_loss(name: str, volume: Document | None, claim: ObjectKey) -> str:
-    start, end = f"the data of volume {name}", "the claim comes back without it"
+    start = f"the data of volume {name}"
+    end = "the claim comes back without it"
     if volume is None:
         return f"{start}, which was not retained; {end}"
     if not _is_free_for(volume, claim):

@@ -42,7 +42,8 @@ _REQUEST_FIELD = re.compile(
 
 def is_standing(candidate: Candidate) -> bool:
     """Return True for an object that keeps running or runs repeatedly. It may report the end of its latest run."""
-    spec, status = _read_fields(candidate.document, "spec"), _read_fields(candidate.last_intact, "status")
+    spec = _read_fields(candidate.document, "spec")
+    status = _read_fields(candidate.last_intact, "status")
     return (
         any(_STANDING_FIELD.fullmatch(name) and not isinstance(value, bool) for name, value in (spec | status).items())
         or any(isinstance(value, str) and _CRON_EXPRESSION.fullmatch(value) for value in spec.values())
@@ -53,8 +54,10 @@ def is_standing(candidate: Candidate) -> bool:
 
 def expects_end(candidate: Candidate) -> bool:
     """Return True if an object describes a single run. The CRD shows this even before the operator writes a status."""
-    last, states = candidate.last, _list_states(candidate.last)
-    spec, status = _read_fields(last, "spec"), _read_fields(last, "status")
+    last = candidate.last
+    states = _list_states(candidate.last)
+    spec = _read_fields(last, "spec")
+    status = _read_fields(last, "status")
     declared = _read_fields(candidate.definition, "schema", "openAPIV3Schema", "properties", "status", "properties")
     return bool(
         any(map(_END_FIELD.fullmatch, status | declared))

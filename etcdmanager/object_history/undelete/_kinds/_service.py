@@ -19,7 +19,8 @@ class Service(Handler):
         return "gets a new load balancer, whose address may differ" if has_balancer else ""
 
     def keep_live_fields(self, replacement: Document, current: Document) -> None:
-        old, new = replacement["spec"], current["spec"]
+        old = replacement["spec"]
+        new = current["spec"]
         if (old.get("clusterIP") == "None") == (new.get("clusterIP") == "None"):
             old |= {name: new[name] for name in _ALLOCATED_FIELDS if name in old and name in new}
 

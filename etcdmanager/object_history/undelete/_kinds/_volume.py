@@ -38,7 +38,8 @@ class Volume(Handler):
 
     def plan(self, step: Step, candidate: Candidate, live: LiveObjects) -> Step:
         manifest = copy.deepcopy(step.manifest)
-        step, spec = replace(step, manifest=manifest), manifest["spec"]
+        step = replace(step, manifest=manifest)
+        spec = manifest["spec"]
         # Without a UID, the reference reserves the volume for the next claim of that name.
         remove_keys(spec, "claimRef", ("uid", "resourceVersion"))
         if key := self.find_reference(candidate):

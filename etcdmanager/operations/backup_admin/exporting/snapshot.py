@@ -75,21 +75,25 @@ def write_snapshot(
     Raises:
         VerificationError: If a backup, a delta or the result is corrupt, or the result has another revision.
     """
-    source, report = job.source, throttle_progress(job.report)
+    source = job.source
+    report = throttle_progress(job.report)
     manifest = job.backups.read_manifest(source.backup)
     if source.path is None:
         with _replace_space_hint(space_hint):
             verified = download_and_verify(
                 job.backups, source.backup, file, room=directory, report=report, reopen=False
             )
-        revision, size = verified.contents.revision, verified.snapshot.db_size_bytes
+        revision = verified.contents.revision
+        size = verified.snapshot.db_size_bytes
         had_auth = read_settings(file, size_bytes=size).auth_enabled
     else:
         had_auth = asyncio.run(_replay_and_save(job, source.path, file, directory, report, space_hint=space_hint))
-        revision, size = source.path.revision, _verify_trailer(file).db_size_bytes
+        revision = source.path.revision
+        size = _verify_trailer(file).db_size_bytes
     with translate_os_errors("write the snapshot to", str(directory)):
         before = edit_snapshot(file, size_bytes=size, auth_enabled=had_auth and keep_auth)
-    digest, contents = _verify_trailer(file), read_contents(file, size_bytes=size)
+    digest = _verify_trailer(file)
+    contents = read_contents(file, size_bytes=size)
     survey = read_survey(file, size_bytes=size)
     if contents.revision != revision or survey.settings.auth_enabled != (had_auth and keep_auth):
         raise VerificationError(

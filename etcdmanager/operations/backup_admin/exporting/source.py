@@ -52,7 +52,8 @@ def choose_export_source(target: Target, backup: str, request: PointRequest, *, 
         NotFoundError: If the store does not have exactly that point, unless `request.nearest` is true.
         RefusedError: If the revision occurs in several histories.
     """
-    backups, now = target.backups, datetime.now(UTC)
+    backups = target.backups
+    now = datetime.now(UTC)
     chains = DeltaStore(backups.store, backups.keys).list()
     requested = parse_restore_point(request.at, now=now) if request.at and not is_latest_alias(request.at) else None
     if isinstance(requested, datetime):
@@ -95,7 +96,8 @@ def _from_backup(backups: BackupStore, name: str) -> ExportSource:
 
 
 def _from_point(point: RestorePoint, chains: _Chains) -> ExportSource:
-    path, warnings = point.path, list(point.warnings)
+    path = point.path
+    warnings = list(point.warnings)
     if later := [chain.started_at for chain in chains if chain > path.lineage]:
         warnings.append(f"this point precedes the restore or gap at {format_timestamp(min(later))}")
     return ExportSource(backup=path.full.name, at=point.at, path=path if path.spans else None, warnings=tuple(warnings))
@@ -104,7 +106,8 @@ def _from_point(point: RestorePoint, chains: _Chains) -> ExportSource:
 def _find_newest_state(backups: BackupStore, chains: _Chains, *, nearest: bool) -> ExportSource:
     latest = find_latest_point(backups)
     source = _from_backup(backups, "latest") if latest.point is None else _from_point(latest.point, chains)
-    problem, newest = latest.problem, max(chains, default=None)
+    problem = latest.problem
+    newest = max(chains, default=None)
     omits_changes = newest is not None and (
         _precedes_end(backups, source, newest, chains) if latest.point is None else latest.point.path.lineage != newest
     )

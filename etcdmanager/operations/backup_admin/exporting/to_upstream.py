@@ -75,7 +75,8 @@ def export_to_upstream(job: ExportJob, store: Store, *, overwrite: bool, anyway:
                 code="export-exists",
                 hint="restore that backup, or pass --overwrite",
             )
-        backups, compressed = BackupStore(store), HashingStream(_compress(file))
+        backups = BackupStore(store)
+        compressed = HashingStream(_compress(file))
         backups.write_snapshot(name, compressed)
     verify_stored_snapshot(backups, name, sha256=compressed.sha256(), size_bytes=compressed.size_bytes)
     meta = BackupMeta(etcd_version=job.etcd_version, taken_at=job.source.at.replace(microsecond=0), spec=spec)

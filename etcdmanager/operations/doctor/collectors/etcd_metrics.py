@@ -33,7 +33,8 @@ def fetch_metrics(config: ManagerConfig, identity: ManagerIdentity, now: datetim
     node = config.build_node(peer_id=identity.peer_id, address=identity.address)
     listeners = config.metrics_urls(peer_id=identity.peer_id, address=identity.address)
     urls = [f"{url.rstrip('/')}/metrics" for url in (*listeners, *node.client_urls, *node.quarantined_client_urls)]
-    problems, tls = [], _build_tls_context(config, identity, now)
+    problems = []
+    tls = _build_tls_context(config, identity, now)
     for url in dict.fromkeys(_local_urls(urls, identity)):
         try:
             return fetch_local_url(url, within=_REQUEST_TIMEOUT, at_most_bytes=_MAX_RESPONSE_BYTES, tls=tls).decode(

@@ -59,7 +59,8 @@ def _compute_agreed_clock_offset(
     )
     if not lock.holder or status_at is None or not is_writing:
         return None
-    by_lock, by_status = lock.renewed_at - written[LOCK_KEY], status_at - written[STATUS_KEY]
+    by_lock = lock.renewed_at - written[LOCK_KEY]
+    by_status = status_at - written[STATUS_KEY]
     return by_lock if abs(by_lock - by_status) <= _OFFSET_TOLERANCE else None
 
 

@@ -50,9 +50,11 @@ def collect_node_view(host: Host, config: ManagerConfig, etcd: str, *, now: Call
     known_identity: Observed[ManagerIdentity]
     if isinstance(identity, VolumeProblem):
         # If the volume is unavailable, skip the other data checks, because they would all report the same problem.
-        volume, known_identity = identity, Unknown("")
+        volume = identity
+        known_identity = Unknown("")
     else:
-        volume, known_identity = (identity if isinstance(identity, Unknown) else None), identity
+        volume = identity if isinstance(identity, Unknown) else None
+        known_identity = identity
     stored = _map_observed(known_identity, lambda value: StateFile(host, MemberLayout(value.data_dir)).read())
     inventory = try_observe(
         lambda: inspect_certificates(

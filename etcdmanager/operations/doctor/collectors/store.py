@@ -54,7 +54,9 @@ def collect_store_view(
     limit: TimeLimit | None = None,
 ) -> StoreView:
     """Collect the state of the backup store. If `probe` is true, also test permissions by writing an object."""
-    control, backups, limit = ControlStore(store), backups or BackupStore(store), limit or TimeLimit()
+    control = ControlStore(store)
+    backups = backups or BackupStore(store)
+    limit = limit or TimeLimit()
     try:
         control_view = limit.start(control.observe)()
     except AgentError as error:
@@ -63,7 +65,8 @@ def collect_store_view(
         return StoreView(url=store.url, control=Unknown(str(error)), hint=error.hint)
     if isinstance(control_view, Unknown):
         return StoreView(url=store.url, control=control_view)
-    timer, files = _RequestTimer(), store.child(CONTROL)
+    timer = _RequestTimer()
+    files = store.child(CONTROL)
     spec = limit.observe(lambda: timer.measure(control.read_spec))
     deleted = limit.observe(lambda: count_deleted_backups(store, backups.list()))
     # Discard the report's clock offset, because the doctor measures the leader's clock itself below.
@@ -148,7 +151,8 @@ def _probe_store(
     If the write succeeds, all other steps run even if some of them fail. Return the result of each step and how far the
     local clock is ahead of the store's.
     """
-    key, content = f"{DOCTOR_DIR}/{secrets.token_hex(8)}", secrets.token_bytes(16)
+    key = f"{DOCTOR_DIR}/{secrets.token_hex(8)}"
+    content = secrets.token_bytes(16)
     ahead: list[timedelta] = []
     #: Test objects left behind by interrupted doctor runs.
     abandoned: list[str] = []

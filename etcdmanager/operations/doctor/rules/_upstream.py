@@ -15,7 +15,8 @@ def check_leader_is_upstream(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report, as information, that the store shows nothing about the members."""
     if view.upstream is None:
         return
-    backups, rolled_back_at = view.upstream.backups, view.upstream.rolled_back_at
+    backups = view.upstream.backups
+    rolled_back_at = view.upstream.rolled_back_at
     evidence = f"its last backup, {backups.newest.text}, is {format_age(backups.age(view.now))} old"
     fix = "no action is needed; to test a restore of that backup, run: etcd-manager drill"
     if rolled_back_at is not None:

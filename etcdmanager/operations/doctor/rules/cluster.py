@@ -86,7 +86,8 @@ def check_quorum(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_restore_blocks_clients(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report a restore that has cut off clients and has not yet restored their access."""
-    cluster, report = view.cluster, view.report
+    cluster = view.cluster
+    report = view.report
     if (
         report is None
         or cluster.phase != "Restoring"

@@ -69,7 +69,8 @@ def check_read_only_mount(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_free_space(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the data file system is low on free space."""
-    filesystem, report = value_or_none(view.node.filesystem), value_or_none(view.store.report)
+    filesystem = value_or_none(view.node.filesystem)
+    report = value_or_none(view.store.report)
     if filesystem is None or not filesystem.size_bytes:
         return
     members = report.members if report is not None else ()
@@ -107,7 +108,8 @@ def check_free_inodes(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_data_permissions(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that other users can access the etcd data, which contains every Kubernetes Secret."""
-    mode, data_dir = value_or_none(view.node.data_mode), value_or_none(view.node.data_dir)
+    mode = value_or_none(view.node.data_mode)
+    data_dir = value_or_none(view.node.data_dir)
     if mode is not None and data_dir is not None and mode & 0o077:
         yield warning_problem(
             f"{data_dir} is accessible to other users, and the etcd data contains every Kubernetes Secret",
@@ -200,7 +202,8 @@ def check_certificate_issuers(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_etcd_installed(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the desired etcd version is not installed on this node."""
-    installed, desired = value_or_none(view.node.etcds), _desired_etcd_version(view)
+    installed = value_or_none(view.node.etcds)
+    desired = _desired_etcd_version(view)
     if installed is None:
         return
     if not installed:
@@ -242,7 +245,8 @@ def check_service(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_manager_health(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report a manager that has stopped updating its status or has failed, and an etcd that exits unexpectedly."""
-    status, unit = value_or_none(view.node.status), value_or_none(view.node.unit)
+    status = value_or_none(view.node.status)
+    unit = value_or_none(view.node.unit)
     if status is None:
         return
     is_running = unit is None or unit.active == "active"
@@ -338,7 +342,8 @@ def _desired_etcd_version(view: DoctorView) -> str:
     Managers that run with --static-config ignore the spec in the store, so the version then comes from the leader's
     report.
     """
-    report, spec = value_or_none(view.store.report), value_or_none(view.store.spec)
+    report = value_or_none(view.store.report)
+    spec = value_or_none(view.store.spec)
     if report is not None and report.is_static:
         return report.cluster.desired_version
     return spec.etcd_version if spec is not None else ""

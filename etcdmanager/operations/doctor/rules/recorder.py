@@ -51,7 +51,8 @@ def _check_recording(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def _check_backups(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report a missing or old backup. Only the recorder knows the interval, so its report can excuse an old one."""
-    verdict, report = value_or_none(view.store.backups), value_or_none(view.store.report)
+    verdict = value_or_none(view.store.backups)
+    report = value_or_none(view.store.report)
     if verdict is None or report is None or verdict.level is not CheckLevel.CRITICAL:
         return
     if verdict.age is None or report.cluster.backup_stale or not is_recording(report, view.leader_time):

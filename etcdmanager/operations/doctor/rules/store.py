@@ -180,7 +180,8 @@ def check_clock_skew(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_leader_exists(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that no manager holds the leader lock, or that the lock is corrupt."""
-    lock, report = view.store.lock, view.store.report
+    lock = view.store.lock
+    report = view.store.report
     if isinstance(lock, Unknown):
         if LOCK_KEY in lock.reason:
             yield critical_problem(
@@ -219,7 +220,8 @@ def check_leader_exists(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_leader_reporting(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report a leader that holds the lock but does not publish a readable, recent status."""
-    lock, report = value_or_none(view.store.lock), value_or_none(view.store.report)
+    lock = value_or_none(view.store.lock)
+    report = value_or_none(view.store.report)
     if report is None or report.leader_lost or lock is None or lock.expires_at < view.leader_time:
         return
     if report.unreadable:
@@ -242,7 +244,8 @@ def check_leader_reporting(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_duplicate_leaders(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that one manager holds the lock while another publishes the status."""
-    lock, report = value_or_none(view.store.lock), view.report
+    lock = value_or_none(view.store.lock)
+    report = view.report
     if lock is None or report is None or not lock.holder:
         return
     since = report.told_at or view.now
@@ -273,7 +276,9 @@ def check_leader_changes(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_control_files(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the store lacks `etcd-cluster-created` or the cluster spec although the cluster is running."""
-    is_running, marker, spec = view.cluster.has_quorum, value_or_none(view.store.marker), view.store.spec
+    is_running = view.cluster.has_quorum
+    marker = value_or_none(view.store.marker)
+    spec = view.store.spec
     if is_running and marker is not None and marker is not CreatedMarkerState.PRESENT:
         yield critical_problem(
             (
@@ -376,7 +381,8 @@ def check_paused(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_deleted_backups(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that the store was emptied, and that its backups can be brought back."""
-    count, verdict = value_or_none(view.store.deleted_backups), value_or_none(view.store.backups)
+    count = value_or_none(view.store.deleted_backups)
+    verdict = value_or_none(view.store.backups)
     if count:
         # A cluster that has backups again may have been recreated on purpose.
         has_backups = view.upstream is not None or (verdict is not None and verdict.age is not None)
@@ -396,7 +402,8 @@ def check_store_damage(view: DoctorView) -> Iterator[DiagnosedProblem]:
 
 def check_backups(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that there is no recent verified backup."""
-    verdict, report = value_or_none(view.store.backups), value_or_none(view.store.report)
+    verdict = value_or_none(view.store.backups)
+    report = value_or_none(view.store.report)
     if (
         verdict is None
         or verdict.level is CheckLevel.OK
@@ -428,7 +435,8 @@ def _is_backup_on_schedule(view: DoctorView) -> bool:
 
 def check_restore_drill(view: DoctorView) -> Iterator[DiagnosedProblem]:
     """Report that no restore drill has run recently, or that the last drill failed."""
-    last, verdict = view.store.drill, value_or_none(view.store.backups)
+    last = view.store.drill
+    verdict = value_or_none(view.store.backups)
     if isinstance(last, Unknown):
         return
     if last is not None and last.problem:

@@ -141,7 +141,8 @@ def _group(anchors: Iterable[ObjectVersion], history: History, deleted: Sequence
 
 def _extend(anchors: Sequence[ObjectVersion], rewritten_at: datetime, deleted: Sequence[ObjectVersion]) -> Deletion:
     """Return the period of the uninterrupted series of deletions around the anchors."""
-    start, end = _get_end(anchors[0]), _get_end(anchors[-1])
+    start = _get_end(anchors[0])
+    end = _get_end(anchors[-1])
     # In kops' order, nothing that can also be deleted on its own precedes the addons, so the start is exact.
     first = min((_get_end(anchor) for anchor in anchors if not is_key_material(anchor.key)), default=start)
     is_ordered = any(v.key.startswith(ADDONS) and start - _MAX_PAUSE <= _get_end(v) <= first for v in deleted)

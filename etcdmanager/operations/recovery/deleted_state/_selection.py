@@ -43,11 +43,15 @@ def select_versions(
     history: History, deletion: Deletion, deletions: Sequence[Deletion], excluded: Collection[str]
 ) -> Selection:
     """Return the last version of each object that `deletion` removed. `excluded` holds shell patterns for keys."""
-    wanted, gone, rewritten, just_before = [], [], [], []
+    wanted = []
+    gone = []
+    rewritten = []
+    just_before = []
     for key, versions in history.items():
         if _is_excluded(key, excluded):
             continue
-        removed, last = [version for version in versions if deletion.includes(version)], versions[-1]
+        removed = [version for version in versions if deletion.includes(version)]
+        last = versions[-1]
         if not removed:
             if last.is_deleted and last.ended_at and timedelta() < deletion.started_at - last.ended_at <= _SHORTLY:
                 just_before.append(last)

@@ -205,7 +205,8 @@ def _compare_rewritten(
     directory: ClusterDirectory, selection: Selection, history: History, deletion: Deletion | None
 ) -> tuple[list[str], list[str]]:
     """Return the keys of kops' objects that differ from the deleted ones, and of those that cannot be compared."""
-    different, unknown = [], []
+    different = []
+    unknown = []
     for old, new in selection.rewritten:
         if old.key.startswith(BACKUPS):
             continue

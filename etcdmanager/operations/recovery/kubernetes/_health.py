@@ -164,7 +164,8 @@ class Assessment:
 
 def assess(now: Inventory, baseline: Baseline) -> Assessment:
     """Compare the cluster with the baseline."""
-    renewed, was_active = _list_renewed(now, baseline), _list_active(baseline.replaced)
+    renewed = _list_renewed(now, baseline)
+    was_active = _list_active(baseline.replaced)
     servers = {name for name in renewed | was_active if name.startswith(_API_SERVER_LEASES)}
     expected = (_list_active(baseline.backup) or was_active) | _CORE_CONTROLLERS
     controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)} - {
@@ -240,7 +241,8 @@ def find_stranded(now: Inventory, absent_nodes: frozenset[str]) -> tuple[Concern
 
 def find_uncovered(receipt: RestoreReceipt | None, backup: Inventory | None) -> tuple[Concern, ...]:
     """Return the programs that the restore left with their memory. `receipt` is None after a restore by upstream."""
-    hold, leases = receipt.hold if receipt else None, backup[Kind.LEASE] if backup else {}
+    hold = receipt.hold if receipt else None
+    leases = backup[Kind.LEASE] if backup else {}
     may_have_controllers = not leases or any(map(is_election, leases))
     return describe_problems(
         {
@@ -265,7 +267,8 @@ def describe_problems(found: dict[str, Iterable[str]]) -> tuple[Concern, ...]:
 
 
 def _list_renewed(now: Inventory, baseline: Baseline) -> set[str]:
-    first, restored = baseline.first[Kind.LEASE], baseline.backup[Kind.LEASE]
+    first = baseline.first[Kind.LEASE]
+    restored = baseline.backup[Kind.LEASE]
     # If the backup has no Leases, they may be in another etcd cluster, which has its own revisions.
     revision = baseline.revision if restored else 0
     renewed = set()

@@ -189,7 +189,8 @@ def _compare_records(backup: Inventory, current: Inventory) -> Iterator[tuple[st
     unfinished = {job.uid for job in current[Kind.JOB].values() if not job.conditions & _FINISHED}
     active = (job for job in backup[Kind.JOB].values() if not job.conditions & {*_FINISHED, "Suspended"})
     yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
-    then, now = backup[Kind.CRON_JOB], current[Kind.CRON_JOB]
+    then = backup[Kind.CRON_JOB]
+    now = current[Kind.CRON_JOB]
     yield "cron-jobs-repeat", (name for name in then.keys() & now.keys() if now[name].active_at > then[name].active_at)
 
 

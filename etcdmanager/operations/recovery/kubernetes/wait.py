@@ -47,8 +47,12 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
 def _poll(
     survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float, *, keeps_latest: bool
 ) -> ClusterOutcome:
-    live, backup, replaced = survey.live, survey.backup or _UNKNOWN, survey.replaced or _UNKNOWN
-    baseline, clean_readings, grace_ends = None, 0, time.monotonic() + _GRACE_SECONDS
+    live = survey.live
+    backup = survey.backup or _UNKNOWN
+    replaced = survey.replaced or _UNKNOWN
+    baseline = None
+    clean_readings = 0
+    grace_ends = time.monotonic() + _GRACE_SECONDS
     while True:
         attempt = Attempt(lambda: live.read(ASSESSED_KINDS, identity, needs_leases=True))
         now = attempt.wait(deadline + _OVERTIME_SECONDS)
@@ -96,7 +100,8 @@ def list_urgent_problems(survey: KubernetesSurvey, receipt: RestoreReceipt | Non
 
 
 def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assessment) -> ClusterOutcome:
-    problems, not_checked = found.problems, []
+    problems = found.problems
+    not_checked = []
     if not found.has_writes:
         not_checked.append("controllers and nodes, which need an API server")
     elif found.absent_nodes:

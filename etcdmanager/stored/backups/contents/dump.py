@@ -60,5 +60,6 @@ def _iter_parent_directories(name: str) -> Iterator[str]:
 
 def _make_tar_entry(name: str, kind: bytes, mode: int) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name.removeprefix("/"))
-    entry.type, entry.mode = kind, mode
+    entry.type = kind
+    entry.mode = mode
     return entry

@@ -17,7 +17,9 @@ _SAFE = " :@+,="
 _MAX_NAME_LENGTH = 240
 #: Markers in file paths for an empty key component, a key without a leading slash, and a shortened component. A percent
 #: sign in a key is escaped as %25, so these markers cannot collide with a key.
-_EMPTY, _RELATIVE, _SHORTENED = "%", "%-", "%~"
+_EMPTY = "%"
+_RELATIVE = "%-"
+_SHORTENED = "%~"
 
 
 def key_to_path(key: bytes) -> str:

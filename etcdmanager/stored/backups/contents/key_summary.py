@@ -60,7 +60,8 @@ class KeyChanges:
 
 def compare_keys(before: Iterable[bytes], after: Iterable[bytes], changed: Iterable[bytes]) -> KeyChanges:
     """Compare two sets of keys. `changed` lists the keys whose values differ between the two sets."""
-    old, new = set(before), set(after)
+    old = set(before)
+    new = set(after)
     return KeyChanges(
         added=tuple(sorted(new - old)),
         removed=tuple(sorted(old - new)),

@@ -165,7 +165,8 @@ def read_summary(file: IO[bytes]) -> DatabaseSummary:
         VerificationError: If the file is not a valid database.
     """
     with open_bolt(file) as bolt:
-        revision, leases = 1, 0
+        revision = 1
+        leases = 0
         for _, name, value_at, value_size in bolt.iter_pairs(bolt.root):
             if name == b"lease":
                 leases = sum(1 for _ in bolt.iter_bucket(value_at, value_size))
@@ -313,7 +314,8 @@ class BoltReader:
 
         For an inline page, `end` is the offset at which that page ends.
         """
-        data, element_size = self.data, LEAF_ELEMENT.size
+        data = self.data
+        element_size = LEAF_ELEMENT.size
         previous: bytes | None = None
         for offset, count in pages:
             at = offset + PAGE_HEADER.size

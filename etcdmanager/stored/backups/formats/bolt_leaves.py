@@ -21,7 +21,8 @@ from agents.errors import VerificationError
 
 PAGE_HEADER = struct.Struct("<QHHI")
 LEAF_ELEMENT = struct.Struct("<IIII")
-BRANCH_FLAG, LEAF_FLAG = 0x01, 0x02
+BRANCH_FLAG = 0x01
+LEAF_FLAG = 0x02
 
 _SUMMARY = struct.Struct("<HH19p19p")
 #: Number of groups in which key hashes are counted. Only one group at a time is held in a dictionary.
@@ -52,7 +53,10 @@ def summarize_key_leaf(data: bytes | mmap.mmap, offset: int, count: int, end: in
         raise corruption_error(
             f"the leaf page at offset {offset} declares {count} key-value pairs, more than fit in the page"
         )
-    hashes, first, last, tombstones = array("q"), b"", b"", 0
+    hashes = array("q")
+    first = b""
+    last = b""
+    tombstones = 0
     for _, pos, key_size, value_size in LEAF_ELEMENT.iter_unpack(data[at:free]):
         key_at = at + pos
         value_at = key_at + key_size
@@ -63,7 +67,8 @@ def summarize_key_leaf(data: bytes | mmap.mmap, offset: int, count: int, end: in
             raise corruption_error(f"{revision[:40]!r} is not a valid revision")
         if revision <= last:
             raise corruption_error(f"the keys in the leaf page at offset {offset} are out of order")
-        first, last = first or revision, revision
+        first = first or revision
+        last = revision
         at += LEAF_ELEMENT.size
         # An empty value marks a revision without a key change, as appended by `snapshot restore --bump-revision`.
         if value_size:
@@ -104,7 +109,8 @@ def read_key_field(data: bytes | mmap.mmap, at: int, size: int) -> bytes:
     """Return the key of a stored KeyValue message. The key is protobuf field 1, which etcd writes first."""
     if size < 2 or data[at] != 0x0A:
         raise corruption_error(f"the value at offset {at} is not a KeyValue message")
-    length, start = data[at + 1], at + 2
+    length = data[at + 1]
+    start = at + 2
     if length >= 0x80:
         length, start = _read_varint(data, at + 1, at + size)
     if start + length > at + size:
@@ -117,7 +123,8 @@ def _read_varint(data: bytes | mmap.mmap, at: int, end: int) -> tuple[int, int]:
     while at < end and shift < 64:
         byte = data[at]
         value |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        at = at + 1
+        shift = shift + 7
         if byte < 0x80:
             return value, at
     raise corruption_error(f"the varint length at offset {at} is not terminated")

@@ -23,7 +23,8 @@ from etcdmanager.stored.backups.formats.bolt_leaves import BRANCH_FLAG, LEAF_ELE
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
 
 _PAGE_SIZE = 4096
-_META_FLAG, _FREELIST_FLAG = 0x04, 0x10
+_META_FLAG = 0x04
+_FREELIST_FLAG = 0x10
 #: Pages 0 and 1 are the meta pages.
 _FREELIST_PAGE = 2
 #: A leaf spans several pages, so that the padding of its last page wastes little space.
@@ -86,7 +87,8 @@ class _PageWriter:
     def write_leaf(self, pairs: Sequence[_Pair], *, flags: int = 0) -> int:
         """Write one leaf. `flags` applies to each of its pairs."""
         # An element's position is the distance from the element to its key.
-        elements, position = [], len(pairs) * LEAF_ELEMENT.size
+        elements = []
+        position = len(pairs) * LEAF_ELEMENT.size
         for key, value in pairs:
             elements.append(LEAF_ELEMENT.pack(flags, position, len(key), len(value)))
             position += len(key) + len(value) - LEAF_ELEMENT.size
@@ -103,14 +105,16 @@ class _PageWriter:
         self._file.flush()
 
     def _write_branch(self, children: Sequence[tuple[bytes, int]]) -> int:
-        elements, position = [], len(children) * BRANCH_ELEMENT.size
+        elements = []
+        position = len(children) * BRANCH_ELEMENT.size
         for key, page in children:
             elements.append(BRANCH_ELEMENT.pack(position, len(key), page))
             position += len(key) - BRANCH_ELEMENT.size
         return self._write_page(BRANCH_FLAG, len(children), b"".join([*elements, *(key for key, _ in children)]))
 
     def _write_page(self, flags: int, count: int, body: bytes) -> int:
-        page, overflow = self._next_page, (PAGE_HEADER.size + len(body) - 1) // _PAGE_SIZE
+        page = self._next_page
+        overflow = (PAGE_HEADER.size + len(body) - 1) // _PAGE_SIZE
         content = PAGE_HEADER.pack(page, flags, count, overflow) + body
         self._file.write(content.ljust((overflow + 1) * _PAGE_SIZE, b"\0"))
         self._next_page += overflow + 1
@@ -125,6 +129,7 @@ def _split_into_leaves(pairs: Iterable[_Pair]) -> Iterator[list[_Pair]]:
         size_bytes += len(key) + len(value)
         if size_bytes >= _LEAF_BYTES:
             yield leaf
-            leaf, size_bytes = [], 0
+            leaf = []
+            size_bytes = 0
     if leaf:
         yield leaf

@@ -104,7 +104,8 @@ def find_version_refusal(data: DataVersion | None, cluster: ClusterVersions | No
 
 def _rank_versions(data: DataVersion, cluster: ClusterVersions) -> list[Version]:
     """Return the versions that a restore may use, best first."""
-    wanted, proven = cluster.wanted, sorted(cluster.running)
+    wanted = cluster.wanted
+    proven = sorted(cluster.running)
     others = [version for version in cluster.installed or () if _can_reach(wanted, start=version)]
     others.sort(key=lambda version: (find_known_defect(version) is not None, version.minor, -version.patch))
     if proven and get_major_minor(wanted) < get_major_minor(proven[0]):

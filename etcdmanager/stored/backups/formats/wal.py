@@ -26,7 +26,11 @@ from agents.errors import VerificationError
 from etcdmanager.peering.messages import LogEnd
 
 _LENGTH = struct.Struct("<Q")
-_METADATA, _ENTRY, _STATE, _CRC, _SNAPSHOT = 1, 2, 3, 4, 5
+_METADATA = 1
+_ENTRY = 2
+_STATE = 3
+_CRC = 4
+_SNAPSHOT = 5
 _POLYNOMIAL = 0x82F63B78
 #: The unit that a disk writes atomically. Same as etcd's minSectorSize, which etcd also uses to detect torn writes.
 _SECTOR_BYTES = 512
@@ -56,12 +60,14 @@ def commit_all_entries(directory: Path) -> int:
     """
     paths = sorted(directory.glob("*.wal"))
     state: Mapping[int, int] | None = None
-    last, end = LogEnd(), None
+    last = LogEnd()
+    end = None
     for path in paths:
         end = None
         for record in _iter_records(path):
             state = record.numbers if record.kind == _STATE else state
-            last, end = _advance_log_end(last, record), record
+            last = _advance_log_end(last, record)
+            end = record
     if end is None:
         raise VerificationError(f"no valid etcd write-ahead log found in {directory}", code="wal-unreadable")
     if state is None or last.index <= state.get(3, 0):
@@ -77,9 +83,11 @@ def read_log_end(directory: Path) -> LogEnd:
     """
     last = LogEnd()
     for path in sorted(directory.glob("*.wal"), reverse=True):
-        segment_end, has_entry = LogEnd(), False
+        segment_end = LogEnd()
+        has_entry = False
         for record in _iter_records(path):
-            segment_end, has_entry = _advance_log_end(segment_end, record), has_entry or record.kind == _ENTRY
+            segment_end = _advance_log_end(segment_end, record)
+            has_entry = has_entry or record.kind == _ENTRY
         last = max(last, segment_end)
         if has_entry:
             break
@@ -156,7 +164,8 @@ def _iter_records(path: Path) -> Iterator[_WalRecord]:
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         before: _WalRecord | None = None
         last: _WalRecord | None = None
-        offset, data = 0, (0, 0)
+        offset = 0
+        data = (0, 0)
         while offset + _LENGTH.size <= len(content):
             size, padding = _read_frame_header(content, offset)
             begin = offset + _LENGTH.size
@@ -166,7 +175,8 @@ def _iter_records(path: Path) -> Iterator[_WalRecord]:
                 yield last
             fields, at = _read_varint_fields(content, begin, begin + size)
             length, at = _read_varint(content, at + 1) if at < begin + size else (0, at)
-            data, offset = (at, min(at + length, begin + size)), begin + size + padding
+            data = (at, min(at + length, begin + size))
+            offset = begin + size + padding
             numbers, at = _read_varint_fields(content, *data)
             before = last
             last = _WalRecord(
@@ -228,7 +238,9 @@ def _read_varint(content: Bytes, offset: int) -> tuple[int, int]:
     # A 64-bit varint has at most ten bytes.
     while offset < len(content) and shift < 70:
         byte = content[offset]
-        value, shift, offset = value | (byte & 0x7F) << shift, shift + 7, offset + 1
+        value = value | (byte & 0x7F) << shift
+        shift = shift + 7
+        offset = offset + 1
         if byte < 0x80:
             break
     return value, offset
@@ -256,7 +268,8 @@ def _build_crc_table() -> tuple[int, ...]:
 
 def crc32c(data: bytes, before: int = 0) -> int:
     """Return the CRC-32C (Castagnoli) of `data`, continuing from the running CRC `before`."""
-    table, crc = _build_crc_table(), before ^ 0xFFFFFFFF
+    table = _build_crc_table()
+    crc = before ^ 0xFFFFFFFF
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ crc >> 8
     return crc ^ 0xFFFFFFFF

@@ -11,8 +11,10 @@ from contextlib import suppress
 
 from agents.errors import VerificationError
 
-_CLEAR, _END = 256, 257
-_MIN_WIDTH, _MAX_WIDTH = 9, 12
+_CLEAR = 256
+_END = 257
+_MIN_WIDTH = 9
+_MAX_WIDTH = 12
 _INITIAL_TABLE = (*(bytes([byte]) for byte in range(256)), b"", b"")
 #: A code expands to at most 4 KiB, so this much input gives at most 15 MiB of output.
 _STEP_BYTES = 4096
@@ -24,20 +26,27 @@ def decode(pieces: Iterable[bytes]) -> Iterator[bytes]:
     Raises:
         VerificationError: The stream has an invalid code, or is truncated.
     """
-    table, previous, width = list(_INITIAL_TABLE), b"", _MIN_WIDTH
+    table = list(_INITIAL_TABLE)
+    previous = b""
+    width = _MIN_WIDTH
     bits = count = 0
     for step in (piece[at : at + _STEP_BYTES] for piece in pieces for at in range(0, len(piece), _STEP_BYTES)):
         decoded: list[bytes] = []
         for byte in step:
-            bits, count = bits | byte << count, count + 8
+            bits = bits | byte << count
+            count = count + 8
             if count < width:
                 continue
-            code, bits, count = bits & (1 << width) - 1, bits >> width, count - width
+            code = bits & (1 << width) - 1
+            bits = bits >> width
+            count = count - width
             if code == _END:
                 yield b"".join(decoded)
                 return
             if code == _CLEAR:
-                table, previous, width = list(_INITIAL_TABLE), b"", _MIN_WIDTH
+                table = list(_INITIAL_TABLE)
+                previous = b""
+                width = _MIN_WIDTH
                 continue
             if code > len(table) or (code == len(table) and not previous):
                 raise VerificationError("the lzw data is corrupt: invalid code", code="archive-damaged")

@@ -89,7 +89,8 @@ class StoppedMember:
 
     async def snapshot(self) -> AsyncIterator[bytes]:
         """Yield the database and then its SHA-256. Raise TransientError if the database changed in the meantime."""
-        digest, size = hashlib.sha256(), self._metadata.size_bytes
+        digest = hashlib.sha256()
+        size = self._metadata.size_bytes
 
         def read_chunk(offset: int) -> bytes:
             with translate_os_errors("read", str(self._source.database)):

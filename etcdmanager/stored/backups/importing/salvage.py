@@ -126,7 +126,8 @@ class DataDirectorySalvager:
         source = DataDirectory.from_path(data_dir, wal_dir=wal_dir)
         async with scratch_directory(self._scratch) as work_dir:
             require_salvage_space(work_dir, await asyncio.to_thread(source.size_bytes))
-            copy, before = work_dir / "data", await asyncio.to_thread(source.read_meta_pages)
+            copy = work_dir / "data"
+            before = await asyncio.to_thread(source.read_meta_pages)
             await _copy_with_progress(source.list_snap_files(), copy / "member/snap", report or ignore_progress)
             await copy_files(source.list_wal_files(), copy / "member/wal")
             if await asyncio.to_thread(source.read_meta_pages) != before:

@@ -105,7 +105,8 @@ def import_snapshot(
     `order.spec` supplies the etcd version that is recorded for the backup.
     """
     contents = snapshot.contents or read_contents(snapshot.file, size_bytes=snapshot.digest.db_size_bytes)
-    keys, taken_at = backups.keys(), order.taken_at or now
+    keys = backups.keys()
+    taken_at = order.taken_at or now
     name = BackupName.for_time(taken_at, int(snapshot.digest.db_sha256[:8], 16), suffix=order.suffix).text
     packed = _compress_snapshot(snapshot)
     stored = HashingStream(encrypt_stream(packed, keys.keys[0]) if keys.keys else packed)
@@ -180,7 +181,9 @@ def _verify_digest(file: IO[bytes]) -> OpenedSnapshot:
 
 def _compress_snapshot(snapshot: OpenedSnapshot) -> Iterator[bytes]:
     """Yield the gzip-compressed database with the SHA-256 trailer that etcd's tools require."""
-    gzip, sha256, remaining = create_deflater(), hashlib.sha256(), snapshot.digest.db_size_bytes
+    gzip = create_deflater()
+    sha256 = hashlib.sha256()
+    remaining = snapshot.digest.db_size_bytes
     snapshot.file.seek(0)
     while remaining and (chunk := snapshot.file.read(min(_CHUNK_BYTES, remaining))):
         remaining -= len(chunk)

@@ -125,7 +125,8 @@ def resolve_wal_directory(source: SnapshotSource, wal_dir: Path | None) -> DataD
             translate_os_errors("read", source.name),
             directory.database.open("rb") as file,
         ):
-            members, owner = {member.id for member in read_contents(file).members}, read_log_member_id(directory.wal)
+            members = {member.id for member in read_contents(file).members}
+            owner = read_log_member_id(directory.wal)
         if members and owner not in members:
             raise SpecError(
                 (
@@ -246,7 +247,8 @@ class _SourceFinder:
         return source
 
     def _load_data_directory(self, path: Path) -> SnapshotSource:
-        name, directory = self._display_name(path), DataDirectory.from_path(path)
+        name = self._display_name(path)
+        directory = DataDirectory.from_path(path)
         if directory.snap.is_symlink() or directory.database.is_symlink():
             with translate_os_errors("follow the symbolic link to", str(directory.database)):
                 directory.database.stat()
@@ -302,7 +304,8 @@ def _refuse_source_in_scratch(path: Path, scratch: Path) -> None:
 
     Abandoned scratch directories are deleted whenever a new one is created, so this command would delete its own input.
     """
-    real, work_dir = Path(os.path.realpath(path)), Path(os.path.realpath(scratch))
+    real = Path(os.path.realpath(path))
+    work_dir = Path(os.path.realpath(scratch))
     if any(ancestor.parent == work_dir and ancestor.name.startswith(PREFIX) for ancestor in (real, *real.parents)):
         raise RefusedError(
             f"{path} is in a scratch directory that this command would delete",
@@ -338,7 +341,8 @@ def _search_directory(root: Path) -> tuple[list[Path], list[Path]]:
     """
     directories: list[Path] = []
     files: list[Path] = []
-    pending, seen = deque([root]), {root.resolve()}
+    pending = deque([root])
+    seen = {root.resolve()}
     while pending:
         parent = pending.popleft()
         # An unreadable directory is an error, because it may hold a newer snapshot. The exception is a volume's

@@ -24,7 +24,8 @@ _MAX_OVERLAP_BYTES = 512 << 20
 #: A backup's page check takes a few percent of the database's size, and leaves a sixteenth free for etcd.
 _PAGE_CHECK_DIVISOR = 8
 #: Shares of an ext4 volume that are left after its metadata, and after the 5% that are reserved for root.
-_DATA_SHARE, _USABLE_SHARE = 0.98, 0.93
+_DATA_SHARE = 0.98
+_USABLE_SHARE = 0.93
 #: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE. Source: fallocate(2).
 _PUNCH_HOLE = 0x01 | 0x02
 

@@ -252,7 +252,8 @@ async def _run_restore_tool(
         token=order.token,
         bump_revision=order.bump_revision,
     )
-    total, database = verified.snapshot.db_size_bytes, work / "data/member/snap/db"
+    total = verified.snapshot.db_size_bytes
+    database = work / "data/member/snap/db"
 
     def report_copied(copied: int) -> None:
         # After the copy, the tool scans the database several times to change its members and revision.

@@ -239,7 +239,8 @@ def _check_recent_restore(intent: RestoreOptions, last: RestoreReceipt | None, n
 
 def is_origin_unknown(wish: RestoreOptions, chosen: RestoreCandidate, found: RestoreTargetState) -> bool:
     """Return whether live data is at risk and nothing shows which cluster the backup was taken from."""
-    live, ancestry = found.live, found.ancestry
+    live = found.live
+    ancestry = found.ancestry
     if (
         (chosen.cluster and wish.cluster)
         or live is None

@@ -201,14 +201,16 @@ async def read_live_counts(client: EtcdClient, revision: int) -> LiveClusterKeyC
 async def count_keys_by_resource(client: EtcdClient, *, revision: int = 0) -> dict[str, int]:
     """Count the keys at a single revision by their first two path components, without reading values."""
     counts: Counter[str] = Counter()
-    start, at = b"\0", revision
+    start = b"\0"
+    at = revision
     while True:
         page = await client.read_page(start, revision=at, limit=_PAGE_SIZE, keys_only=True)
         for group in group_keys({key.key: 0 for key in page.keys}, b"", depth=_RESOURCE_DEPTH):
             counts[group.prefix.decode(errors="backslashreplace")] += group.keys
         if not page.more:
             return dict(sorted(counts.items()))
-        start, at = page.keys[-1].key + b"\0", page.revision
+        start = page.keys[-1].key + b"\0"
+        at = page.revision
 
 
 def find_count_differences(

@@ -106,7 +106,8 @@ def _copy(
         raise
     except ImmutableObjectError:
         # A retention policy protects the snapshot of an interrupted copy. Keep it if it matches the source.
-        stored, read_back = read_source("verify"), True
+        stored = read_source("verify")
+        read_back = True
         deque(_stream_verified(source, name, stored), maxlen=0)
     if read_back:
         verify_stored_snapshot(
@@ -183,7 +184,8 @@ def _stream_verified(source: BackupStore, name: str, stored: HashingStream) -> I
 
 def _stream_with_snapshot_check(source: BackupStore, name: str, stored: HashingStream) -> Iterator[bytes]:
     """Yield the stored bytes unchanged, while decrypting and decompressing them to check the snapshot inside."""
-    check, passed = SnapshotVerifier(), list[bytes]()
+    check = SnapshotVerifier()
+    passed = list[bytes]()
 
     def pieces() -> Iterator[bytes]:
         for chunk in stored:

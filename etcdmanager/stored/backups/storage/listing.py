@@ -94,7 +94,9 @@ def iter_chain_start_times(entries: Iterable[StoreEntry]) -> Iterator[datetime]:
 
 def build_listed_backup(text: str, files: dict[str, StoreEntry]) -> ListedBackup:
     """Describe the backup named `text` from the files in its directory, which must include the metadata."""
-    data, named, modified = files.get(SNAPSHOT), BackupName.parse(text), files[META].modified
+    data = files.get(SNAPSHOT)
+    named = BackupName.parse(text)
+    modified = files[META].modified
     taken_at = correct_timestamp(named.taken_at, stored=modified) if named else modified
     return ListedBackup(
         text=text,

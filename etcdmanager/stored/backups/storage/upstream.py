@@ -63,7 +63,8 @@ def find_upstream_expiry(backup: ListedBackup, listed: Sequence[ListedBackup]) -
     # Upstream trusts the time in a name, so the times that are corrected for a wrong clock do not apply.
     if (name := BackupName.parse(backup.text)) is None:
         return None
-    taken_at, names = name.taken_at, filter(None, (BackupName.parse(each.text) for each in listed))
+    taken_at = name.taken_at
+    names = filter(None, (BackupName.parse(each.text) for each in listed))
     previous = max((each.taken_at for each in names if each.taken_at < taken_at), default=None)
     if previous is None or previous.date() != taken_at.date():
         return taken_at + timedelta(days=2 * 365)

@@ -74,7 +74,8 @@ async def upload_snapshot(  # noqa: PLR0913 - the source, the target and the cal
     # Load the keys before writing anything. If encryption is configured and the keys are unavailable, no backup is
     # taken.
     keys = await asyncio.to_thread(backups.keys)
-    pipe, check = _ChunkPipe(), SnapshotVerifier()
+    pipe = _ChunkPipe()
+    check = SnapshotVerifier()
     pieces = _compress_and_encrypt(pipe, check, pages, keys)
     if scratch is not None:
         pieces = leave_space_for_etcd(pieces, backups.url, scratch=scratch)

@@ -264,7 +264,8 @@ class _VerificationProgress:
     """The combined progress of the page check and the read-back, which run in two threads."""
 
     def __init__(self, stored: UploadedSnapshot, report: ProgressCallback) -> None:
-        self._db_bytes, self._gz_bytes = stored.snapshot.db_size_bytes, stored.gz_size_bytes
+        self._db_bytes = stored.snapshot.db_size_bytes
+        self._gz_bytes = stored.gz_size_bytes
         self._report = report
         self._scanned = self._read_back = 0
         #: Once this is set, each thread ends at its next update.
@@ -300,7 +301,8 @@ async def _verify_upload(  # noqa: PLR0913 - each of the three checks has its ow
 
     Return the contents, or None if the pages could not be checked, and etcd's HashKV, or None if it was not recorded.
     """
-    progress, size = _VerificationProgress(stored, report), stored.snapshot.db_size_bytes
+    progress = _VerificationProgress(stored, report)
+    size = stored.snapshot.db_size_bytes
     progress.set_scanned(0)
     scan = asyncio.create_task(asyncio.to_thread(pages.finish, size, progress.set_scanned))
     read_back = asyncio.create_task(

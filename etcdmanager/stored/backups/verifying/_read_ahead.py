@@ -22,7 +22,8 @@ def read_ahead(chunks: Iterable[bytes]) -> Iterator[Iterator[bytes]]:
     Leaving the block does not wait for the thread, which may be blocked on the network. It exits after its next chunk.
     """
     ready: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-    free_slots, closed = threading.Semaphore(_MAX_QUEUED_CHUNKS), threading.Event()
+    free_slots = threading.Semaphore(_MAX_QUEUED_CHUNKS)
+    closed = threading.Event()
 
     def produce() -> None:
         try:

@@ -57,7 +57,8 @@ class PageReducer:
 
     def reduce(self, chunk: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
         """Return the parts of the next chunk to keep, each with its offset in the database, and the new summaries."""
-        start, size = self._position, len(chunk)
+        start = self._position
+        size = len(chunk)
         self._position += size
         if start == 0:
             # If the first meta page is invalid, the page size is unknown and the whole database is kept.
@@ -66,7 +67,8 @@ class PageReducer:
         kept = [(start, chunk[: self._keep_until - start])] if self._keep_until > start else []
         if not (page_size := self._page_size):
             return kept, b""
-        summaries, offsets = bytearray(), self.summary_offsets
+        summaries = bytearray()
+        offsets = self.summary_offsets
         base = offsets[-1]
         for at in range(-start % page_size, size, page_size):
             if at + PAGE_HEADER.size > size:

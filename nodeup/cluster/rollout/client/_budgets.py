@@ -93,7 +93,8 @@ def find_owned_workloads(list_objects: Callable[[str], Iterable[Mapping[str, Any
 
 
 def _parse_pod(pod: Mapping[str, Any], budgets: Iterable[tuple[str, Mapping[str, Any]]], drains: Drains) -> _Pod:
-    labels, node = pod["metadata"].get("labels") or {}, pod["spec"].get("nodeName", "")
+    labels = pod["metadata"].get("labels") or {}
+    node = pod["spec"].get("nodeName", "")
     # The Eviction API deletes a pending pod without asking its budget.
     is_pending = (pod.get("status") or {}).get("phase") == "Pending"
     return _Pod(
@@ -112,7 +113,8 @@ def _check_budget(
     name: str, budget: Mapping[str, Any], pods: Sequence[_Pod], drains: Drains, sizes: Mapping[str, int]
 ) -> BudgetProblem | None:
     """Check one budget. `sizes` has the number of pods of each workload, including those outside the budget."""
-    evicted, selected = [pod for pod in pods if pod.is_evicted], Counter(pod.workload for pod in pods)
+    evicted = [pod for pod in pods if pod.is_evicted]
+    selected = Counter(pod.workload for pod in pods)
 
     def is_fixed(pod: _Pod) -> bool:
         # A budget for a part of a workload selects a role, such as a database's primary, which can move to another pod.
@@ -124,7 +126,8 @@ def _check_budget(
         reason = f"pod {shared.name} also belongs to {others}, and Kubernetes evicts no pod that has two budgets"
         return BudgetProblem(budget=name, reason=reason, is_permanent=is_fixed(shared))
 
-    spec, status = budget["spec"], budget.get("status") or {}
+    spec = budget["spec"]
+    status = budget.get("status") or {}
     is_observed = bool(status.get("observedGeneration"))
     allowed = _count_allowed(spec, status.get("expectedPods", 0) if is_observed else len(pods))
     ready = [pod for pod in evicted if pod.is_ready]

@@ -135,7 +135,8 @@ def _check_downgrade_rehearsal(plan: RolloutPlan) -> Finding:
 
 
 def _check_downgrade(plan: RolloutPlan) -> Finding:
-    downgrade, findings = plan.rollout.downgrade, plan.findings
+    downgrade = plan.rollout.downgrade
+    findings = plan.findings
     if downgrade is None or plan.violations or plan.rehearsal_problem:
         return Finding(items=(), heading="")
     items = ["the older API server is rehearsed once the other checks pass"]

@@ -80,7 +80,8 @@ def _compare_instance_type(spec: Section, node: ClusterNode) -> Iterator[str]:
 
 
 def _compare_root_volume(spec: Section, node: ClusterNode) -> Iterator[str]:
-    size_gib, capacity = spec.number("rootVolumeSize"), try_parse_quantity(node.storage_capacity)
+    size_gib = spec.number("rootVolumeSize")
+    capacity = try_parse_quantity(node.storage_capacity)
     # With volume mounts, the kubelet's directory may be on another disk.
     if not size_gib or not capacity or spec.has("volumeMounts"):
         return

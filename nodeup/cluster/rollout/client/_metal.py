@@ -86,7 +86,8 @@ def _generate_control_planes(
 ) -> dict[str, NodeConfig]:
     if not boots:
         return {}
-    store, environment = cluster.store, dict(cluster.environment)
+    store = cluster.store
+    environment = dict(cluster.environment)
     if key := addons.manifests.get(CONTROLLER_ADDON):
         environment |= parse_kops_variables(store.read(key), where=f"{store.url}/{key}")
     configs = {boot.instance_group: generate_control_plane_config(store.url, boot, environment) for boot in boots}

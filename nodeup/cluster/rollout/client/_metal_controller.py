@@ -39,8 +39,10 @@ _RETRY_DELAY = timedelta(milliseconds=500)
 
 def request_worker_config(api: KubeApi, clock: Clock, endpoint: ControllerEndpoint, group: str) -> NodeConfig:
     """Return the configuration that a worker of `group` would get now. No certificate is requested."""
-    client, request = ControllerClient(endpoint, now=clock.now), BootstrapRequest(include_node_config=True)
-    body, delays = request.serialize(), delays_within(clock, _RETRY_FOR, _RETRY_DELAY)
+    client = ControllerClient(endpoint, now=clock.now)
+    request = BootstrapRequest(include_node_config=True)
+    body = request.serialize()
+    delays = delays_within(clock, _RETRY_FOR, _RETRY_DELAY)
     with _temporary_host(api, clock, group) as (name, key):
         response = poll(
             lambda: client.ask(endpoint.servers[0], request, body, sign_machine_token(key, name, body, clock.now())),
@@ -65,7 +67,8 @@ def _suggest_fix(failure: BootstrapFailure) -> str:
 
 @contextmanager
 def _temporary_host(api: KubeApi, clock: Clock, group: str) -> Iterator[tuple[str, Secret]]:
-    name, key = f"nodeup-rollout-{secrets.token_hex(8)}", generate_ec_key()
+    name = f"nodeup-rollout-{secrets.token_hex(8)}"
+    key = generate_ec_key()
     host = {
         "apiVersion": "kops.k8s.io/v1alpha2",
         "kind": "Host",

@@ -42,7 +42,8 @@ def plan_node_metadata(
 ) -> MetadataPlan:
     """Compare a group's configuration with that of each cohort. `marks` has all Nodes of the group, by name."""
     kubelet = parse_settings(group).section("KubeletConfig")
-    labels, taints = _drop_identity(kubelet.text_map("nodeLabels")), _normalize(read_list_items(kubelet, "taints"))
+    labels = _drop_identity(kubelet.text_map("nodeLabels"))
+    taints = _normalize(read_list_items(kubelet, "taints"))
     current = [_drop_identity(preview.labels) for preview, _ in cohorts]
     changed = {key for old in current for key in old.keys() | labels.keys() if old.get(key) != labels.get(key)}
 
@@ -92,7 +93,9 @@ def _compare_taints(
     wanted: set[str], cohorts: Sequence[tuple[Preview, Sequence[str]]], marks: Mapping[str, NodeMarks]
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the taints to set and those to remove."""
-    added, removed, lifted = set[str](), set[str](), set[str]()
+    added = set[str]()
+    removed = set[str]()
+    lifted = set[str]()
     for preview, names in cohorts:
         current = _normalize(preview.taints)
         added |= wanted - current

@@ -67,7 +67,9 @@ def _find_added_entries(spec: Section, settings: Section) -> Iterator[str]:
 
 
 def _find_removals(group: StoredGroup, settings: Section) -> Iterator[str]:
-    spec, cluster, kubelet = group.spec, group.cluster_spec, settings.section("KubeletConfig")
+    spec = group.spec
+    cluster = group.cluster_spec
+    kubelet = settings.section("KubeletConfig")
     sources = (spec, spec.section("kubelet"), cluster.section("kubelet"), cluster.section("masterKubelet"))
     labels = set(kubelet.text_map("nodeLabels")).difference(*(item.text_map("nodeLabels") for item in sources))
     taints = set(kubelet.texts("taints")).difference(*(item.texts("taints") for item in sources))

@@ -75,7 +75,8 @@ def read_groups(
     Raises:
         NotFoundError: If the store has none of the groups.
     """
-    cluster, names = _read_cluster(url, cluster_name, environment), sorted(names)
+    cluster = _read_cluster(url, cluster_name, environment)
+    names = sorted(names)
     with ThreadPoolExecutor(max_workers=PARALLEL_READS, thread_name_prefix="groups") as pool:
         objects = pool.map(lambda name: read_object(f"{url}/instancegroup/{name}", environment), names)
         specs = {name: found.section("spec") for name, found in zip(names, objects, strict=True) if found}

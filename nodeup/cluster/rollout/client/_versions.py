@@ -115,7 +115,8 @@ def find_downgrade_violations(rollout: Rollout, nodes: Sequence[ClusterNode]) ->
 def find_etcd_violations(group: StoredGroup, preview: Preview) -> Iterator[str]:
     """Yield the reasons that a node's etcd members cannot reach the versions of their group."""
     for name, text in preview.etcd_versions.items():
-        target, current = group.etcd_versions.get(name), Version.try_parse(text)
+        target = group.etcd_versions.get(name)
+        current = Version.try_parse(text)
         if target and current and (violation := find_etcd_violation(name, current, target, group.etcd_releases)):
             yield violation
 
@@ -150,7 +151,8 @@ def _read_component_versions(group: StoredGroup) -> dict[str, Version]:
 
     In the first pass of an upgrade, kops keeps the workers' kubelet but gives them the new kube-proxy.
     """
-    settings, versions = parse_settings(group), {"kubelet": group.kubernetes_version}
+    settings = parse_settings(group)
+    versions = {"kubelet": group.kubernetes_version}
     if group.target.role is not Role.NODE:
         versions[_API_SERVER] = group.kubernetes_version
     for name, path in _IMAGE_SECTIONS.items():
@@ -166,7 +168,8 @@ def _read_component_versions(group: StoredGroup) -> dict[str, Version]:
 def _check_components(group: str, versions: Mapping[str, Version], servers: Sequence[Version]) -> Iterator[str]:
     """Compare a group's components with its own API server, or a worker's kube-proxy with all API servers."""
     if _API_SERVER in versions:
-        names, servers = [name for name in versions if name != _API_SERVER], [versions[_API_SERVER]]
+        names = [name for name in versions if name != _API_SERVER]
+        servers = [versions[_API_SERVER]]
     else:
         names = [name for name in versions if name == "kube-proxy"]
     for name, server in ((name, server) for name in names for server in servers):

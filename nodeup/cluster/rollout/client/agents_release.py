@@ -36,7 +36,9 @@ def resolve_agents_release(url: str, environment: Mapping[str, str], *, key: Pub
     if "://" not in url:
         raise SpecError(f"{url!r} is not a URL from which the nodes can download the agents", hint=_HINT)
     transport = DownloadTransport(environment)
-    urls, digests, problems = {}, {}, []
+    urls = {}
+    digests = {}
+    problems = []
     for architecture in _ARCHITECTURES:
         executable = f"{url.rstrip('/')}/linux/{architecture}/nodeup"
         try:

@@ -22,7 +22,8 @@ from nodeup.spec.section import Section
 
 def rehearse_downgrade(api: KubeApi, clock: Clock, plan: RolloutPlan, survey: Survey) -> RolloutPlan:
     """Add what the older API server makes of today's data, unless the plan is refused for another reason."""
-    downgrade, refusal = plan.rollout.downgrade, find_refusal(plan)
+    downgrade = plan.rollout.downgrade
+    refusal = find_refusal(plan)
     if downgrade is None or refusal is None or refusal.code != "rollout-downgrade":
         return plan
     # These nodes have responded, and their own API server still knows the new fields.
@@ -35,7 +36,8 @@ def rehearse_downgrade(api: KubeApi, clock: Clock, plan: RolloutPlan, survey: Su
 
 def add_restore_steps(plan: RolloutPlan, *, state: str, command: str, environment: Mapping[str, str]) -> RolloutPlan:
     """Add the path through the backup if objects are in the way. `command` repeats the rollout."""
-    upgrade, cluster = plan.rollout.last_upgrade, plan.rollout.cluster
+    upgrade = plan.rollout.last_upgrade
+    cluster = plan.rollout.cluster
     if upgrade is None or plan.findings is None or not plan.findings.unreadable:
         return plan
     selection = ("--state", state, "--name", cluster)
@@ -51,7 +53,9 @@ def add_restore_steps(plan: RolloutPlan, *, state: str, command: str, environmen
         return replace(plan, restore_steps=(f"Cannot search for the backup with the label {label!r}: {error}",))
     if backup is None:
         return replace(plan, restore_steps=(f"The backup with the label {label!r} has expired or was never taken.",))
-    name, options, approval = backup.text("name"), shlex.join(selection), f"--yes --cluster {cluster}"
+    name = backup.text("name")
+    options = shlex.join(selection)
+    approval = f"--yes --cluster {cluster}"
     try:
         changes = tuple(_count_changes(run("diff", name)))
     except AgentError as error:

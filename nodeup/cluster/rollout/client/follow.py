@@ -64,7 +64,9 @@ class Follower:
     def __init__(
         self, connect: Callable[[], KubeApi], clock: Clock, stored: StoredRollout, report: Callable[[str], None]
     ) -> None:
-        self._connect, self._clock, self._report = connect, clock, report
+        self._connect = connect
+        self._clock = clock
+        self._report = report
         self._rollout = stored.rollout
         # The watch resumes after an outage, so that the steps of that time are reported too.
         self._watch = Watch(
@@ -77,7 +79,8 @@ class Follower:
         )
         #: The UIDs of the nodes that are not updated yet, or None if they must be listed.
         self._pending: set[str] | None = None
-        self._lease_version, self._lease_changed = "", clock.monotonic()
+        self._lease_version = ""
+        self._lease_changed = clock.monotonic()
         #: When requests started to fail, by the timeout for that kind of failure.
         self._failing_since: dict[timedelta, float] = {}
         self._warnings: set[str] = set()
@@ -160,9 +163,12 @@ class Follower:
 
     def _check_coordinator(self, api: KubeApi) -> None:
         """Warn if the Lease stops changing. This does not depend on the clock of another machine."""
-        version, now = (_read_lease(api).get("metadata") or {}).get("resourceVersion", ""), self._clock.monotonic()
+        version = (_read_lease(api).get("metadata") or {}).get("resourceVersion", "")
+        now = self._clock.monotonic()
         if version != self._lease_version or self._failing_since:
-            self._lease_version, self._lease_changed, self._failing_since = version, now, {}
+            self._lease_version = version
+            self._lease_changed = now
+            self._failing_since = {}
             self._warnings.clear()
         elif now - self._lease_changed >= _COORDINATOR_TIMEOUT.total_seconds():
             self._warn_once(NO_COORDINATOR)

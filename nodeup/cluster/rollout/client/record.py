@@ -58,7 +58,8 @@ def start_rollout(
     rollout = replace(rollout, coordinator_keys=tuple(sorted(keys)) if all(keys) else ())
     # IDs must increase even if this machine's clock is behind that of the previous operator.
     started = clock.now() if replaces is None else max(clock.now(), replaces.rollout.started + timedelta(seconds=1))
-    rollout_id, upgrade = format_rollout_id(started, secrets.token_hex(2)), rollout.last_upgrade
+    rollout_id = format_rollout_id(started, secrets.token_hex(2))
+    upgrade = rollout.last_upgrade
     if upgrade and upgrade.rollout == rollout.id:
         upgrade = replace(upgrade, rollout=rollout_id)
     rollout = replace(rollout, id=rollout_id, started=started, last_upgrade=upgrade)

@@ -93,7 +93,8 @@ def _list_drain_actions(rollout: Rollout, active: ActiveNode, node: ClusterNode)
 
 def _select_metadata(rollout: Rollout, active: ActiveNode, nodes: NodeIndex) -> NodeMetadata:
     """Return the group's labels and taints for a node that has committed the configuration which they come from."""
-    node, group = nodes.find(active.name, active.uid), nodes.groups.get(active.group)
+    node = nodes.find(active.name, active.uid)
+    group = nodes.groups.get(active.group)
     if node is None or group is None or not has_configuration(node, group.target, rollout):
         return NodeMetadata()
     return group.target.node_metadata

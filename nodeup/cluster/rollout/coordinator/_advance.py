@@ -84,7 +84,8 @@ def _record_outcome(
 def _decide_outcome(
     rollout: Rollout, active: ActiveNode, cluster: Cluster, seen: StepObservation, now: datetime
 ) -> StepOutcome:
-    nodes, node = cluster.nodes, cluster.nodes[active.name]
+    nodes = cluster.nodes
+    node = cluster.nodes[active.name]
 
     def check_gate_and_budget() -> str:
         if problems := find_problems(rollout, cluster):
@@ -168,7 +169,8 @@ def _fail_node(rollout: Rollout, active: ActiveNode, node: ClusterNode, outcome:
             return enter_step(rollout, active, NodeStep.FINISHING, now)
     if outcome.is_unhealthy or (active.step is NodeStep.APPLYING and not node.is_available):
         advice = f"the node stays cordoned until a rollout updates it, or until: kubectl uncordon {node.name}"
-        active, outcome = replace(active, stays_cordoned=True), replace(outcome, details=(advice, *outcome.details))
+        active = replace(active, stays_cordoned=True)
+        outcome = replace(outcome, details=(advice, *outcome.details))
     rollout = replace(
         rollout,
         passed_canaries=tuple(name for name in rollout.passed_canaries if name != active.group),

@@ -21,7 +21,8 @@ _MAX_WORKLOADS = 2000
 
 def refresh_baseline(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthRecord:
     """Measure the cluster if that is due, and forget the changed nodes that are being removed on purpose."""
-    health, nodes = rollout.health, cluster.nodes
+    health = rollout.health
+    nodes = cluster.nodes
     changed = {name: entry for name, entry in health.changed.items() if _is_watched(rollout, cluster, name)}
     unavailable = tuple(sorted(name for name, node in nodes.unhealthy.items() if not node.is_available))
     if health.is_resumed:
@@ -50,7 +51,8 @@ def start_batch(rollout: Rollout, cluster: Cluster, now: datetime) -> HealthReco
     """Forget the problems that are gone, so that they do not excuse new ones. The gate must be open."""
     if list_disrupted(rollout):
         return rollout.health
-    health, unready = rollout.health, locate_unready_pods(rollout, cluster)
+    health = rollout.health
+    unready = locate_unready_pods(rollout, cluster)
     # A pod can fail some time after its node's change. But in a busy cluster, some workload is always short of pods.
     oldest = now - rollout.soak_time - rollout.health_timeout
     damaged = _list_damaged(rollout, cluster)
@@ -122,7 +124,8 @@ def _describe(node: ClusterNode, revision: str, known_problems: tuple[str, ...],
 
 def _is_watched(rollout: Rollout, cluster: Cluster, name: str) -> bool:
     """Return False for a changed node whose deletion must not stop the rollout."""
-    health, entry = rollout.health, rollout.health.changed[name]
+    health = rollout.health
+    entry = rollout.health.changed[name]
     if (node := cluster.nodes.find(name, entry.uid)) is None:
         return not health.is_resumed and health.measured is not None
     is_leaving = node.is_scaling_down or (node.is_being_removed and not entry.was_cordoned)

@@ -109,7 +109,8 @@ def _continue(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: da
 
 
 def _soak_or_start(rollout: Rollout, cluster: Cluster, gate: GateObservation, now: datetime) -> Rollout:
-    health, troubled = rollout.health, list_troubled_nodes(cluster)
+    health = rollout.health
+    troubled = list_troubled_nodes(cluster)
     admission = admit_nodes(rollout, cluster.nodes, now, troubled=troubled)
     # A canary that is being removed proves nothing, so its group gets another one.
     is_canary = health.unsoaked_group not in rollout.passed_canaries and health.unsoaked_node in health.changed

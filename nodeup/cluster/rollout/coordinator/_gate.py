@@ -68,7 +68,8 @@ def list_troubled_nodes(cluster: Cluster) -> set[str]:
 
 def find_new_problems(rollout: Rollout, node: ClusterNode, cluster: Cluster) -> tuple[str, ...]:
     """Return the problems that a node did not have before the rollout changed it."""
-    problems, changed = list_node_problems(node, cluster.pods), rollout.health.changed.get(node.name)
+    problems = list_node_problems(node, cluster.pods)
+    changed = rollout.health.changed.get(node.name)
     if changed is None or changed.uid != node.uid:
         return problems
     # A DaemonSet that has all the pods that it asks for no longer targets the node.
@@ -85,7 +86,8 @@ def find_new_problems(rollout: Rollout, node: ClusterNode, cluster: Cluster) -> 
 
 def list_suspect_nodes(rollout: Rollout, cluster: Cluster) -> list[ClusterNode]:
     """Return the nodes that the rollout changed and that may have a problem, new or old."""
-    nodes, changed = cluster.nodes, rollout.health.changed
+    nodes = cluster.nodes
+    changed = rollout.health.changed
     names = list_troubled_nodes(cluster) | {
         name for name in changed if _list_missing_pods(name, changed[name], cluster.pods)
     }
@@ -104,7 +106,8 @@ def _list_missing_pods(node: str, changed: ChangedNode, pods: PodIndex) -> list[
 
 
 def _check_changed_nodes(rollout: Rollout, cluster: Cluster, *, excused: Collection[str]) -> Iterator[Problem]:
-    nodes, disrupted = cluster.nodes, list_disrupted(rollout)
+    nodes = cluster.nodes
+    disrupted = list_disrupted(rollout)
     for name, changed in rollout.health.changed.items():
         if nodes.find(name, changed.uid) is None:
             yield Problem(message=f"node {name} was deleted after its change", node=name, is_permanent=True)

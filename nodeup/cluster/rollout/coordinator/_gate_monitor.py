@@ -32,7 +32,10 @@ class GateMonitor:
     """This coordinator's memory of the gate. A new coordinator starts the soak and the timeouts again."""
 
     def __init__(self, api: KubeApi, clock: Clock, nodes: NodeIndex, pods: PodIndex) -> None:
-        self._api, self._clock, self._nodes, self._pods = api, clock, nodes, pods
+        self._api = api
+        self._clock = clock
+        self._nodes = nodes
+        self._pods = pods
         self._progress: object = None
         self.restart()
 
@@ -65,9 +68,12 @@ class GateMonitor:
         for key in self._problems:
             self._closed_for[key] = self._closed_for.get(key, timedelta()) + timedelta(seconds=now - self._observed)
         problems = find_problems(rollout, Cluster(nodes=self._nodes, pods=self._pods, replicas=self._replicas))
-        self._observed, self._problems = now, {problem.key for problem in problems}
+        self._observed = now
+        self._problems = {problem.key for problem in problems}
         if problems:
-            self._open_since, self._first_heartbeat, self._has_heartbeat = None, None, False
+            self._open_since = None
+            self._first_heartbeat = None
+            self._has_heartbeat = False
         elif self._open_since is None:
             self._open_since = now
         open_for = timedelta(seconds=0.0 if self._open_since is None else now - self._open_since)

@@ -81,8 +81,12 @@ class Reconciler:
     def __init__(
         self, api: KubeApi, clock: Clock, stored: StoredRollout, nodes: NodeIndex, key: SealingKey | None = None
     ) -> None:
-        self.stored, self.nodes, self.pods = stored, nodes, PodIndex()
-        self._api, self._clock, self._key = api, clock, key
+        self.stored = stored
+        self.nodes = nodes
+        self.pods = PodIndex()
+        self._api = api
+        self._clock = clock
+        self._key = key
         self._gate = GateMonitor(api, clock, nodes, self.pods)
         self._balancers = Balancers(clock)
         self._steps: dict[str, _Step] = {}
@@ -128,7 +132,8 @@ class Reconciler:
         Return False if another coordinator has started or finished a node in the meantime. That coordinator may have
         seen newer Nodes, so the caller must list them again and create a new Reconciler.
         """
-        known, new = self.stored.rollout, stored.rollout
+        known = self.stored.rollout
+        new = stored.rollout
         if (known.id, known.task_count, known.active) != (new.id, new.task_count, new.active):
             return False
         self.stored = stored
@@ -142,7 +147,8 @@ class Reconciler:
 
     def _check_addons(self) -> None:
         """Look for outdated addons at the start, and between batches if a control-plane node may have applied some."""
-        rollout, now = self.stored.rollout, self._clock.monotonic()
+        rollout = self.stored.rollout
+        now = self._clock.monotonic()
         is_idle = rollout.phase is RolloutPhase.RUNNING and not (
             rollout.active or rollout.is_cleaning_up or rollout.continues
         )
@@ -155,7 +161,8 @@ class Reconciler:
             self._addons_due = now + _ADDONS_INTERVAL.total_seconds()
 
     def _track_steps(self) -> None:
-        known, self._steps = self._steps, {}
+        known = self._steps
+        self._steps = {}
         for active in self.stored.rollout.active:
             step = known.get(active.uid)
             if step is None or (step.node.step, step.node.task) != (active.step, active.task):
@@ -164,17 +171,22 @@ class Reconciler:
 
     def _observe(self) -> Observations:
         self._track_steps()
-        observed, now = {}, self._clock.monotonic()
+        observed = {}
+        now = self._clock.monotonic()
         for uid, step in self._steps.items():
             status = get_task_status(step.node, self.nodes.find(step.node.name, uid))
             if status is not None and status.phase is not step.phase:
                 if status.phase.is_final:
-                    result, addons = self._read_result(step.node), self._find_outdated_addons(step.node)
-                    step.seen, step.act_at = replace(step.seen, result=result, outdated_addons=addons), -math.inf
-                step.phase, step.since = status.phase, now
+                    result = self._read_result(step.node)
+                    addons = self._find_outdated_addons(step.node)
+                    step.seen = replace(step.seen, result=result, outdated_addons=addons)
+                    step.act_at = -math.inf
+                step.phase = status.phase
+                step.since = now
             if status is not None and step.node.step is NodeStep.PREPARING and status.message != step.message:
                 # A node keeps reporting during a long download, and ends a stalled one itself.
-                step.message, step.since = status.message, now
+                step.message = status.message
+                step.since = now
             failing_for = timedelta(seconds=0 if step.failing_since is None else now - step.failing_since)
             observed[uid] = replace(step.seen, waited=timedelta(seconds=now - step.since), failing_for=failing_for)
         gate = self._gate.observe(self.stored.rollout)
@@ -190,7 +202,8 @@ class Reconciler:
     def _try_action(self, action: NodeAction, step: _Step) -> None:
         """Perform an action. If it fails, the step shows the error until a retry succeeds or the step times out."""
         try:
-            delay, error = self._perform(action, step), ""
+            delay = self._perform(action, step)
+            error = ""
         except ApiServerUnreachableError:
             raise
         except AgentError as failure:
@@ -244,7 +257,8 @@ class Reconciler:
         return timedelta()
 
     def _drain(self, action: Drain, step: _Step) -> timedelta | None:
-        node, rollout = action.node, self.stored.rollout
+        node = action.node
+        rollout = self.stored.rollout
         if not node.keeps_pods and (action.needs_cordon or step.seen.awaited_groups is None):
             take_out_of_service(self._api, node.name, uid=node.uid)
         if step.seen.awaited_groups != "" and not self._leave_balancers(node, step):
@@ -313,7 +327,8 @@ class Reconciler:
         )
 
     def _clean_up(self) -> None:
-        rollout_id, is_complete = self.stored.rollout.id, self.stored.rollout.phase is not RolloutPhase.ABORTING
+        rollout_id = self.stored.rollout.id
+        is_complete = self.stored.rollout.phase is not RolloutPhase.ABORTING
         for node in self.nodes:
             # A node that recovered only after its step had failed still has its cordon.
             if is_complete and node.is_cordoned_by_rollout and node.applied and node.applied.rollout == rollout_id:

@@ -53,7 +53,8 @@ def describe_wait(problems: Sequence[Problem]) -> str:
 
 def decide_soak(rollout: Rollout, seen: GateObservation) -> Wait | Fail | None:
     """Return None if the soak is over. The gate must be open."""
-    name, soak_time = rollout.health.unsoaked_node, rollout.soak_time
+    name = rollout.health.unsoaked_node
+    soak_time = rollout.soak_time
     if seen.open_for >= soak_time and (seen.has_heartbeat or soak_time < HEARTBEAT_INTERVAL):
         return None
     if seen.open_for >= soak_time + rollout.health_timeout:

@@ -131,7 +131,8 @@ def decide_step(  # noqa: PLR0913
 
     `check_disruption` returns why the node must wait, or "". `problems` are those that the node's change has caused.
     """
-    status, now = get_task_status(active, node), now or active.since + seen.waited
+    status = get_task_status(active, node)
+    now = now or active.since + seen.waited
     is_untouched = active.step is not NodeStep.APPLYING or (status is not None and status.phase is TaskPhase.WAITING)
     if is_untouched and (
         rollout.phase in {RolloutPhase.ABORTING, RolloutPhase.STOPPED} or _must_skip(rollout, active, node)
@@ -176,7 +177,8 @@ def needs_reboot(rollout: Rollout, node: ClusterNode, seen: StepObservation) -> 
 def _decide_unsuccessful_task(
     rollout: Rollout, active: ActiveNode, node: ClusterNode, seen: StepObservation
 ) -> StepOutcome:
-    status, is_applying = get_task_status(active, node), active.step is NodeStep.APPLYING
+    status = get_task_status(active, node)
+    is_applying = active.step is NodeStep.APPLYING
     if status is None:
         may_be_dead = active.step is NodeStep.PREPARING and is_repair(rollout, node)
         timeout = _REPAIR_RESPONSE_TIMEOUT if may_be_dead else RESPONSE_TIMEOUT

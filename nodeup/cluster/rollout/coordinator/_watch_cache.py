@@ -47,8 +47,11 @@ class WatchCache(ABC, Generic[_T]):
     _path: str
 
     def __init__(self, api: KubeApi, *, on_change: Callable[[], None] = lambda: None) -> None:
-        self._api, self._watch_api, self._on_change = api.clone(), api.clone(), on_change
-        self._lock, self._closed = threading.Lock(), threading.Event()
+        self._api = api.clone()
+        self._watch_api = api.clone()
+        self._on_change = on_change
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
         self._summaries: dict[str, _T] = {}
         self._changed: set[str] = set()
         self._is_current = False
@@ -91,7 +94,8 @@ class WatchCache(ABC, Generic[_T]):
     def take_changes(self) -> dict[str, _T | None]:
         """Return the summaries that changed since the previous call, by key. A deleted object is None."""
         with self._lock:
-            changed, self._changed = self._changed, set()
+            changed = self._changed
+            self._changed = set()
             return {key: self._summaries.get(key) for key in changed}
 
     def _note_deletion(self, document: Document) -> None:

@@ -18,7 +18,8 @@ _REPLACEMENT_WINDOW = timedelta(minutes=2)
 
 def check_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
     """Yield a problem for each workload that is worse off than before."""
-    health, pods = rollout.health, cluster.pods
+    health = rollout.health
+    pods = cluster.pods
     yield from _check_pods_on_changed_nodes(rollout, cluster)
     # The pods that a batch has just evicted may have no place to go until its nodes are back.
     if list_disrupted(rollout):
@@ -38,7 +39,8 @@ def check_workloads(rollout: Rollout, cluster: Cluster) -> Iterator[Problem]:
 
 def locate_unready_pods(rollout: Rollout, cluster: Cluster, *, include_bound: bool = True) -> dict[str, list[str]]:
     """Return the nodes of each critical workload's unready pods, except the nodes whose state explains them."""
-    disrupted, places = list_disrupted(rollout), defaultdict(list)
+    disrupted = list_disrupted(rollout)
+    places = defaultdict(list)
 
     def is_counted(name: str) -> bool:
         node = cluster.nodes.get(name)
@@ -64,7 +66,9 @@ def _check_pods_on_changed_nodes(rollout: Rollout, cluster: Cluster) -> Iterator
     A drained canary is empty, so these are often the pods that the next drain evicts. The total number of ready pods
     does not show their failure while that drain lasts, or if an autoscaler adds replicas elsewhere.
     """
-    watched, disrupted, nodes = rollout.health.workloads, list_disrupted(rollout), cluster.nodes
+    watched = rollout.health.workloads
+    disrupted = list_disrupted(rollout)
+    nodes = cluster.nodes
     unready = [pod for pod in cluster.pods.unready.values() if pod.workload in watched]
     # A pod may be unready only because it needs another one, which can run nowhere but on the drained node.
     if disrupted and any(not pod.node for pod in unready):

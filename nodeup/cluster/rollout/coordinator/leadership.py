@@ -33,9 +33,12 @@ class Leadership:
     """This coordinator's part in the election."""
 
     def __init__(self, api: KubeApi, clock: Clock, node_name: str) -> None:
-        self._api, self._clock, self._node_name = api, clock, node_name
+        self._api = api
+        self._clock = clock
+        self._node_name = node_name
         self._lease = KubeLease(LEASE_NAME, node_name, duration=LEASE_DURATION, clock=clock)
-        self._holder, self._term = "", 0
+        self._holder = ""
+        self._term = 0
         self._next_attempt = self._valid_until = -math.inf
 
     def get_term(self) -> int | None:
@@ -50,14 +53,16 @@ class Leadership:
             if holder != self._holder or self._clock.monotonic() >= self._valid_until:
                 self._term += 1
             interval = _RENEW_INTERVAL if holder == self._node_name else _ACQUIRE_INTERVAL
-            self._holder, self._next_attempt = holder, now + interval.total_seconds()
+            self._holder = holder
+            self._next_attempt = now + interval.total_seconds()
             self._valid_until = now + LEASE_DURATION.total_seconds()
         return self._term if self._holder == self._node_name else None
 
     def hand_over(self) -> None:
         """Release the Lease if this coordinator holds it, and give the standbys time to acquire it."""
         if self._holder == self._node_name:
-            self._holder, self._next_attempt = "", self._clock.monotonic() + _HANDOVER_TIME.total_seconds()
+            self._holder = ""
+            self._next_attempt = self._clock.monotonic() + _HANDOVER_TIME.total_seconds()
             # If the request fails, the Lease expires.
             with suppress(AgentError):
                 self._lease.release(self._api)

@@ -50,7 +50,9 @@ def run_with_current_credentials(
 ) -> None:
     """Run the coordinator, and connect again whenever its credentials change, such as after a rollout of a new CA."""
     while True:
-        access, has_changed, due = read_access(), False, 0.0
+        access = read_access()
+        has_changed = False
+        due = 0.0
 
         def is_outdated(access: KubeAccess = access) -> bool:
             nonlocal has_changed, due
@@ -163,14 +165,20 @@ class _Coordinator:
         *,
         key: SealingKey | None,
     ) -> None:
-        self._api, self._clock, self._node_name, self._watch, self._wake = api, clock, node_name, watch, wake
-        self._leadership, self._key = Leadership(api, clock, node_name), key
+        self._api = api
+        self._clock = clock
+        self._node_name = node_name
+        self._watch = watch
+        self._wake = wake
+        self._leadership = Leadership(api, clock, node_name)
+        self._key = key
         #: None if the record must be read again.
         self._stored: StoredRollout | None = None
         self._seen_version = ""
         #: None unless this coordinator leads.
         self._term: _Term | None = None
-        self._handed_over_for, self._yielded_at = "", -math.inf
+        self._handed_over_for = ""
+        self._yielded_at = -math.inf
 
     def run_pass(self) -> bool:
         """Do the work that is due. Return False if the rollout needs no coordinator."""

@@ -66,7 +66,8 @@ def find_key_changes(before: Mapping[str, NodeKeys], after: Mapping[str, NodeKey
         *(KeyPurpose(name=name, is_encryption=False) for name in sorted(keysets)),
         *(KeyPurpose(name=name, is_encryption=True) for name in sorted(resources)),
     ):
-        promoted, dropped = set[str](), set[str]()
+        promoted = set[str]()
+        dropped = set[str]()
         for node, keys in after.items():
             if (old := purpose.get_use(before[node])) and (new := purpose.get_use(keys)):
                 promoted |= set(new.uses) - set(old.uses)

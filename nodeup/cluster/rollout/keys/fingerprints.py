@@ -70,7 +70,8 @@ def parse_keysets(config: NodeConfig) -> dict[str, Keyset]:
 
     A keyset that lacks this key, or distrusts it, is left out.
     """
-    selected, keysets = Section.parse(config.content, where="nodeup config").text_map("KeypairIDs"), {}
+    selected = Section.parse(config.content, where="nodeup config").text_map("KeypairIDs")
+    keysets = {}
     for name, text in {**config.public_keysets, **config.authorities}.items():
         keyset = Keyset.parse(text, where=f"keyset {name}")
         if keyset.is_trusted(selected.get(name, "")):

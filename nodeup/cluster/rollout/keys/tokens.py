@@ -15,7 +15,8 @@ from agents.pki.keyset import Keyset, KeysetItem
 
 #: The kubelet replaces a token at 80% of its lifetime, or after a day.
 #: Source: kubernetes pkg/kubelet/token/token_manager.go, requiresRefresh.
-_REFRESH_FRACTION, _MAX_TOKEN_AGE = 0.8, timedelta(hours=24)
+_REFRESH_FRACTION = 0.8
+_MAX_TOKEN_AGE = timedelta(hours=24)
 _DEFAULT_LIFETIME_SECONDS = 3600
 #: The time for the kubelet to write a token, and for the pod to read it. A default token thus takes an hour in total.
 _RELOAD_TIME = timedelta(minutes=12)

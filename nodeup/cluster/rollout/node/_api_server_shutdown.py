@@ -29,7 +29,9 @@ class ApiServerShutdown:
     """Kills the container of an outdated API server once it has stopped serving."""
 
     def __init__(self, host: Host, clock: Clock, node: OwnNode) -> None:
-        self._host, self._clock, self._node = host, clock, node
+        self._host = host
+        self._clock = clock
+        self._node = node
         #: The monotonic time since which each outdated container has refused connections, by container ID.
         self._closed_since: dict[str, float] = {}
 

@@ -98,7 +98,9 @@ def await_health(
 
     With `fail_fast`, a new problem that harms the whole cluster ends the wait at once.
     """
-    observer, state, waiting_for = _Observer(host, clock, node, ignored=baseline.failing), GateState(), ""
+    observer = _Observer(host, clock, node, ignored=baseline.failing)
+    state = GateState()
+    waiting_for = ""
     shutdown = ApiServerShutdown(host, clock, node)
     while True:
         shutdown.reconcile(observer.list_static_pods(), baseline.pods)
@@ -131,7 +133,10 @@ class _Observer:
     """Collects the checks of one node. An observation that fails becomes a failing check, never an exception."""
 
     def __init__(self, host: Host, clock: Clock, node: OwnNode, *, ignored: Collection[str] = ()) -> None:
-        self._host, self._clock, self._node, self._ignored = host, clock, node, ignored
+        self._host = host
+        self._clock = clock
+        self._node = node
+        self._ignored = ignored
         #: The invocation of containerd that has started a test pod, or None if none has.
         self._proven_runtime: str | None = None
         self._started = clock.monotonic()
@@ -206,7 +211,8 @@ class _Observer:
         return replace(self._check_with_api("the local API server", describe), log_source=pod.log_source)
 
     def _check_registration(self, kubelet: Mapping[str, str]) -> Iterator[Check]:
-        name, started = self._node.name, self._find_start_time(kubelet)
+        name = self._node.name
+        started = self._find_start_time(kubelet)
         yield self._check_with_api(
             "the Node's Lease",
             lambda api: rules.describe_lease_problem(

@@ -39,9 +39,11 @@ class PodManifest:
 
 def check_unit(name: str, properties: Mapping[str, str]) -> Check:
     """Check a systemd unit, given its properties."""
-    active, substate = properties.get("ActiveState"), properties.get("SubState")
+    active = properties.get("ActiveState")
+    substate = properties.get("SubState")
     has_finished = (active, properties.get("Result")) == ("inactive", "success") and not name.startswith(_DAEMONS)
-    is_oneshot, invocation = properties.get("Type") == "oneshot", properties.get(INVOCATION, "")
+    is_oneshot = properties.get("Type") == "oneshot"
+    invocation = properties.get(INVOCATION, "")
     if is_running(properties) or has_finished or (is_oneshot and substate == "start"):
         return Check(name=name, instance="" if is_oneshot else invocation, log_source=name)
     return Check(

@@ -54,6 +54,7 @@ def _choose_cgroup_parent(host: Host, runtime: ContainerRuntimeClient) -> str:
 
 
 def _read_kubelet_cgroup_driver(host: Host) -> object:
-    text, where = read_text_if_exists(host, KUBELET_CONFIG), KUBELET_CONFIG
+    text = read_text_if_exists(host, KUBELET_CONFIG)
+    where = KUBELET_CONFIG
     config = none_on_error(SpecError, lambda: as_mapping(load_yaml(text, where=where), where=where)) or {}
     return config.get("cgroupDriver")

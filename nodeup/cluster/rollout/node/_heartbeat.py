@@ -18,7 +18,8 @@ def report_while_running(
     activity: str, report: Callable[[str], None], *, interval: timedelta = _INTERVAL
 ) -> Iterator[None]:
     """Report the activity now, and then with its duration from another thread, until the block ends."""
-    started, ended = time.monotonic(), threading.Event()
+    started = time.monotonic()
+    ended = threading.Event()
 
     def repeat() -> None:
         while not ended.wait(interval.total_seconds()):

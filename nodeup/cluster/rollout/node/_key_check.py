@@ -28,7 +28,8 @@ _TOKEN_REQUEST = {"spec": {"audiences": ["node-agents.kops.k8s.io/key-check"], "
 
 def check_running_keys(host: Host, spec: NodeSpec, keysets: Mapping[str, Keyset]) -> dict[str, tuple[str, ...]]:
     """Return the differences from each keyset. Raise TransientError if a server does not respond."""
-    servers, expected = dict(_probe_servers()), {"kubelet"}
+    servers = dict(_probe_servers())
+    expected = {"kubelet"}
     if spec.api_server:
         expected |= {"kube-apiserver", "etcd"} if spec.config.texts("etcdManifests") else {"kube-apiserver"}
     if missing := sorted(expected - {name.split()[0] for name in servers}):

@@ -13,7 +13,8 @@ from nodeup.bootstrap.messages import NodeConfig
 
 #: The status is an annotation, which every client that watches Nodes receives.
 MAX_MESSAGE_LENGTH = 500
-_MAX_DETAIL_LINES, _MAX_DETAIL_LENGTH = 100, 2000
+_MAX_DETAIL_LINES = 100
+_MAX_DETAIL_LENGTH = 2000
 #: The header of a klog line: severity, date, time, thread, file and line.
 _KLOG_HEADER = re.compile(r"^[IWEF]\d{4} [\d:.]+ +\d+ \S+\] ")
 _ERROR_LINE = re.compile(

@@ -48,7 +48,8 @@ class OwnNode:
     """A client for this machine's Node and for the status and result of its task."""
 
     def __init__(self, host: Host, clock: Clock, name: str) -> None:
-        self._host, self._clock = host, clock
+        self._host = host
+        self._clock = clock
         self._api: KubeApi | None = None
         self._last_status: TaskStatus | None = None
         self.name = name

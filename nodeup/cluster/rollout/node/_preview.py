@@ -151,12 +151,14 @@ def _iter_etcd_versions(host: Host, current: PlanContext) -> Iterator[tuple[str,
 
 def _iter_etcd_restarts(change: NodeChange) -> Iterator[str]:
     """Yield the etcd members that their managers will restart, because their variables or CAs change."""
-    old, new = _index_etcd_settings(change.current), _index_etcd_settings(change.candidate)
+    old = _index_etcd_settings(change.current)
+    new = _index_etcd_settings(change.candidate)
     return (f"etcd-{cluster}" for cluster in new if old.get(cluster, new[cluster]) != new[cluster])
 
 
 def _index_etcd_settings(context: PlanContext) -> dict[str, object]:
-    spec, settings = context.spec, dict[str, object]()
+    spec = context.spec
+    settings = dict[str, object]()
     for manifest in load_etcd_manifests(context) if context.is_control_plane else ():
         own_clients = f"etcd-clients-ca-{manifest.cluster}"
         keysets = (
@@ -213,7 +215,8 @@ def _iter_restarts(report: PlanReport) -> Iterator[str]:
     # A container's restart is described as "container NAME of pod NAME".
     yield from (restart.unit.rpartition(" ")[2] for restart in report.restarts)
     for difference in report.changes:
-        step, has_new_content = difference.desired, any(field.field == "content" for field in difference.changes)
+        step = difference.desired
+        has_new_content = any(field.field == "content" for field in difference.changes)
         if isinstance(step, File) and posixpath.dirname(step.path) == MANIFESTS and has_new_content:
             yield posixpath.splitext(posixpath.basename(step.path))[0]
 

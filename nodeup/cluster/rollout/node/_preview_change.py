@@ -118,7 +118,8 @@ def read_sysctls(spec: NodeSpec) -> dict[str, str]:
 
 def list_changed_sysctls(change: NodeChange) -> list[str]:
     """Return the names of the kernel parameters that are added, removed or set to another value."""
-    old, new = read_sysctls(change.current.spec), read_sysctls(change.candidate.spec)
+    old = read_sysctls(change.current.spec)
+    new = read_sysctls(change.candidate.spec)
     return sorted({name for name, _ in old.items() ^ new.items()})
 
 

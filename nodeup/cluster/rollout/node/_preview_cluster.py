@@ -56,7 +56,8 @@ _REFRESH_TIME = "24 hours"
 
 def find_outage_reasons(change: NodeChange) -> Iterator[str]:
     """Yield a message for each change that would cause an outage, with the safe way to make it if there is one."""
-    old, new = change.current.spec, change.candidate.spec
+    old = change.current.spec
+    new = change.candidate.spec
     for path, (default, effect) in _FIXED_SETTINGS.items():
         if (before := _read_setting(old, path) or default) and (after := _read_setting(new, path) or default):
             yield from (f"{text}, but {effect}" for text in describe_difference(path.split(".")[-1], before, after))
@@ -70,7 +71,8 @@ def find_outage_reasons(change: NodeChange) -> Iterator[str]:
 
 def find_cluster_notes(change: NodeChange) -> Iterator[str]:
     """Yield a message for each change that is safe only under a condition that the node cannot check."""
-    old, new = change.current.spec, change.candidate.spec
+    old = change.current.spec
+    new = change.candidate.spec
     servers = old.api_server.section("KubeAPIServer"), new.api_server.section("KubeAPIServer")
     for subject, read in (("issuer", _list_issuers), ("audience", _list_audiences)):
         for removed in sorted(set(read(servers[0])) - set(read(servers[1]))):
@@ -84,7 +86,8 @@ def find_cluster_notes(change: NodeChange) -> Iterator[str]:
 
 def _find_token_reasons(old: Section, new: Section) -> Iterator[str]:
     """Yield the changes after which the updated and the other API servers would reject each other's tokens."""
-    before, after = _list_issuers(old), _list_issuers(new)
+    before = _list_issuers(old)
+    after = _list_issuers(new)
     if before and after and (before[0] not in after or after[0] not in before):
         yield (
             f"serviceAccountIssuer changes from {before[0]} to {after[0]}, so pods' tokens would be rejected: "
@@ -92,13 +95,15 @@ def _find_token_reasons(old: Section, new: Section) -> Iterator[str]:
             f"swap the two in a second rollout, and remove the old one after {_REFRESH_TIME}"
         )
     # A token is valid if it has at least one of the server's audiences.
-    before, after = _list_audiences(old), _list_audiences(new)
+    before = _list_audiences(old)
+    after = _list_audiences(new)
     if before and after and set(before).isdisjoint(after):
         yield (
             f"apiAudiences changes from {','.join(before)} to {','.join(after)}, so pods' tokens would be rejected: "
             f"list the old and the new audiences, and remove the old ones after {_REFRESH_TIME}"
         )
-    signer, verifiers = "serviceAccountSigningKeyFile", "serviceAccountKeyFile"
+    signer = "serviceAccountSigningKeyFile"
+    verifiers = "serviceAccountKeyFile"
     if old.text(signer) != new.text(signer) and set(old.texts(verifiers)) != set(new.texts(verifiers)):
         yield (
             f"{signer} and {verifiers} change together, so pods' tokens would be rejected: add the new public key, "
@@ -125,7 +130,8 @@ def _find_storage_reasons(old: Section, new: Section) -> Iterator[str]:
 
 def _find_pod_network_reasons(old: Section, new: Section) -> Iterator[str]:
     """Yield the changes that conflict with the pod CIDRs of existing Nodes, which are immutable."""
-    before, after = read_list_items(old, "clusterCIDR"), read_list_items(new, "clusterCIDR")
+    before = read_list_items(old, "clusterCIDR")
+    after = read_list_items(new, "clusterCIDR")
     for cidr in before if after else ():
         if not any(_contains(other, cidr) for other in after):
             yield f"clusterCIDR no longer contains {cidr}, but existing Nodes keep their pod CIDRs"

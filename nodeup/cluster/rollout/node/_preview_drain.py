@@ -36,7 +36,8 @@ _RESERVATIONS = ("kubeReserved", "systemReserved")
 
 def find_disruptive_values(change: NodeChange) -> Iterator[str]:
     """Yield a message for each new value that running pods would not tolerate, or would not get."""
-    old, new = change.current.spec, change.candidate.spec
+    old = change.current.spec
+    new = change.candidate.spec
     # Source: kubernetes.io, "Version Skew Policy": in-place minor version kubelet upgrades are not supported.
     yield from describe_difference("the kubelet's minor version", _format_minor(old), _format_minor(new))
     yield from _find_admission_reasons(change)
@@ -53,7 +54,8 @@ def find_disruptive_values(change: NodeChange) -> Iterator[str]:
 
 
 def _find_admission_reasons(change: NodeChange) -> Iterator[str]:
-    old, new = change.current.spec.kubelet, change.candidate.spec.kubelet
+    old = change.current.spec.kubelet
+    new = change.candidate.spec.kubelet
     if old.number("maxPods") != new.number("maxPods"):
         # Without maxPods, the limit may follow from the machine's network interfaces.
         limit = build_kubelet_section(change.candidate).number("maxPods") or _DEFAULT_MAX_PODS

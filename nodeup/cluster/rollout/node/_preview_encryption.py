@@ -33,7 +33,8 @@ def compare_encryption(current: bytes, candidate: bytes) -> Iterator[str]:
         # The rehearsal reports an invalid file.
         return
     for name in new | old:
-        readable, keys = get_for_resource(old, name), get_for_resource(new, name)
+        readable = get_for_resource(old, name)
+        keys = get_for_resource(new, name)
         if readable and keys and keys[0] not in readable:
             yield (
                 f"{name} would be written with {keys[0].description}, which the current API servers cannot read: "

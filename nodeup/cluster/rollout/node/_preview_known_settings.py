@@ -96,7 +96,8 @@ def find_unknown_settings(change: NodeChange) -> tuple[str, ...]:
 
 
 def _iter_safe_runtime_settings(change: NodeChange) -> Iterator[str]:
-    before, after = read_runtime_version(change.current), read_runtime_version(change.candidate)
+    before = read_runtime_version(change.current)
+    after = read_runtime_version(change.candidate)
     if not installs_runtime(change.current) and not installs_runtime(change.candidate):
         yield from ("Assets[containerd*]", "Assets[runc*]", "containerdConfig.runc")
     elif before is not None and after is not None and before != after:

@@ -58,14 +58,16 @@ def find_reboot_reasons(change: NodeChange) -> tuple[str, ...]:
 
 
 def _find_kubelet_reasons(change: NodeChange) -> Iterator[str]:
-    old, new = change.current.spec.kubelet, change.candidate.spec.kubelet
+    old = change.current.spec.kubelet
+    new = change.candidate.spec.kubelet
     for key, default in REBOOT_KUBELET_SETTINGS.items():
         yield from describe_difference(f"the kubelet's {key}", old.text(key, default), new.text(key, default))
 
 
 def _find_runtime_reasons(change: NodeChange) -> Iterator[str]:
     """Yield the changes of containerd that a container which keeps running would not follow."""
-    old, new = read_runtime_settings(change.current), read_runtime_settings(change.candidate)
+    old = read_runtime_settings(change.current)
+    new = read_runtime_settings(change.candidate)
     # A running container keeps its snapshot, its cgroup, and a shim that reports to the old socket.
     for key in ("address", "snapshotter", "SystemdCgroup"):
         yield from describe_difference(f"containerd's {key}", old[key], new[key])
@@ -73,7 +75,8 @@ def _find_runtime_reasons(change: NodeChange) -> Iterator[str]:
         yield "nodeup replaces the image's container runtime with its own containerd"
     # It also keeps the shim's version. Source: containerd RELEASES.md, "Upgrade Path", which supports patch releases
     # and the next minor release. Its exception for LTS releases is not used, because their list changes.
-    before, after = read_runtime_version(change.current), read_runtime_version(change.candidate)
+    before = read_runtime_version(change.current)
+    after = read_runtime_version(change.candidate)
     if before is None or after is None:
         return
     if after.major != before.major or after.minor not in {before.minor, before.minor + 1}:
@@ -96,7 +99,8 @@ def _find_proxy_reasons(change: NodeChange) -> Iterator[str]:
 
 def _find_kernel_reasons(change: NodeChange) -> Iterator[str]:
     # The new libraries do not work with the module that is loaded. Source: github.com/NVIDIA/nvidia-docker/issues/365.
-    old, new = _name_gpu_driver(change.current.spec), _name_gpu_driver(change.candidate.spec)
+    old = _name_gpu_driver(change.current.spec)
+    new = _name_gpu_driver(change.candidate.spec)
     if old != new and change.candidate.has_nvidia_gpu:
         yield from describe_difference("the NVIDIA driver", old, new)
     added = list_packages(change.candidate.spec) - list_packages(change.current.spec)

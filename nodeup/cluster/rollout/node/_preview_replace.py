@@ -43,7 +43,8 @@ def _find_certificate_reasons(change: NodeChange) -> Iterator[str]:
 
     See the handling of HTTP 409 in `nodeup.bootstrap.worker`.
     """
-    old, new = _find_certificate_request(change.current), _find_certificate_request(change.candidate)
+    old = _find_certificate_request(change.current)
+    new = _find_certificate_request(change.candidate)
     if old is None or new is None:
         return
     if missing := sorted(set(new.names) - set(old.names) - change.saved_certificates):
@@ -60,15 +61,18 @@ def _find_certificate_request(context: PlanContext) -> BootstrapCertificates | N
 
 def _find_directory_reasons(change: NodeChange) -> Iterator[str]:
     """Yield the changes after which the kubelet or containerd would lose track of its containers, or not start."""
-    old, new = change.current.spec.kubelet, change.candidate.spec.kubelet
-    old_root, new_root = read_kubelet_root(change.current.spec), read_kubelet_root(change.candidate.spec)
+    old = change.current.spec.kubelet
+    new = change.candidate.spec.kubelet
+    old_root = read_kubelet_root(change.current.spec)
+    new_root = read_kubelet_root(change.candidate.spec)
     # DaemonSets and static pods survive a drain, and nothing would stop them or unmount their volumes afterwards.
     yield from describe_difference("the kubelet's rootDir", old_root, new_root)
     if skips_runtime(change.candidate):
         if not skips_runtime(change.current):
             yield "containerd's skipInstall is set, so nodeup would remove the running container runtime"
     else:
-        before, after = read_runtime_settings(change.current), read_runtime_settings(change.candidate)
+        before = read_runtime_settings(change.current)
+        after = read_runtime_settings(change.candidate)
         for key in ("root", "state"):
             yield from describe_difference(f"containerd's {key} directory", before[key], after[key])
     # `nodeup.planners.kubelet` deletes the outdated state file only from the default directory.
@@ -97,7 +101,8 @@ def _name_network_plugin(spec: NodeSpec) -> str:
 
 def _find_volume_reasons(change: NodeChange) -> Iterator[str]:
     """Yield the volume changes that would hide files or take them from running pods. See `nodeup.resources.mount`."""
-    old, new = index_volumes(change.current.spec), index_volumes(change.candidate.spec)
+    old = index_volumes(change.current.spec)
+    new = index_volumes(change.candidate.spec)
     yield from (f"the volume at {path} is removed" for path in old if path not in new)
     for path, volume in new.items():
         if path in old:

@@ -49,7 +49,8 @@ def find_drain_reasons(change: NodeChange) -> tuple[str, ...]:
 
 def find_notes(change: NodeChange) -> tuple[str, ...]:
     """Return a message for each change that can be applied but does not take full effect on a running node."""
-    old, new = change.current.spec, change.candidate.spec
+    old = change.current.spec
+    new = change.candidate.spec
     notes = [
         f"KubeletConfig.{key} applies only when a node registers: {advice}"
         for key, (default, advice) in _REGISTRATION_SETTINGS.items()
@@ -84,7 +85,8 @@ def find_notes(change: NodeChange) -> tuple[str, ...]:
 
 
 def _find_unknown_effects(change: NodeChange) -> Iterator[str]:
-    old, new = change.current.spec, change.candidate.spec
+    old = change.current.spec
+    new = change.candidate.spec
     # A node without a hash reads the state store's newest configuration, so the two may be the same document.
     is_same = (old.config, old.certificate_authorities) == (new.config, new.certificate_authorities)
     if (change.restarts_kubelet or change.restarts_runtime) and not old.boot.config_hash and is_same:

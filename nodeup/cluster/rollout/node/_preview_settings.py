@@ -51,7 +51,8 @@ def compare_settings(current: NodeSpec, candidate: NodeSpec, *, architecture: st
     changes = []
     for path, before, after in _pair_settings(current, candidate, architecture):
         if [setting.value for setting in before] != [setting.value for setting in after]:
-            old_text, new_text = _join_texts(before), _join_texts(after)
+            old_text = _join_texts(before)
+            new_text = _join_texts(after)
             if old_text == new_text:
                 new_text = "(changed)" if new_text == _HIDDEN else f"{new_text} (changed)"
             changes.append(SettingChange(path=_shorten(path), old=old_text, new=new_text))

@@ -13,7 +13,9 @@ from agents.net.tls import create_unverified_context
 _TIMEOUT_SECONDS = 5
 #: The record and message types of TLS 1.2.
 _HANDSHAKE_RECORD = b"\x16"
-_CERTIFICATE, _CERTIFICATE_REQUEST, _SERVER_HELLO_DONE = b"\x0b", b"\x0d", b"\x0e"
+_CERTIFICATE = b"\x0b"
+_CERTIFICATE_REQUEST = b"\x0d"
+_SERVER_HELLO_DONE = b"\x0e"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +50,9 @@ def _read_server_messages(address: tuple[str, int]) -> dict[bytes, bytes]:
 
     The ssl module does not expose the certificate request, but TLS 1.2 sends it unencrypted.
     """
-    context, hello, received = create_unverified_context(), ssl.MemoryBIO(), b""
+    context = create_unverified_context()
+    hello = ssl.MemoryBIO()
+    received = b""
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with suppress(ssl.SSLWantReadError):
         context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()

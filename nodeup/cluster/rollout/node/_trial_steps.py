@@ -146,5 +146,6 @@ def finish(journal: Journal, phase: TaskPhase, message: str = "", details: tuple
     """Return the journal of a task that only has to be reported. The cause of a rollback stays in front."""
     cause = journal.outcome if phase is not TaskPhase.SUCCEEDED else None
     if cause is not None:
-        message, details = "; ".join(filter(None, (cause.message, message))), (*cause.details, *details)
+        message = "; ".join(filter(None, (cause.message, message)))
+        details = (*cause.details, *details)
     return replace(journal, phase=TrialPhase.REPORTING, outcome=Outcome(phase=phase, message=message, details=details))

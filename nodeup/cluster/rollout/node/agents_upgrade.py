@@ -105,7 +105,8 @@ def install_agents(host: Host, task: Task) -> bool:
     """Install the task's release on trial, after downloading it if necessary. Return True if the executable changed."""
     if not needs_agents_upgrade(host, task):
         return False
-    executable, previous = find_executable(host), _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
+    executable = find_executable(host)
+    previous = _locate_sibling(host, PREVIOUS_EXECUTABLE_NAME)
     download_agents(host, task)
     _enable_restore_unit(host)
     if host.stat(previous) is None:  # Otherwise the installed executable is itself on trial.

@@ -46,7 +46,8 @@ _SEALING_KEY_FILE = f"{ROLLOUT_DIRECTORY}/sealing.key"
 
 def record_complete_apply(session: NodeSession) -> None:
     """Record the configuration that a run has applied completely. Errors are only logged."""
-    host, approval = session.host, session.approval
+    host = session.host
+    approval = session.approval
     try:
         if approval is not None and approval.boot_id:
             applied = _describe(session)
@@ -61,7 +62,8 @@ def record_complete_apply(session: NodeSession) -> None:
 
 def record_renewal(session: NodeSession) -> None:
     """Update the published keys of a worker, whose renewed certificates may have another issuer."""
-    host, applied = session.host, read_applied_configuration(session.host)
+    host = session.host
+    applied = read_applied_configuration(session.host)
     if applied is not None and not session.spec.api_server and not has_running_task(host):
         _write_if_changed(host, APPLIED_CONFIGURATION_FILE, replace(applied, keys=_read_keys(session)))
 
@@ -130,7 +132,8 @@ def refuse_skipped_rotation_step(host: Host, spec: NodeSpec, config: NodeConfig)
 
 
 def _describe(session: NodeSession) -> AppliedConfiguration:
-    boot, previous = session.spec.boot, read_applied_configuration(session.host)
+    boot = session.spec.boot
+    previous = read_applied_configuration(session.host)
     # Only the single-file executable sets this variable. The digest cache avoids hashing the file on every run.
     executable = os.environ.get("NODE_AGENTS_EXECUTABLE")
     digest = session.context.digest(executable) if executable else ""

@@ -73,7 +73,8 @@ def execute_pending_task(options: SessionOptions, *, host: Host | None = None, c
     Raises:
         AgentError: If the API server cannot be reached to read or report a task. protokube then starts nodeup again.
     """
-    host, clock = host or open_host(options), clock or SystemClock()
+    host = host or open_host(options)
+    clock = clock or SystemClock()
     journal = _read_valid_journal(host)
     name = read_node_name(host) if journal is None else journal.task.node
     with closing(OwnNode(host, clock, name)) as node:
@@ -85,7 +86,8 @@ def execute_pending_task(options: SessionOptions, *, host: Host | None = None, c
 
 def find_pending_task(node: Document) -> str:
     """Return the ID of the task that a Node announces and has not finished, or ""."""
-    announced, status = get_annotation(node, TASK_ANNOTATION), parse_task_status(node)
+    announced = get_annotation(node, TASK_ANNOTATION)
+    status = parse_task_status(node)
     return "" if status is not None and status.task == announced and status.phase.is_final else announced
 
 

@@ -116,7 +116,8 @@ def _has_outdated_kops_addon(api: KubeApi, node_name: str) -> bool:
 
 def _list_addons(api: KubeApi) -> Iterator[_Addon]:
     for item in tuple(api.iter_objects(_DAEMON_SETS_PATH)):
-        metadata, spec = item["metadata"], item["spec"]
+        metadata = item["metadata"]
+        spec = item["spec"]
         if (spec.get("updateStrategy") or {}).get("type") == "OnDelete":
             addon = (metadata.get("labels") or {}).get(_ADDON_LABEL, "")
             yield _Addon(

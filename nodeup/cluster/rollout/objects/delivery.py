@@ -41,7 +41,8 @@ def deliver_task(api: KubeApi, task: Task, config: NodeConfig, *, node_uid: str,
     Raises:
         BusyError: If the node has a task of a rollout and `task` is only a preview for a plan.
     """
-    name, result_name = _task_name(node_uid), _result_name(node_uid)
+    name = _task_name(node_uid)
+    result_name = _result_name(node_uid)
     data = {"task": dump_versioned_json("Task", task), **build_configuration_data(config, recipient)}
     secret = build_secret(name, "task", data)
     for path, document in (

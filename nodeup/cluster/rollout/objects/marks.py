@@ -41,7 +41,8 @@ def is_cordoned_by_rollout(node: Mapping[str, Any]) -> bool:
 
 def build_drain_patch(node: Mapping[str, Any]) -> dict[str, Any]:
     """Return the merge patch that prepares a Node for its drain."""
-    patch, marks = _start_patch(node), _read_marks(node)
+    patch = _start_patch(node)
+    marks = _read_marks(node)
     for field, name in _DRAIN_MARKS:
         if name not in (node["metadata"].get(field) or {}):
             patch["metadata"][field][name] = "true"
@@ -54,7 +55,8 @@ def build_release_patch(node: Mapping[str, Any], *, cordon: bool | None, metadat
 
     The patch cordons or uncordons the Node according to `cordon`. With None, it does neither.
     """
-    patch, marks = _start_patch(node), _read_marks(node)
+    patch = _start_patch(node)
+    marks = _read_marks(node)
     if _has_handler_label(node):
         # The handler has taken the node out of service too, and its machine may be gone in a moment.
         marks.discard(_EXCLUDED_LABEL)

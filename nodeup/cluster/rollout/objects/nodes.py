@@ -140,15 +140,16 @@ def parse_node(node: Mapping[str, Any], host_groups: Mapping[str, str]) -> Clust
     A worker's own claim to belong to a group is ignored, because the group decides which configuration the worker may
     read. The claim of a control-plane node is accepted, because that node can read the whole state store.
     """
-    metadata, status = node["metadata"], node.get("status") or {}
-    labels, info = _get_trusted_labels(node), status.get("nodeInfo") or {}
-    applied, is_control_plane = parse_applied_configuration(node), CONTROL_PLANE_LABEL in labels
+    metadata = node["metadata"]
+    status = node.get("status") or {}
+    labels = _get_trusted_labels(node)
+    info = status.get("nodeInfo") or {}
+    applied = parse_applied_configuration(node)
+    is_control_plane = CONTROL_PLANE_LABEL in labels
     claimed = applied.instance_group if applied is not None and is_control_plane else ""
     ready: Mapping[str, Any] = next((item for item in status.get("conditions") or () if item["type"] == "Ready"), {})
-    is_ready, changed = (
-        ready.get("status") == "True",
-        ready.get("lastTransitionTime") or metadata.get("creationTimestamp"),
-    )
+    is_ready = ready.get("status") == "True"
+    changed = ready.get("lastTransitionTime") or metadata.get("creationTimestamp")
     conditions = {item["type"]: item["status"] for item in status.get("conditions") or ()}
     taints = {taint["key"] for taint in (node.get("spec") or {}).get("taints") or ()}
     return ClusterNode(
@@ -228,6 +229,7 @@ def _get_trusted_labels(node: Mapping[str, Any]) -> Mapping[str, str]:
 
     kops-controller derives the role and the group from the providerID, which the kubelet chooses.
     """
-    name, provider = node["metadata"]["name"].partition(".")[0], (node.get("spec") or {}).get("providerID") or ""
+    name = node["metadata"]["name"].partition(".")[0]
+    provider = (node.get("spec") or {}).get("providerID") or ""
     is_comparable = provider.startswith("gce:") or (provider.startswith("aws:") and _EC2_NODE_NAME.fullmatch(name))
     return {} if is_comparable and not provider.endswith(f"/{name}") else node["metadata"].get("labels") or {}

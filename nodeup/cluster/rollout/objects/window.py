@@ -89,7 +89,8 @@ def _parse_days(text: str) -> Iterator[int]:
         names = item.lower().split("-", 1)
         if not numbers.keys() >= set(names):
             raise _build_error(f"{item!r} is not a day of the week or a range of days")
-        first, last = numbers[names[0]], numbers[names[-1]]
+        first = numbers[names[0]]
+        last = numbers[names[-1]]
         yield from range(first, first + (last - first) % len(_DAYS) + 1)
 
 

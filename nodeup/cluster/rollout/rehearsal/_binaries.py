@@ -36,7 +36,8 @@ def fetch_binary(session: NodeSession, component: Component, directory: Path) ->
 
 
 def _extract_from_tarballs(session: NodeSession, component: Component, directory: Path) -> Path | None:
-    image, plain = normalize_image_name(component.image), directory / "image.tar"
+    image = normalize_image_name(component.image)
+    plain = directory / "image.tar"
     # kops names a tarball after its program, so the first one normally has the image.
     for tarball in sorted(image_archives(session.planned), key=lambda each: component.program not in each.id):
         cached = session.context.fetch(tarball.sources, tarball.hash.removeprefix("sha256:"))

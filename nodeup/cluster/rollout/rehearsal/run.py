@@ -111,7 +111,8 @@ def _find_downgrade_problems(task: Task, result: dict[str, Any]) -> Iterator[str
 
 def _prepare_arguments(session: NodeSession, work_dir: Path, *, even_if_unchanged: bool = False) -> list[str]:
     """Write the new files and binaries. Return the options for `etcd-manager rehearse`, or none if nothing changes."""
-    root, components = work_dir / "root", find_components(session.planned)
+    root = work_dir / "root"
+    components = find_components(session.planned)
     changed = stage_changed_files(session, components, root)
     if not (changed or even_if_unchanged):
         return []
@@ -120,7 +121,8 @@ def _prepare_arguments(session: NodeSession, work_dir: Path, *, even_if_unchange
     for component in components:
         # The other components need an API server to start.
         if component.program == API_SERVER or any(map(component.depends_on, changed)):
-            staged, current = f"{root}{component.manifest}", session.host.local_path(component.manifest)
+            staged = f"{root}{component.manifest}"
+            current = session.host.local_path(component.manifest)
             arguments.append(f"--manifest={staged if component.manifest in changed else current}")
             if binary := fetch_binary(session, component, work_dir / "bin"):
                 arguments.append(f"--{component.program}={binary}")

@@ -73,7 +73,8 @@ def _check_api_server(
     if not server.changes_minor:
         return
     prefix = f"the API server of {server.subject} cannot go from {server.current} to {server.target}"
-    distance, oldest = _count_minors(server.current, server.target), min(servers, key=lambda item: item.current)
+    distance = _count_minors(server.current, server.target)
+    oldest = min(servers, key=lambda item: item.current)
     if distance < 0:
         if previous is None:
             yield f"{prefix}: Kubernetes does not support a downgrade, and no rollout has recorded an upgrade to undo"

@@ -98,7 +98,8 @@ def test_decryption_detects_reordered_repeated_missing_or_extra_chunks(
     keys: BackupKeys, plain: bytes, order: list[int]
 ) -> None:
     content = encrypt_bytes(plain, keys)
-    header, body = content[:HEADER], content[HEADER:]
+    header = content[:HEADER]
+    body = content[HEADER:]
     chunks = [body[at : at + CHUNK + TAG] for at in range(0, len(body), CHUNK + TAG)]
     tampered = [
         [*(chunks[index] for index in order), *chunks[3:]] if order != sorted(order) else [*chunks[1:]],
@@ -114,7 +115,8 @@ def test_decryption_detects_reordered_repeated_missing_or_extra_chunks(
 
 
 def test_decryption_rejects_chunks_from_another_file_with_same_key(keys: BackupKeys) -> None:
-    one, other = encrypt_bytes(b"1" * CHUNK * 2, keys), encrypt_bytes(b"2" * CHUNK * 2, keys)
+    one = encrypt_bytes(b"1" * CHUNK * 2, keys)
+    other = encrypt_bytes(b"2" * CHUNK * 2, keys)
 
     with pytest.raises(VerificationError):
         decrypt_bytes(one[: HEADER + CHUNK + TAG] + other[HEADER + CHUNK + TAG :], keys)
@@ -234,11 +236,10 @@ def test_encrypted_backup_is_copied_with_or_without_key_unless_corrupt(
 
 
 def test_deltas_are_encrypted_and_merged_with_newest_key(tmp_path: Path) -> None:
-    store, chain_id = (
-        LocalStore(tmp_path / "store"),
-        DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC)),
-    )
-    old, new = write_key_file(tmp_path / "old", b"o" * 32), write_key_file(tmp_path / "new", b"n" * 32, b"o" * 32)
+    store = LocalStore(tmp_path / "store")
+    chain_id = DeltaChainId(cluster_id=1, started_at=datetime(2026, 1, 1, tzinfo=UTC))
+    old = write_key_file(tmp_path / "old", b"o" * 32)
+    new = write_key_file(tmp_path / "new", b"n" * 32, b"o" * 32)
     spans = [RevisionSpan(first=revision, last=revision) for revision in (5, 6)]
     for span in spans:
         changes = (Change(revision=span.first, key=b"the-key", value=b"v"),)

@@ -97,7 +97,8 @@ def test_reading_encryption_keys_needs_only_the_ssm_get_parameter_permission(
     parameter: SsmParameter, action: str, *, is_allowed: bool
 ) -> None:
     parameter.put(generate_key())
-    iam, user = parameter.client("iam"), uuid.uuid4().hex
+    iam = parameter.client("iam")
+    user = uuid.uuid4().hex
     iam.create_user(UserName=user)
     policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": [action], "Resource": "*"}]}
     iam.put_user_policy(UserName=user, PolicyName="keys", PolicyDocument=json.dumps(policy))
@@ -176,7 +177,8 @@ def test_invalid_key_url_fails_on_first_use_and_not_at_startup(url: str) -> None
 
 
 def test_backup_encrypted_with_new_key_is_decrypted_even_if_only_the_old_key_is_cached(parameter: SsmParameter) -> None:
-    old, new = generate_key(), generate_key()
+    old = generate_key()
+    new = generate_key()
     parameter.put(old)
     before = create_key_source(parameter.url, parameter.environment)()
     parameter.put(new, old)
@@ -194,7 +196,8 @@ def test_backup_encrypted_with_new_key_is_decrypted_even_if_only_the_old_key_is_
 
 
 def test_cached_encryption_keys_are_used_during_outage_but_not_after_ssm_parameter_is_deleted() -> None:
-    old, new = generate_key(), generate_key()
+    old = generate_key()
+    new = generate_key()
     responses: list[str | AgentError] = [
         old,
         TransientError("timeout"),

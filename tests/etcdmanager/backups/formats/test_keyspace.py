@@ -42,7 +42,8 @@ def written(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     recorded = RecordedWrites(snapshot=directory / "snapshot.db")
 
     async def fill(url: str) -> None:
-        rng, state = random.Random(7), dict[bytes, bytes]()
+        rng = random.Random(7)
+        state = dict[bytes, bytes]()
         async with EtcdClient([url]) as client:
             recorded.lease = await client.grant(3600)
             await client.put(b"/registry/leased", b"1", lease_id=recorded.lease)
@@ -113,7 +114,8 @@ def test_commands_that_inspect_etcd_keys_read_a_snapshot_file_without_a_cluster(
         assert not captured.err or code != ExitCode.OK, captured.err
         return code, captured.out
 
-    snapshot, final = str(written.snapshot), written.history[max(written.history)]
+    snapshot = str(written.snapshot)
+    final = written.history[max(written.history)]
     key = max(final)
 
     code, out = run("browse", snapshot, "/registry/", "--depth", "1", "--json")

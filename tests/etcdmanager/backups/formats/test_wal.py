@@ -34,7 +34,9 @@ def test_wal_entries_before_record_with_missing_sector_are_committed(tmp_path: P
     """A disk may write the sectors of a batch in any order. etcd truncates its WAL at the first incomplete record."""
     value = b"\x22\x80\x10" + b"v" * 2048
     entries = [(2, wal._encode_varint_fields({1: 0, 2: 2, 3: index}) + value) for index in range(1, 7)]
-    log, crc, offsets = b"", 0, list[int]()
+    log = b""
+    crc = 0
+    offsets = list[int]()
     for kind, data in (
         (4, b""),
         (1, b"metadata"),
@@ -58,7 +60,8 @@ def test_read_log_end_returns_last_term_and_index_across_wal_files(tmp_path: Pat
     """A WAL file that etcd has just created has no entries yet, only a snapshot record."""
 
     def write(sequence: int, *records: tuple[int, bytes]) -> None:
-        content, crc = b"", 0
+        content = b""
+        crc = 0
         for kind, data in ((4, b""), (1, b"metadata"), *records):
             record, crc = encode_wal_record(kind, data, crc)
             content += record

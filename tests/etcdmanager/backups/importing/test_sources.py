@@ -50,7 +50,8 @@ def build_tar(files: Mapping[str, bytes], *extra: tarfile.TarInfo) -> bytes:
             archive.addfile(entry)
         for name, data in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mtime = len(data), 1_700_000_000
+            entry.size = len(data)
+            entry.mtime = 1_700_000_000
             archive.addfile(entry, io.BytesIO(data))
     return content.getvalue()
 
@@ -68,7 +69,9 @@ def encode_lzw_like_go(data: bytes) -> bytes:
 
     The output starts with a clear code and has another one whenever the table is full.
     """
-    codes, width, current = [(256, 9)], 9, b""
+    codes = [(256, 9)]
+    width = 9
+    current = b""
     table = {bytes([byte]): byte for byte in range(256)}
     for byte in (*(bytes([byte]) for byte in data), None):
         if byte and current + byte in table:
@@ -79,7 +82,8 @@ def encode_lzw_like_go(data: bytes) -> bytes:
         table[current + (byte or b"")], current, width = code, byte or b"", max(width, code.bit_length())
         if code == 4095:
             codes.append((256, width))
-            table, width = {bytes([byte]): byte for byte in range(256)}, 9
+            table = {bytes([byte]): byte for byte in range(256)}
+            width = 9
     bits = "".join(f"{code:0{size}b}" for code, size in reversed([*codes, (257, width)]))
     return int(bits, 2).to_bytes(-(-len(bits) // 8), "little")
 
@@ -229,7 +233,8 @@ def test_gardener_full_snapshot_warns_about_later_incremental_snapshots(tmp_path
 
 def test_archive_cannot_write_or_read_outside_the_scratch_directory(tmp_path: Path) -> None:
     outside = write_files(tmp_path / "outside", {"secret.db": OTHER_SNAPSHOT_BYTES})
-    symlink, hard_link = tarfile.TarInfo("link"), tarfile.TarInfo("hard")
+    symlink = tarfile.TarInfo("link")
+    hard_link = tarfile.TarInfo("hard")
     symlink.type, symlink.linkname = tarfile.SYMTYPE, str(outside)
     hard_link.type, hard_link.linkname = tarfile.LNKTYPE, str(outside / "secret.db")
     files = {"link/secret.db": b"x", "../../../outside/a": b"x", f"{outside}/b": b"x", "snapshot.db": SNAPSHOT_BYTES}

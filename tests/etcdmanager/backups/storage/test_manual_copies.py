@@ -36,7 +36,8 @@ def test_renamed_copy_keeps_timestamp_of_original_backup(sample: SampleBackups) 
 
 def test_renamed_copy_of_old_backup_does_not_count_as_fresh(sample: SampleBackups) -> None:
     shutil.copytree(sample.directory / sample.oldest, sample.directory / "known-good")
-    listed, now = open_backup_store(sample).list(), datetime.now(UTC)
+    listed = open_backup_store(sample).list()
+    now = datetime.now(UTC)
 
     result = check_freshness(
         build_freshness_info(listed, listed),

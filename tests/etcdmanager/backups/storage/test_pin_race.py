@@ -19,7 +19,8 @@ NOW = datetime(2026, 6, 1, tzinfo=UTC)
 
 
 def test_backup_that_is_pinned_just_before_its_deletion_is_kept(tmp_path: Path) -> None:
-    name, operator = sample_backups(tmp_path).oldest, BackupStore(LocalStore(tmp_path))
+    name = sample_backups(tmp_path).oldest
+    operator = BackupStore(LocalStore(tmp_path))
 
     class Overtaken(LocalStore):
         def delete(self, key: str) -> None:
@@ -32,7 +33,8 @@ def test_backup_that_is_pinned_just_before_its_deletion_is_kept(tmp_path: Path) 
 
 
 def test_pin_fails_if_the_backup_is_deleted_just_before_it_is_written(tmp_path: Path) -> None:
-    name, leader = sample_backups(tmp_path).oldest, BackupStore(LocalStore(tmp_path))
+    name = sample_backups(tmp_path).oldest
+    leader = BackupStore(LocalStore(tmp_path))
 
     class Overtaken(LocalStore):
         def write(self, key: str, content: bytes | Iterable[bytes]) -> None:

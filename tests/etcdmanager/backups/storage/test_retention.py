@@ -64,15 +64,18 @@ def test_retention_keeps_all_backups_from_last_hour() -> None:
 
 
 def test_retention_keeps_first_backup_of_each_hour_then_of_each_day() -> None:
-    first, second = make_backup_name("2026-08-21T10:05:00"), make_backup_name("2026-08-21T10:20:00")
-    old, older = make_backup_name("2026-07-01T09:00:00"), make_backup_name("2026-07-01T08:00:00")
+    first = make_backup_name("2026-08-21T10:05:00")
+    second = make_backup_name("2026-08-21T10:20:00")
+    old = make_backup_name("2026-07-01T09:00:00")
+    older = make_backup_name("2026-07-01T08:00:00")
     newest = make_backup_name("2026-08-22T12:25:00")
 
     assert find_expired_backups([first, second, old, older, newest], NOW, KEEP) == (old, second)
 
 
 def test_backup_older_than_daily_retention_expires() -> None:
-    ancient, newest = make_backup_name("2025-01-01T00:00:00"), make_backup_name("2026-08-22T12:25:00")
+    ancient = make_backup_name("2025-01-01T00:00:00")
+    newest = make_backup_name("2026-08-22T12:25:00")
 
     assert find_expired_backups([ancient, newest], NOW, KEEP) == (ancient,)
 
@@ -85,7 +88,8 @@ def test_retention_keeps_last_three_verified_backups_regardless_of_age() -> None
 
 
 def test_retention_keeps_backup_needed_by_queued_restore() -> None:
-    ancient, newest = make_backup_name("2025-01-01T00:00:00"), make_backup_name("2026-08-22T12:25:00")
+    ancient = make_backup_name("2025-01-01T00:00:00")
+    newest = make_backup_name("2026-08-22T12:25:00")
 
     assert find_expired_backups([ancient, newest], NOW, KEEP, protected=[ancient.text]) == ()
 
@@ -125,7 +129,8 @@ def test_retention_keeps_one_backup_per_day_within_daily_window(backups: frozens
 
 
 def test_local_clock_far_ahead_of_store_does_not_expire_backups() -> None:
-    store, present = MemoryStore(), datetime.now(UTC)
+    store = MemoryStore()
+    present = datetime.now(UTC)
     for days in range(30):
         name = BackupName.for_time(present - timedelta(days=days), 1).text
         store.write(f"{name}/_etcd_backup.meta", b"{}")
@@ -135,7 +140,9 @@ def test_local_clock_far_ahead_of_store_does_not_expire_backups() -> None:
 
 
 def test_retention_keeps_first_backup_after_restore_while_its_deltas_exist() -> None:
-    backups, content, present = BackupStore(MemoryStore()), snapshot(7), datetime.now(UTC)
+    backups = BackupStore(MemoryStore())
+    content = snapshot(7)
+    present = datetime.now(UTC)
     hour = (present - timedelta(hours=5)).replace(minute=0, second=0, microsecond=0)
     names = [BackupName.for_time(hour + timedelta(minutes=minutes), 1) for minutes in (0, 21, 36, 51, 66, 126, 186)]
     for name in names:
@@ -160,7 +167,9 @@ def test_newest_intact_backup_is_kept_regardless_of_age() -> None:
 @pytest.mark.parametrize("age", [timedelta(days=2), timedelta(days=10)], ids=["hourly", "daily"])
 @pytest.mark.parametrize("damage", ["missing", "truncated"])
 def test_first_intact_backup_of_a_period_is_kept_if_the_first_is_damaged(damage: str, age: timedelta) -> None:
-    backups, content, present = BackupStore(MemoryStore()), snapshot(7), datetime.now(UTC)
+    backups = BackupStore(MemoryStore())
+    content = snapshot(7)
+    present = datetime.now(UTC)
     hour = (present - age).replace(minute=0, second=0, microsecond=0)
     times = [start + timedelta(minutes=minutes) for start in (hour, present) for minutes in (0, 1, 2)]
     names = [BackupName.for_time(at, 1).text for at in times]

@@ -31,7 +31,8 @@ SECOND = timedelta(seconds=1)
 
 def add_backup(directory: Path, counter: int, revision: int, *, taken: datetime = TAKEN, delay: int = 0) -> str:
     """Add a backup that is uploaded `delay` seconds after it is taken. S3 rounds upload times to the second."""
-    name, content = BackupName.for_time(taken, counter).text, snapshot(1)
+    name = BackupName.for_time(taken, counter).text
+    content = snapshot(1)
     backups = BackupStore(LocalStore(directory))
     backups.write_snapshot(name, [content])
     backups.commit(name, make_upstream_meta(), replace(manifest(content), revision=revision))
@@ -57,7 +58,8 @@ class RecordingStore(LocalStore):
 @pytest.mark.parametrize("counters", list(permutations((0, 454_072, 999_999))), ids=str)
 def test_all_users_of_the_listing_choose_the_highest_revision(tmp_path: Path, counters: tuple[int, ...]) -> None:
     names = [add_backup(tmp_path, *pair) for pair in zip(counters, (1, 18, 1_000_000_001), strict=True)]
-    backups, now = BackupStore(LocalStore(tmp_path)), TAKEN + SECOND
+    backups = BackupStore(LocalStore(tmp_path))
+    now = TAKEN + SECOND
     listed = backups.list()
 
     assert [backup.text for backup in listed] == names
@@ -72,7 +74,9 @@ def test_all_users_of_the_listing_choose_the_highest_revision(tmp_path: Path, co
 
 
 def test_retention_keeps_the_newest_backup_even_if_its_name_is_not_the_last(tmp_path: Path) -> None:
-    first, newest, _ = add_backup(tmp_path, 1, 5), add_backup(tmp_path, 2, 7), add_backup(tmp_path, 3, 6)
+    first = add_backup(tmp_path, 1, 5)
+    newest = add_backup(tmp_path, 2, 7)
+    _ = add_backup(tmp_path, 3, 6)
     policy = RetentionPolicy(hourly=timedelta(), daily=timedelta(), keep_verified=0)
 
     expired = BackupStore(LocalStore(tmp_path)).find_expired(TAKEN + timedelta(days=1), policy)

@@ -54,7 +54,8 @@ class FaultyBucket:
 
     def __post_init__(self) -> None:
         self.store = FaultyStore(LocalStore(self.directory))
-        self.backups, self.deltas = BackupStore(self.store), DeltaStore(self.store)
+        self.backups = BackupStore(self.store)
+        self.deltas = DeltaStore(self.store)
         self.store.write("control/_lock.json", b"{}")
         content = snapshot(7)
         for number, name in enumerate(NAMES, start=1):

@@ -25,7 +25,8 @@ from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import manifest, snapshot
 
 NOW = datetime.now(UTC).replace(microsecond=0)
-HOUR, DAY = timedelta(hours=1), timedelta(days=1)
+HOUR = timedelta(hours=1)
+DAY = timedelta(days=1)
 AHEAD = 60 * DAY
 
 
@@ -46,7 +47,8 @@ class DatedBackupStore:
         reason: str = "schedule",
     ) -> str:
         """Add a backup with `keys` keys at revision `keys + 1`. The upload time `stored` defaults to `dated`."""
-        name, content = f"{dated:%Y-%m-%dT%H:%M:%SZ}-{keys:06d}", snapshot(keys)
+        name = f"{dated:%Y-%m-%dT%H:%M:%SZ}-{keys:06d}"
+        content = snapshot(keys)
         backup_manifest = replace(manifest(content), revision=keys + 1, keys=keys, cluster_id=cluster_id, reason=reason)
         self.backups.write_snapshot(name, [content])
         self.backups.commit(name, make_upstream_meta(), backup_manifest)

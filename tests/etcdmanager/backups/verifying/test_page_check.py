@@ -72,7 +72,8 @@ def test_counts_equal_those_of_a_full_scan_for_any_chunk_size(used_database: byt
 
 @pytest.mark.etcd
 def test_verdict_on_corrupt_pages_equals_that_of_a_full_scan(used_database: bytes) -> None:
-    chance, verdicts = random.Random(2), set()
+    chance = random.Random(2)
+    verdicts = set()
     for _ in range(30):
         damaged = bytearray(used_database)
         damaged[chance.randrange(len(damaged) // PAGE) * PAGE + chance.randrange(64)] ^= 1 << chance.randrange(8)
@@ -85,7 +86,8 @@ def test_verdict_on_corrupt_pages_equals_that_of_a_full_scan(used_database: byte
 
 @pytest.mark.etcd
 def test_less_than_a_tenth_of_the_database_is_written_to_disk(used_database: bytes) -> None:
-    reducer, written = PageReducer(), 0
+    reducer = PageReducer()
+    written = 0
     for at in range(0, len(used_database), MIB):
         kept, summaries = reducer.reduce(used_database[at : at + MIB])
         written += len(summaries) + sum(len(content) for _, content in kept)

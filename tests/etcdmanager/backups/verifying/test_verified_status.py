@@ -102,8 +102,10 @@ def test_corrupt_backup_is_not_used_as_delta_base(backups: BackupStore, sample: 
 
 
 def test_spooled_backup_is_uploaded_if_equivalent_in_store_is_truncated(tmp_path: Path) -> None:
-    spool_sample, taken = sample_backups(tmp_path / "spool"), datetime(2026, 1, 3, tzinfo=UTC)
-    spooled, store = BackupStore(LocalStore(spool_sample.directory)), BackupStore(LocalStore(tmp_path / "store"))
+    spool_sample = sample_backups(tmp_path / "spool")
+    taken = datetime(2026, 1, 3, tzinfo=UTC)
+    spooled = BackupStore(LocalStore(spool_sample.directory))
+    store = BackupStore(LocalStore(tmp_path / "store"))
     spooled.write_manifest(spool_sample.newest, replace(manifest(snapshot(7)), taken_at=taken))
     other = "2026-01-03T00:05:00Z-000777"
     store.write_snapshot(other, [b"cut off"])

@@ -93,7 +93,8 @@ def add_live_dependencies(kubeconfig: Path, webhook_port: int) -> None:
 
 @pytest.fixture(scope="module")
 def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
-    program, directory = require_program(PROGRAM, "Kubernetes' API server"), tmp_path_factory.mktemp("cluster")
+    program = require_program(PROGRAM, "Kubernetes' API server")
+    directory = tmp_path_factory.mktemp("cluster")
     encryption = write_encryption_config(directory / "encryption.yaml", b"a")
     # A heartbeat would change the server's own Lease while kubectl lists the objects.
     flags = [f"--encryption-provider-config={encryption}", "--feature-gates=APIServerIdentity=false"]
@@ -116,7 +117,8 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
             # Change objects that a new server creates with other content.
             for path in ("/api/v1/namespaces/default/services/kubernetes", "/api/v1/namespaces/kube-system"):
                 api.patch(path, {"metadata": {"labels": {"edited": "yes"}}})
-            shown, revision = show_everything(live), cluster.sync()
+            shown = show_everything(live)
+            revision = cluster.sync()
             api.patch("/api/v1/namespaces/shop/secrets/db", {"stringData": {"password": "second"}})
             api.delete("/apis/apps/v1/namespaces/shop/deployments/web")
         webhook.bind(("127.0.0.1", 0))

@@ -87,7 +87,8 @@ def short_path(path: Path) -> Iterator[str]:
 
 @pytest.mark.root
 def test_sandbox_replaces_files_and_keeps_sockets_but_changes_nothing(tmp_path: Path) -> None:
-    node, replacements = tmp_path / "node", tmp_path / "new"
+    node = tmp_path / "node"
+    replacements = tmp_path / "new"
     staged = replacements / node.relative_to("/")
     for directory, names in ((node, ("kept", "changed", "removed")), (staged, ("changed", "added"))):
         directory.mkdir(parents=True)

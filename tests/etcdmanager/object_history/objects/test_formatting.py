@@ -11,7 +11,8 @@ def make_secret(value: str) -> dict:
 
 
 def test_secret_values_are_hidden_also_in_the_last_applied_configuration() -> None:
-    old, new = make_secret("hunter1"), make_secret("hunter2")
+    old = make_secret("hunter1")
+    new = make_secret("hunter2")
 
     shown = [format_yaml(hide_secret_values(old)), format_yaml_diff(old, new), format_yaml_diff(None, new)]
 

@@ -42,14 +42,17 @@ class History:
     """A store in which revision N of the first chain was written at minute N."""
 
     def __init__(self, store: Store, *spans: tuple[int, int]) -> None:
-        self.store, self.deltas, self.backups = store, DeltaStore(store), BackupStore(store)
+        self.store = store
+        self.deltas = DeltaStore(store)
+        self.backups = BackupStore(store)
         self.timeline = Timeline(self.backups)
         for first, last in spans:
             self.add(first, last)
 
     def add(self, first: int, last: int, *, chain: DeltaChainId = CHAIN, undated: int = 0) -> None:
         """Write a delta. Revisions up to `undated` are recorded late, and those of RESTORED 100 minutes later."""
-        revisions, offset = range(first, last + 1), 100 if chain == RESTORED else 0
+        revisions = range(first, last + 1)
+        offset = 100 if chain == RESTORED else 0
         segment = DeltaSegment(
             cluster_id=1,
             first=first,
@@ -61,7 +64,8 @@ class History:
         self.deltas.write(chain, segment)
 
     def add_full_backup(self, at: datetime, revision: int) -> str:
-        name, content = f"{at:%Y-%m-%dT%H:%M:%SZ}-000001", snapshot(7)
+        name = f"{at:%Y-%m-%dT%H:%M:%SZ}-000001"
+        content = snapshot(7)
         self.backups.write_snapshot(name, [content])
         self.backups.commit(name, make_upstream_meta(), replace(manifest(content), revision=revision, taken_at=at))
         return name
@@ -83,7 +87,8 @@ class History:
 def test_every_revision_in_range_is_yielded_once_or_is_in_a_gap(
     spans: dict[tuple[int, int], bool], bounds: tuple[int, int], *, by_time: bool
 ) -> None:
-    history, readable = History(MemoryStore(), (1, 1), (40, 40)), {1, 40}
+    history = History(MemoryStore(), (1, 1), (40, 40))
+    readable = {1, 40}
     for (first, length), is_intact in spans.items():
         history.add(first, first + length)
         if is_intact:

@@ -112,7 +112,8 @@ def test_encrypted_history_without_key_is_an_error_and_not_a_gap(tmp_path: Path)
     with recorded_etcd(tmp_path, keys=create_keys(tmp_path)) as cluster:
         write_randomly(cluster, random.Random(4), 5)
         cluster.sync()
-    timeline, now = Timeline(BackupStore(cluster.backups.store)), datetime.now(UTC)
+    timeline = Timeline(BackupStore(cluster.backups.store))
+    now = datetime.now(UTC)
     with pytest.raises(AccessError, match="encrypted"):
         list(timeline.changes(since=now, until=None, select=lambda _: True))
     with pytest.raises(AccessError, match="encrypted"):
@@ -122,7 +123,8 @@ def test_encrypted_history_without_key_is_an_error_and_not_a_gap(tmp_path: Path)
 def test_store_without_deltas_serves_the_revisions_in_its_full_backups(tmp_path: Path) -> None:
     with recorded_etcd(tmp_path) as cluster:
         write_randomly(cluster, random.Random(5), 20)
-        last, name = cluster.revision(), cluster.back_up()
+        last = cluster.revision()
+        name = cluster.back_up()
         served = {revision: read_served(cluster, revision) for revision in (5, last)}
     shutil.rmtree(cluster.store_directory / "deltas")
     timeline = Timeline(cluster.backups)

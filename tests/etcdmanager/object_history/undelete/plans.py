@@ -19,7 +19,8 @@ from tests.etcdmanager.object_history.undelete.samples import Document, manifest
 
 
 def deleted(document: Document, *owners: Candidate, **fields: Any) -> Candidate:
-    metadata, group = document["metadata"], document["apiVersion"].rpartition("/")[0]
+    metadata = document["metadata"]
+    group = document["apiVersion"].rpartition("/")[0]
     key = ObjectKey(samples.plural(document["kind"]), group, metadata.get("namespace", ""), metadata["name"])
     references = owned_by(*(owner.document for owner in owners)) if owners else {}
     metadata = {**metadata, **references, "uid": f"old {key}", "resourceVersion": "7"}

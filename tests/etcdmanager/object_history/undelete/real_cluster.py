@@ -28,10 +28,13 @@ class Cluster:
     """The recorded cluster, as a user of kubectl and etcd-manager sees it. Objects are named by their manifests."""
 
     def __init__(self, recorded: RecordedCluster, directory: Path) -> None:
-        self.recorded, self.api, self._directory = recorded, recorded.open_api(), directory
+        self.recorded = recorded
+        self.api = recorded.open_api()
+        self._directory = directory
 
     def path(self, document: Document) -> str:
-        version, metadata = document["apiVersion"], document["metadata"]
+        version = document["apiVersion"]
+        metadata = document["metadata"]
         namespace = f"/namespaces/{metadata['namespace']}" if "namespace" in metadata else ""
         base = f"/apis/{version}" if "/" in version else "/api/v1"
         return f"{base}{namespace}/{samples.plural(document['kind'])}/{metadata['name']}"

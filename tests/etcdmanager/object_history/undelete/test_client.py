@@ -14,7 +14,8 @@ THROTTLED = FakeResponse(status=429, body=b"Too many requests, please try again 
 
 
 def test_throttled_request_is_repeated_after_the_delay_that_the_server_names() -> None:
-    responses, delays = iter([THROTTLED, THROTTLED, FakeResponse(body=b'{"kind": "Namespace"}')]), []
+    responses = iter([THROTTLED, THROTTLED, FakeResponse(body=b'{"kind": "Namespace"}')])
+    delays = []
     with (
         http_server(lambda _: next(responses)) as server,
         ParallelClient(KubeApi(KubeAccess(server=server.url)), sleep=delays.append) as client,

@@ -69,7 +69,8 @@ class History:
 @seed(1)
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2)), min_size=1, max_size=4))
 def test_each_deletion_begins_at_its_first_mark_or_else_at_the_removal(lives: list[tuple[int, int]]) -> None:
-    history, expected = History(), []
+    history = History()
+    expected = []
     for updates, marks in lives:
         last_write = max([history.create(A), *(history.update(A) for _ in range(updates))])
         history.update(B)
@@ -82,7 +83,8 @@ def test_each_deletion_begins_at_its_first_mark_or_else_at_the_removal(lives: li
 
 def test_object_deleted_with_its_namespace_is_read_from_before_the_namespace_deletion() -> None:
     history = History()
-    earlier, began = history.remove(B), history.mark(SHOP)
+    earlier = history.remove(B)
+    began = history.mark(SHOP)
     history.remove(A)
     history.remove(SHOP)
     history.create(SHOP)

@@ -106,7 +106,8 @@ def test_job_that_was_deleted_with_orphaning_is_suspended() -> None:
 
 
 def test_deletion_is_not_finished_if_that_removes_unselected_objects() -> None:
-    wanted, other = named("ConfigMap", "wanted"), named("Secret", "other")
+    wanted = named("ConfigMap", "wanted")
+    other = named("Secret", "other")
     remaining = {each.key: each.document for each in (wanted, other, named("Pod", "web-1", named("ReplicaSet", "web")))}
     stuck = [StuckDeletion(key=SHOP.key, document=SHOP.document, remaining=remaining)]
     found = SearchResult(candidates={wanted.key: wanted})

@@ -74,7 +74,8 @@ def test_undelete_destroys_only_what_its_plan_lists(cluster: Cluster, seed: int)
 
 def create_graph(cluster: Cluster, chance: random.Random, namespace: str) -> tuple[list[Document], list[Document]]:  # noqa: F811
     """Create objects that have up to two owners each, and a bound volume for each claim."""
-    objects, volumes = [], []
+    objects = []
+    volumes = []
     for letter in "abcdefghijkl"[: chance.randint(5, 12)]:
         kind = chance.choice(KINDS) if objects else "Widget"
         owners = chance.sample(objects, min(len(objects), chance.choice((0, 1, 1, 1, 2))))

@@ -34,9 +34,12 @@ class History:
     """Appends one delta for each change. Each change happens a millisecond after the previous one."""
 
     def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        self.directory, self.store, self._capsys = directory, LocalStore(directory), capsys
+        self.directory = directory
+        self.store = LocalStore(directory)
+        self._capsys = capsys
         ((self.chain, spans),) = DeltaStore(self.store).list().items()
-        self.revision, self.time = max(span.last for span in spans), datetime.now(UTC)
+        self.revision = max(span.last for span in spans)
+        self.time = datetime.now(UTC)
 
     def create(self, kind: str, name: str, namespace: str = "shop", **metadata: Any) -> Document:
         document = manifest(kind, name, namespace, metadata={"uid": f"uid-{self.revision}", **metadata})
@@ -65,7 +68,8 @@ class History:
         return [names(self.paste(each["command"])) for each in self.log(*words)["incidents"]]
 
     def _run(self, words: list[str], code: int) -> Document:
-        result, output = run_command_line([*words, "--json"]), self._capsys.readouterr()
+        result = run_command_line([*words, "--json"])
+        output = self._capsys.readouterr()
         self.text = output.out + output.err
         assert result == code, self.text
         return json.loads(output.out or "{}")
@@ -76,7 +80,8 @@ class History:
         directories = {"Service": "services/specs", "Endpoints": "services/endpoints"}
         directory = directories.get(document["kind"]) or plural(document["kind"])
         path = ("/registry", directory, *map(document["metadata"].get, ("namespace", "name")))
-        key, value = "/".join(filter(None, path)).encode(), json.dumps(document).encode() if version else None
+        key = "/".join(filter(None, path)).encode()
+        value = json.dumps(document).encode() if version else None
         segment = DeltaSegment(
             cluster_id=self.chain.cluster_id,
             first=self.revision,
@@ -121,8 +126,10 @@ def test_churn_neither_links_two_incidents_nor_comes_back(history: History) -> N
 
 
 def test_slow_cascade_is_one_incident_without_the_deletions_in_between(history: History) -> None:
-    shop, owner = history.create("Namespace", "shop", ""), history.create("ConfigMap", "owner", "blog")
-    a, b = history.create("ConfigMap", "a"), history.create("ConfigMap", "b")
+    shop = history.create("Namespace", "shop", "")
+    owner = history.create("ConfigMap", "owner", "blog")
+    a = history.create("ConfigMap", "a")
+    b = history.create("ConfigMap", "b")
     owned = history.create("Secret", "owned", "blog", **owned_by(owner))
     history.update(shop, deletionTimestamp="2026-11-20T00:00:00Z")
     halfway = str(history.revision + 2)
@@ -219,7 +226,8 @@ def test_command_uses_times_if_a_restore_has_reused_the_revisions(history: Histo
     history.delete(history.create("ConfigMap", "a"), after=0)
     history.create("ConfigMap", "later")
     history.time += timedelta(seconds=5)
-    history.chain, history.revision = DeltaChainId(cluster_id=7, started_at=history.time), restored
+    history.chain = DeltaChainId(cluster_id=7, started_at=history.time)
+    history.revision = restored
     for name in "bcd":
         history.create("ConfigMap", name)
 

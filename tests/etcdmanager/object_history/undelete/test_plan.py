@@ -45,7 +45,8 @@ from tests.etcdmanager.object_history.undelete.samples import Document, manifest
 
 
 def test_objects_of_built_in_controllers_are_skipped_but_those_of_operators_come_back() -> None:
-    widget, deployment = named("Widget", "widget"), named("Deployment", "deployment")
+    widget = named("Widget", "widget")
+    deployment = named("Deployment", "deployment")
     replicas = named("ReplicaSet", "replicas", deployment)
     pod = named("Pod", "replica", replicas)
     token = {"annotations": {"kubernetes.io/service-account.name": "app"}}
@@ -184,7 +185,8 @@ def test_stateful_set_requires_its_claims_and_quota_comes_last() -> None:
 def test_owner_requires_the_secrets_and_claims_that_it_owns_directly_or_not() -> None:
     top = named("Widget", "top")
     middle = named("Widget", "middle", top)
-    login, claim = named("Secret", "login", middle, SHOP), named("PersistentVolumeClaim", "data-db-0", spec={})
+    login = named("Secret", "login", middle, SHOP)
+    claim = named("PersistentVolumeClaim", "data-db-0", spec={})
     database = named("StatefulSet", "db", top, spec={"volumeClaimTemplates": [{"metadata": {"name": "data"}}]})
 
     plan = plan_for(top, middle, login, claim, database, named("ConfigMap", "settings", top))
@@ -198,7 +200,8 @@ def test_owner_requires_the_secrets_and_claims_that_it_owns_directly_or_not() ->
 
 
 def test_intact_dependent_loses_only_its_old_owner_and_is_attached_to_the_new_one() -> None:
-    deployment, other = replace(named("Deployment", "web"), role=Role.NAMED), named("Widget", "other")
+    deployment = replace(named("Deployment", "web"), role=Role.NAMED)
+    other = named("Widget", "other")
     replicas = named("ReplicaSet", "replicas", deployment, other)
     leaving = named("Secret", "leaving", deployment, metadata={"deletionTimestamp": "2026-11-20T00:00:00Z"})
     live = LiveObjects(objects={each.key: each.document for each in (SHOP, replicas)})
@@ -225,7 +228,8 @@ def test_default_account_gets_its_settings_only_while_it_is_blank() -> None:
 
 
 def test_owner_references_are_added_only_to_marked_objects_and_keep_a_new_controller() -> None:
-    adopted, ours = {"uid": "a", "controller": True}, [{"uid": "b", "controller": True}, {"uid": "c"}]
+    adopted = {"uid": "a", "controller": True}
+    ours = [{"uid": "b", "controller": True}, {"uid": "c"}]
     secret = manifest("Secret", "db", "shop")
 
     assert build_owner_patch(secret, ours) is None

@@ -47,7 +47,8 @@ def test_deleted_namespace_comes_back_with_its_contents(cluster: Cluster) -> Non
     cluster.api.patch(cluster.path(account), {"imagePullSecrets": [{"name": "registry"}]})
     widget = create(manifest("Widget", "blue", "shop", spec={"size": 3}))
     generated = create(samples.secret("db", "shop", owned_by(widget)))
-    retained, _ = create(samples.volume("kept", "Retain")), create(samples.volume("erased", "Delete"))
+    retained = create(samples.volume("kept", "Retain"))
+    _ = create(samples.volume("erased", "Delete"))
     template = {"metadata": {"name": "data"}, "spec": samples.claim_spec("kept")}
     claim = manifest("PersistentVolumeClaim", "data-db-0", "shop")
     cache = create(manifest("PersistentVolumeClaim", "cache", "shop", spec=samples.claim_spec("erased")))
@@ -70,7 +71,8 @@ def test_deleted_namespace_comes_back_with_its_contents(cluster: Cluster) -> Non
         create(manifest("Pod", "bare", "shop", spec=samples.pod_spec())),
     ]
     displaced = create(samples.service("api", "shop", "100.64.9.2", 30902))
-    running, finished = create(samples.job("running", "shop")), create(samples.job("migration", "shop"))
+    running = create(samples.job("running", "shop"))
+    finished = create(samples.job("migration", "shop"))
     pods = "/api/v1/namespaces/shop/pods"
     wait_until(lambda: list(cluster.api.iter_objects(pods, labels="job-name=migration")))
     (pod,) = cluster.api.iter_objects(pods, labels="job-name=migration")

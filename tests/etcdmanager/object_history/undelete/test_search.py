@@ -35,7 +35,8 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Recorded
             cluster.sync()
 
         put("Namespace", "shop")
-        first, second = put("ConfigMap", "first", "shop"), put("ConfigMap", "second", "shop")
+        first = put("ConfigMap", "first", "shop")
+        second = put("ConfigMap", "second", "shop")
         delete(put("ConfigMap", "obsolete", "shop"))
         delete(put("ConfigMap", "first", "shop-staging"))
         namespace = put("Namespace", "shop", deletionTimestamp="2026-11-20T00:00:00Z")

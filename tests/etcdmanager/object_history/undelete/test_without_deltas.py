@@ -38,7 +38,8 @@ def test_undelete_without_a_time_lists_the_times_of_the_backups(
 
 
 def test_object_that_is_absent_from_a_backup_leads_to_the_earlier_backups(tmp_path: Path) -> None:
-    store, now = LocalStore(tmp_path / "store"), datetime.now(UTC)
+    store = LocalStore(tmp_path / "store")
+    now = datetime.now(UTC)
     names = write_upstream_store(store, [now - timedelta(minutes=age) for age in (64, 49, 34, 4)])
     history = RecordedHistory(
         timeline=Timeline(BackupStore(store)),

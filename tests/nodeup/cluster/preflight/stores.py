@@ -92,5 +92,6 @@ class Bucket:
 def run_bucket() -> Iterator[Bucket]:
     bucket = Bucket()
     with s3_server(middleware=lambda application: partial(bucket.handle, application)) as server:
-        bucket.url, bucket.endpoint = server.url, server.endpoint
+        bucket.url = server.url
+        bucket.endpoint = server.endpoint
         yield bucket

@@ -63,7 +63,8 @@ def configure(bucket: Bucket, method: str, setting: str, body: str = "") -> None
     with requests.Session() as session:
         session.trust_env = False
         session.request(method, url, data=body, timeout=60).raise_for_status()
-    bucket.is_read_only, bucket.requests = True, []
+    bucket.is_read_only = True
+    bucket.requests = []
 
 
 def check(state: str, environment: dict[str, str]) -> ClusterReport:

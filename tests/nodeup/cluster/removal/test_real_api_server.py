@@ -144,7 +144,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_worker_is_removed_after_plan_and_timeout_once_its_budget_allows(cluster: Cluster) -> None:
-    api, uid = cluster.api, cluster.add_node("worker")
+    api = cluster.api
+    uid = cluster.add_node("worker")
     cluster.add_pod("database", "worker", protected=True)
     cluster.add_host("worker")
     config = NodeConfig(content=b"{}", secrets={})
@@ -191,7 +192,8 @@ def test_manual_shows_the_removal_of_a_worker(cluster: Cluster) -> None:
     cluster.add_pod("debug", "worker-3")
     cluster.add_host("worker-3")
 
-    plan, process = cluster.run("worker-3"), cluster.start("worker-3", *YES)
+    plan = cluster.run("worker-3")
+    process = cluster.start("worker-3", *YES)
     wait_until(lambda: "deletionTimestamp" in cluster.api.get(f"{PODS}/debug")["metadata"])
     cluster.api.delete(f"{PODS}/debug", immediately=True)
     output = process.communicate(timeout=60)[0]
@@ -232,7 +234,10 @@ def test_node_that_was_replaced_after_plan_is_left_alone(cluster: Cluster) -> No
 
 
 def test_kubelet_that_registers_again_gets_no_renewal(cluster: Cluster) -> None:
-    api, ca, key, now = cluster.api, get_test_ca(), generate_ec_key(), datetime.now(UTC)
+    api = cluster.api
+    ca = get_test_ca()
+    key = generate_ec_key()
+    now = datetime.now(UTC)
     uid = cluster.add_node("revoked")
     subject = CertificateRequest(
         common_name="system:node:revoked", organization=("system:nodes",), usage=CertificateUsage.CLIENT

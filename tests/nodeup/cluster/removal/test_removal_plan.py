@@ -113,7 +113,8 @@ def test_member_leaves_only_if_leader_would_not_add_it_again(cluster: EtcdCluste
 
 NODE_A, NODE_B = (MemberEvidence(addresses=frozenset({f"10.0.0.{n}"}), hosts=HOSTS) for n in (1, 2))
 UNKNOWN = MemberEvidence()
-D, E = replace(A, name="etcd-d", hosts=()), replace(A, name="etcd-e", hosts=())
+D = replace(A, name="etcd-d", hosts=())
+E = replace(A, name="etcd-e", hosts=())
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,8 @@ def build_change(old: Settings, new: Settings, **state: Any) -> NodeChange:
 
 
 def classify(change: NodeChange) -> dict[str, str]:
-    drain, reboot = find_drain_reasons(change), find_reboot_reasons(change)
+    drain = find_drain_reasons(change)
+    reboot = find_reboot_reasons(change)
     assert set(reboot) <= set(drain), "a coordinator that ignores reboot reasons must still drain"
     found = {
         "reboot": reboot,

@@ -27,7 +27,8 @@ from nodeup.spec.boot import Role
 from nodeup.spec.section import Section
 from tests.nodeup.cluster.rollout.encryption_configs import config
 
-CA, SERVICE_ACCOUNT = "kubernetes-ca", "service-account"
+CA = "kubernetes-ca"
+SERVICE_ACCOUNT = "service-account"
 SERVERS = ("cp-a", "cp-b")
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

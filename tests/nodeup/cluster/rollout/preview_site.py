@@ -62,7 +62,8 @@ class Site:
         return replace(config, content=config.content.replace(old.encode(), new.encode()))
 
     def upgrade(self, version: str) -> NodeConfig:
-        config, old = self.load(), self.build_cluster("1.34.0")
+        config = self.load()
+        old = self.build_cluster("1.34.0")
         content = config.content
         for before, after in zip(old.assets, self.build_cluster(version).assets, strict=True):
             if "/release/" in before.url:

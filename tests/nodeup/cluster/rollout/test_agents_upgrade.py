@@ -180,7 +180,8 @@ def test_power_cut_boots_the_old_release_until_the_commit_and_the_task_can_finis
     task = mirror.publish(NEW)
     for lives in count():
         (tmp_path / str(lives)).mkdir()
-        machine, is_committing = Machine(tmp_path / str(lives)), False
+        machine = Machine(tmp_path / str(lives))
+        is_committing = False
         machine.lives = lives
         with suppress(PowerCutError):
             is_committing = install_agents(machine, task)

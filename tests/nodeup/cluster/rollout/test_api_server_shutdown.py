@@ -21,7 +21,8 @@ from tests.fakes.cri_runtime import FakeRuntime
 from tests.support.closed_port import closed_port_url
 from tests.support.non_http_server import serve_non_http
 
-NOW, MINUTE = datetime(2026, 1, 1, tzinfo=UTC), timedelta(minutes=1)
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+MINUTE = timedelta(minutes=1)
 MANIFEST = PodManifest(name=API_SERVER, digest="new", written=NOW, containers=(API_SERVER,))
 OLD_POD = StaticPod(
     sandbox="sandbox",
@@ -51,7 +52,8 @@ def find_kill_time(host: RootedHost, url: str, pod: StaticPod, before: str = "ol
         "users": [{"name": "local", "user": {}}],
     }
     host.write(KUBELET_KUBECONFIG, dump_yaml(kubeconfig).encode())
-    clock, runtime = FakeClock(NOW), FakeRuntime()
+    clock = FakeClock(NOW)
+    runtime = FakeRuntime()
     runtime.add("server", pod=pod.name, container=API_SERVER, began=NOW)
     shutdown = ApiServerShutdown(host, clock, OwnNode(host, clock, "cp"))
     with runtime.serve(Path(host.local_path("/run/containerd/containerd.sock"))):

@@ -30,7 +30,8 @@ def upgraded(name: str, revision: str = "old", version: str = "1.34.3", **fields
 
 def plan_downgrade(*others: ClusterNode, version: str = "1.33.4", **options: object) -> RolloutPlan:
     groups = [make_group("cp", version, etcd_versions={"main": Version.parse("3.5.31")}), make_group("web", version)]
-    nodes, previews = [upgraded("cp-1"), upgraded("web-1"), *others], {"cp": Preview(etcd_versions={"main": "3.6.12"})}
+    nodes = [upgraded("cp-1"), upgraded("web-1"), *others]
+    previews = {"cp": Preview(etcd_versions={"main": "3.6.12"})}
     return make_plan(groups, nodes, previews, **{"last_upgrade": UPGRADE, **options})
 
 
@@ -52,7 +53,8 @@ def test_upgrade_is_recorded_only_by_the_rollout_that_starts_it(other: ClusterNo
 
 
 def test_downgrade_needs_the_flag_and_a_rehearsal_that_passed() -> None:
-    plan, findings = plan_downgrade(), DataFindings(losses={LOSS: "shop/web"})
+    plan = plan_downgrade()
+    findings = DataFindings(losses={LOSS: "shop/web"})
     approved = replace(plan, allows_downgrade=True, findings=findings)
 
     assert find_refusal(approved) is None

@@ -62,7 +62,8 @@ def test_trial_waits_for_pending_restart_until_its_deadline(deadline: int, expec
 
 
 def test_trial_does_not_wait_for_a_refused_restart() -> None:
-    host, clock = make_host(), FakeClock()
+    host = make_host()
+    clock = FakeClock()
     outdated = replace(following(clock.now()), outdated_settings=("ETCD_A",), restart_obstacle="it is too small")
     write_status(host, build_status(replace(outdated, is_restart_refused=True)))
 
@@ -71,7 +72,9 @@ def test_trial_does_not_wait_for_a_refused_restart() -> None:
 
 
 def test_only_a_new_type_of_alarm_is_urgent() -> None:
-    host, no_space, corrupt = make_host(), "memberID:1 alarm:NOSPACE ", "memberID:2 alarm:CORRUPT "
+    host = make_host()
+    no_space = "memberID:1 alarm:NOSPACE "
+    corrupt = "memberID:2 alarm:CORRUPT "
     before = check_etcd_alarms(UNIT, publish(host, errors=(no_space,)))
     after = check_etcd_alarms(UNIT, publish(host, errors=(no_space, corrupt)))
     ignored = [check.name for check in before]
@@ -92,7 +95,8 @@ def test_preview_reads_the_database_size_from_the_manager() -> None:
 @pytest.mark.parametrize("is_trial", [True, False], ids=["trial", "rollback"])
 def test_new_alarm_fails_a_trial_at_once_but_a_rollback_waits_for_its_end(tmp_path: Path, is_trial: bool) -> None:
     """The node's other checks fail before the change, so the gate ignores them."""
-    host, clock = RootedHost(tmp_path), FakeClock()
+    host = RootedHost(tmp_path)
+    clock = FakeClock()
     host.write(KUBELET_CONFIG, b"healthzPort: 0\n")
     host.write(f"{STAMP_DIRECTORY}/a.json", make_host().read(f"{STAMP_DIRECTORY}/a.json"))
     node = OwnNode(host, clock, "node")

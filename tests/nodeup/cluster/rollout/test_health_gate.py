@@ -182,7 +182,8 @@ def test_etcd_gate(exit_code: int, code: str, members: int, listing_exit_code: i
 
 
 def test_manifests_and_logs_are_read_as_kubelet_stores_them(tmp_path: Path) -> None:
-    host, probe = RootedHost(tmp_path), {"host": "127.0.0.1", "port": 10259, "path": "/healthz", "scheme": "HTTPS"}
+    host = RootedHost(tmp_path)
+    probe = {"host": "127.0.0.1", "port": 10259, "path": "/healthz", "scheme": "HTTPS"}
     containers = [{"name": "a", "livenessProbe": {"httpGet": probe}}, {"name": "b"}]
     pod = json.dumps({"metadata": {"name": "p", "namespace": "kube-system"}, "spec": {"containers": containers}})
     for name, content in {"p.manifest": pod, ".hidden": pod, "text": "text", "invalid": "{", "list": "[]"}.items():

@@ -37,7 +37,8 @@ class Node:
 
     def run_gate(self, baseline: Baseline) -> HealthFailure | None:
         self.runtime.told.clear()
-        node, deadline = OwnNode(self.host, self.clock, "node"), self.clock.monotonic() + 10
+        node = OwnNode(self.host, self.clock, "node")
+        deadline = self.clock.monotonic() + 10
         return await_health(self.host, self.clock, node, baseline, deadline=deadline)
 
 

@@ -9,7 +9,8 @@ import pytest
 from agents.values.etcd_quota import QUOTA_VARIABLE, find_quota_problem
 from tests.nodeup.cluster.rollout.changes import Settings, build_change, classify, config
 
-OLD, NEW = "https://api.internal.example.com", "https://bucket.s3.amazonaws.com"
+OLD = "https://api.internal.example.com"
+NEW = "https://bucket.s3.amazonaws.com"
 
 
 def server(**fields: object) -> Settings:

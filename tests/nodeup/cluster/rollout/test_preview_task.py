@@ -106,7 +106,9 @@ def test_etcd_restarts_only_for_its_own_variables(site: Site, root: Path, variab
 
 
 def test_minor_upgrade_is_previewed_without_downloading_or_changing_anything(site: Site, root: Path) -> None:
-    config, before, requests = site.upgrade("1.35.0"), tree(root), len(site.server.requests)
+    config = site.upgrade("1.35.0")
+    before = tree(root)
+    requests = len(site.server.requests)
 
     preview = site.preview(root, config)
 
@@ -119,7 +121,8 @@ def test_minor_upgrade_is_previewed_without_downloading_or_changing_anything(sit
 
 
 def test_download_fills_only_the_cache_and_is_not_repeated(site: Site, root: Path) -> None:
-    config, before = site.upgrade("1.34.1"), tree(root)
+    config = site.upgrade("1.34.1")
+    before = tree(root)
 
     preview = site.preview(root, config, download=True)
     requests = len(site.server.requests)
@@ -132,7 +135,8 @@ def test_download_fills_only_the_cache_and_is_not_repeated(site: Site, root: Pat
 
 
 def test_download_extracts_a_new_etcd_image_without_installing_it(site: Site, root: Path) -> None:
-    config, before = site.load(), tree(root)
+    config = site.load()
+    before = tree(root)
     manifests = {
         url: text.replace(b"3.5.16", b"3.5.99").replace(b"/etcd:", b"/new-etcd:")
         for url, text in config.manifests.items()
@@ -182,7 +186,8 @@ def test_new_agents_restart_their_units(site: Site, root: Path) -> None:
 def test_worker_is_compared_with_its_saved_copy_and_downloads_nothing_if_it_must_be_replaced(
     site: Site, tmp_path: Path
 ) -> None:
-    host, task = RootedHost(tmp_path), replace(TASK, instance_group="nodes-main")
+    host = RootedHost(tmp_path)
+    task = replace(TASK, instance_group="nodes-main")
     host.write("/etc/os-release", OS_RELEASE.encode())
     host.write("/data/important", b"")
     host.write("/dev/sdb", b"")
@@ -221,7 +226,8 @@ def test_setting_that_is_already_ignored_is_only_a_warning(site: Site, root: Pat
 
 
 def test_mirror_under_an_override_is_reported_without_its_password(site: Site, root: Path) -> None:
-    config, mirrors = site.load(), {"images.example.com": ["https://user:hunter/2@mirror.example.com"]}
+    config = site.load()
+    mirrors = {"images.example.com": ["https://user:hunter/2@mirror.example.com"]}
     document = yaml.safe_load(config.content)
     document["containerdConfig"] |= {"configOverride": "version = 2\n", "registryMirrors": mirrors}
 

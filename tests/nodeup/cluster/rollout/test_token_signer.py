@@ -22,7 +22,8 @@ def apply(machine: Machine) -> datetime | None:
 
 def test_only_a_change_of_the_signer_is_dated_and_later_runs_keep_the_time(machine: Machine) -> None:
     assert (apply(machine), apply(machine)) == (None, None)
-    applied, start = read_applied_configuration(machine.host), datetime.now(UTC).replace(microsecond=0)
+    applied = read_applied_configuration(machine.host)
+    start = datetime.now(UTC).replace(microsecond=0)
     assert applied is not None
     older = replace(applied, keys=NodeKeys(keysets={"service-account": KeyUse(uses=("old",))}))
     machine.host.write(APPLIED_CONFIGURATION_FILE, dump_versioned_json(APPLIED_CONFIGURATION_KIND, older))

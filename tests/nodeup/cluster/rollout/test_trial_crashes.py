@@ -61,7 +61,8 @@ def execute(
     node: TrialNode, config: NodeConfig, *, reboot: bool = False, agents: AgentsRelease | None = None
 ) -> Outcome:
     """Start or resume the task, as `nodeup rollout execute` does, and boot the machine if the task requests it."""
-    host, clock = node.host, FakeClock()
+    host = node.host
+    clock = FakeClock()
     task = Task(
         id="task-1",
         kind=TaskKind.APPLY,
@@ -133,14 +134,16 @@ def test_task_ends_the_same_way_if_it_is_interrupted_at_any_change(
         node = TrialNode(tmp_path)
         node.host.lives = lives
         try:
-            outcome, was_interrupted = execute(node, config, reboot=reboot), False
+            outcome = execute(node, config, reboot=reboot)
+            was_interrupted = False
         except PowerCut:
             node.host.lives = None
             if loses_power:
                 is_approved = node.host.stat(APPROVED_FILE) is not None
                 node.boot()
                 assert reboot or node.booted[-1] == (config if is_approved else OLD), lives
-            outcome, was_interrupted = execute(node, config, reboot=reboot), True
+            outcome = execute(node, config, reboot=reboot)
+            was_interrupted = True
         node.host.lives = None
         assert outcome.phase is (TaskPhase.SUCCEEDED if config == GOOD else TaskPhase.ROLLED_BACK), (lives, outcome)
         assert_runs(node, GOOD if config == GOOD else OLD)
@@ -245,7 +248,8 @@ def test_hold_ends_an_interrupted_task_without_another_change(node: TrialNode) -
 
 def test_boot_unit_that_retries_forever_is_stopped_for_the_task_and_started_again(node: TrialNode) -> None:
     unit = node.machine.systemd.units[UNIT] = replace(node.kubelet, active="activating")
-    clock, reasons = FakeClock(), set[str]()
+    clock = FakeClock()
+    reasons = set[str]()
 
     with take_over_machine(node.host, clock, timeout=timedelta(minutes=1), on_wait=reasons.add):
         assert (unit.active, clock.monotonic(), is_locked(node.host)) == ("inactive", 60, True)

@@ -52,7 +52,8 @@ def promote(scene: RenewalSetup, signer: str, *, trusted: str = "12") -> None:
 
 
 def test_trial_moves_the_certificates_to_the_promoted_ca_and_a_rollback_moves_them_back(scene: RenewalSetup) -> None:
-    before, ca = read_bootstrap_files(scene.worker), keypair("2").certificate_pem
+    before = read_bootstrap_files(scene.worker)
+    ca = keypair("2").certificate_pem
     promote(scene, "2")
 
     reissue_certificates(scene.worker, scene.clock, configure("2"), task="a")
@@ -106,7 +107,8 @@ def test_cas_are_delivered_under_the_revision_that_earlier_releases_compute() ->
 
 
 def test_approved_cas_outlast_a_configuration_without_any_but_not_new_user_data() -> None:
-    host, boot = FakeHost({}), make_user_data(keypair("1").certificate_pem, configure("1"))
+    host = FakeHost({})
+    boot = make_user_data(keypair("1").certificate_pem, configure("1"))
     approve_config(host, ConfigSource(boot=boot, environment={}), configure("2"))
     later = NodeConfig(content=b"{}")
 
@@ -130,7 +132,8 @@ def test_worker_follows_each_step_but_gets_no_signer_before_the_control_plane() 
     store = Store().update()
     for step in (store.stage, store.promote, store.distrust):
         nodes = store.boot_all()
-        groups, target = step(CA).update().groups, {CA: describe_keyset(store.keysets[CA])}
+        groups = step(CA).update().groups
+        target = {CA: describe_keyset(store.keysets[CA])}
         groups["workers"] = replace(groups["workers"], target=replace(groups["workers"].target, keysets=target))
 
         assert (has_keysets(nodes[2], target), has_keysets(store.boot_worker(), target)) == (False, True)

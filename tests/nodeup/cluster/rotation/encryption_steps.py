@@ -20,8 +20,10 @@ from nodeup.cluster.rotation.steps import (
     parse_stored_config,
 )
 
-NOW, NEW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC), "key-20260102T030405Z"
-IDENTITY, KMS = {"identity": {}}, {"kms": {"apiVersion": "v2", "name": "vault", "endpoint": "unix:///kms.sock"}}
+NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+NEW = "key-20260102T030405Z"
+IDENTITY = {"identity": {}}
+KMS = {"kms": {"apiVersion": "v2", "name": "vault", "endpoint": "unix:///kms.sock"}}
 
 
 def generate() -> str:

@@ -96,7 +96,8 @@ def test_imported_certificate_stays_trusted_and_a_spare_key_does_not(store: KeyS
 
 
 def test_encryption_key_takes_the_same_steps_as_the_keysets() -> None:
-    store, stored = KeyStore(), parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
+    store = KeyStore()
+    stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
     for action, step in zip((Action.START, Action.PROMOTE, Action.COMPLETE), Step, strict=True):
         plan = plan_rotation(StoredKeys(keysets=store.keysets, encryption=stored), action, store.now)
         assert (plan.steps, plan.encryption_steps) == ([step], (step,))
@@ -143,7 +144,8 @@ def test_earlier_abort_of_other_keysets_does_not_hide_a_completed_rotation(store
 
 def test_rotation_that_kops_started_omits_the_encryption_key(store: KeyStore) -> None:
     stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
-    rotation, omitted = plan_rotation(StoredKeys(encryption=stored), Action.START, store.now).encryption, []
+    rotation = plan_rotation(StoredKeys(encryption=stored), Action.START, store.now).encryption
+    omitted = []
     store.run(Action.START)
     for config in accumulate([rotation] * 3, take_step, initial=stored):
         keys = StoredKeys(keysets=store.keysets, encryption=config)
@@ -154,8 +156,10 @@ def test_rotation_that_kops_started_omits_the_encryption_key(store: KeyStore) ->
 
 @pytest.mark.parametrize("age_days", [1, -1])
 def test_imported_key_with_a_small_id_counts_as_the_old_one_only_if_its_certificate_is_older(age_days: int) -> None:
-    store, key = KeyStore(), generate_ec_key()
-    ca, end = store.keysets["kubernetes-ca"], store.now + timedelta(days=9)
+    store = KeyStore()
+    key = generate_ec_key()
+    ca = store.keysets["kubernetes-ca"]
+    end = store.now + timedelta(days=9)
     items = tuple(
         KeysetItem(
             id=name, key=key, certificate_pem=create_self_signed_ca("ca", key=key, not_before=start, not_after=end)

@@ -31,9 +31,11 @@ class Cluster:
     """Each node and the pod hold the keys that they last loaded. Each value is the key that encrypted it."""
 
     def __init__(self, seed: int) -> None:
-        self.random, self.store = random.Random(seed), KeyStore()
+        self.random = random.Random(seed)
+        self.store = KeyStore()
         self.secret = parse(write(secrets=[provider("aescbc", "first")]))
-        self.nodes, self.pod = [self.keys] * 3, self.keys
+        self.nodes = [self.keys] * 3
+        self.pod = self.keys
         self.values = set(self.secret.config.writers)
 
     @property
@@ -52,7 +54,8 @@ class Cluster:
     def _pursue(self, goal: RotationPlan) -> Iterator[None]:
         done = frozenset()
         while operation := next_step(Observed(keys=self.keys, are_nodes_ready=self._is_ready(goal), done=done), goal):
-            step, done = find_pending_step(self.keys, goal), done | {operation}
+            step = find_pending_step(self.keys, goal)
+            done = done | {operation}
             if operation is Operation.DISTRIBUTE:
                 for index in self.random.sample(range(3), 3):
                     self.nodes[index] = self.keys

@@ -11,7 +11,9 @@ from nodeup.cluster.rotation._pods import ROOT_CA, Controller, PodCriteria, PodS
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 HOUR = timedelta(hours=1)
-CHANGED, BEFORE, AFTER = NOW - 5 * HOUR, (NOW - 6 * HOUR).isoformat(), (NOW - HOUR).isoformat()
+CHANGED = NOW - 5 * HOUR
+BEFORE = (NOW - 6 * HOUR).isoformat()
+AFTER = (NOW - HOUR).isoformat()
 CA = {"ca_written": {"a": CHANGED}, "secret_written": {"a/token": CHANGED}}
 SOURCES = [{"serviceAccountToken": {"expirationSeconds": 3607}}, {"configMap": {"name": ROOT_CA}}]
 
@@ -84,6 +86,7 @@ def test_daemon_set_restarts_within_max_unavailable(
         "updateStrategy": {"type": strategy, "rollingUpdate": {"maxUnavailable": limit, "maxSurge": int(not limit)}}
     }
     controller = _parse_controller({"metadata": {}, "spec": spec, "status": {"desiredNumberScheduled": 20}})
-    old, failed = judge(**CA, controllers={"db": controller}), judge(None, {"conditions": []})
+    old = judge(**CA, controllers={"db": controller})
+    failed = judge(None, {"conditions": []})
 
     assert len(choose_evictions([old] * (20 - unready - missing) + [failed] * unready)) == expected

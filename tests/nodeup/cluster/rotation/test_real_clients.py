@@ -55,7 +55,8 @@ def api(kubeconfig: Path) -> Iterator[KubeApi]:
 
 def list_phases(name: str, certificate: bytes) -> list[Keyset]:
     """Return a keyset before and after each step. The server has only key 1."""
-    old, new = KeysetItem(id="1", certificate_pem=certificate, key=Secret(b"key")), keyset("2").primary
+    old = KeysetItem(id="1", certificate_pem=certificate, key=Secret(b"key"))
+    new = keyset("2").primary
     phases = (("1", (old,)), ("1", (old, new)), ("2", (old, new)), ("2", (replace(old, distrusted_at=NOW), new)))
     return [Keyset(name=name, primary_id=primary, items=items) for primary, items in phases]
 
@@ -127,7 +128,8 @@ def test_outdated_jwks_and_token_secret_are_obstacles(api: KubeApi, tmp_path: Pa
 
 
 def test_distrusted_ca_is_removed_from_what_aggregated_servers_trust(api: KubeApi) -> None:
-    path, old = f"{SYSTEM}/configmaps/extension-apiserver-authentication", keyset("1").primary.certificate_pem
+    path = f"{SYSTEM}/configmaps/extension-apiserver-authentication"
+    old = keyset("1").primary.certificate_pem
     eventually(lambda: path.rpartition("/")[2] in api.get_text(f"{SYSTEM}/configmaps"), within=60, what="the ConfigMap")
     bundle = api.get(path)["data"]["client-ca-file"]
     api.patch(path, {"data": {"client-ca-file": old.decode() + bundle}})
@@ -159,7 +161,8 @@ def test_restart_spares_jobs_bare_pods_budgets_and_workloads_whose_new_pod_fails
         start_pod(api, name, kind)
     budget = {"metadata": {"name": "a"}, "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "guarded"}}}}
     api.create("/apis/policy/v1/namespaces/kube-system/poddisruptionbudgets", budget)
-    clock, criteria = CallbackClock(), PodCriteria(ca_written={"kube-system": NOW})
+    clock = CallbackClock()
+    criteria = PodCriteria(ca_written={"kube-system": NOW})
 
     def list_pods():
         return judge_pods(api.iter_objects(f"{SYSTEM}/pods"), criteria, NOW)

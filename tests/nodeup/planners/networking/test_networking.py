@@ -111,10 +111,8 @@ def test_cilium_eni_mode_adds_networkd_link_file() -> None:
 def test_cilium_etcd_certificate_is_issued_locally_or_by_kops_controller() -> None:
     here = by_id(plan_cilium(plan_context(config={"UseCiliumEtcd": True}, role="ControlPlane")))
     asked = by_id(plan_cilium(plan_context(config={"UseCiliumEtcd": True})))
-    certificate, key = (
-        here["certificate:etcd-client-cilium"],
-        asked["file:/etc/kubernetes/pki/cilium/etcd-client-cilium.key"],
-    )
+    certificate = here["certificate:etcd-client-cilium"]
+    key = asked["file:/etc/kubernetes/pki/cilium/etcd-client-cilium.key"]
     assert isinstance(certificate, Certificate)
     assert (certificate.signer, certificate.keypair_id, certificate.common_name) == (
         "etcd-clients-ca-cilium",

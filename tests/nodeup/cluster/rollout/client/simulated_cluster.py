@@ -144,7 +144,8 @@ class SimulatedNodes:
 @contextmanager
 def running_nodes(api: KubeApi, *, with_coordinator: threading.Event) -> Iterator[SimulatedNodes]:
     """Run the nodes' agents, and the real coordinator while `with_coordinator` is set."""
-    nodes, stopping = SimulatedNodes(api), threading.Event()
+    nodes = SimulatedNodes(api)
+    stopping = threading.Event()
 
     def coordinate() -> None:
         while not stopping.wait(0.05):

@@ -84,7 +84,8 @@ def test_boot_downloads_are_nodeup_and_the_pinned_release(line: str, suffix: str
 
 @pytest.mark.extended
 def test_launch_template_version_and_image_of_the_autoscaling_group_are_checked(aws) -> None:
-    ec2, groups = aws.client("ec2"), aws.client("autoscaling")
+    ec2 = aws.client("ec2")
+    groups = aws.client("autoscaling")
     image = ec2.register_image(Name="node", Architecture="x86_64")["ImageId"]
     old, new = (
         {"ImageId": image, "InstanceType": "m5.large", "UserData": base64.b64encode(text.encode()).decode()}

@@ -33,7 +33,9 @@ from tests.nodeup.cluster.rollout.client.simulated_cluster import edit_section
 
 pytestmark = pytest.mark.extended
 
-CLUSTER, CONTROL_PLANE, WORKERS = "metal.k8s.local", "control-plane-main", "nodes-main"
+CLUSTER = "metal.k8s.local"
+CONTROL_PLANE = "control-plane-main"
+WORKERS = "nodes-main"
 NAMESPACE = "/api/v1/namespaces/kube-system"
 DAEMON_SET = "/apis/apps/v1/namespaces/kube-system/daemonsets/kops-controller"
 CA = "pki/private/kubernetes-ca/keyset.yaml"
@@ -49,7 +51,8 @@ class HostCluster(KubeCluster):
 
     def put(self, path: str, document: Document) -> Document:
         if path.startswith(HOSTS_PATH):
-            name, inventory = document["metadata"]["name"], self.controller.inventory
+            name = document["metadata"]["name"]
+            inventory = self.controller.inventory
             document["metadata"].setdefault("creationTimestamp", datetime.now(UTC).isoformat())
             inventory.machines[name] = document["spec"]["publicKey"].encode()
             inventory.instance_groups[name] = document["spec"]["instanceGroup"]
@@ -89,7 +92,8 @@ class Site:
 
     def apply_addon(self, name: str) -> None:
         """Record the result of `publish_addon` as applied from the state store."""
-        annotations, key = self.cluster.objects[NAMESPACE]["metadata"]["annotations"], f"addons.k8s.io/{name}"
+        annotations = self.cluster.objects[NAMESPACE]["metadata"]["annotations"]
+        key = f"addons.k8s.io/{name}"
         applied = {"manifestHash": "new", "channel": f"{self.store}/addons/bootstrap-channel.yaml"}
         annotations[key] = json.dumps(json.loads(annotations[key]) | applied)
 
@@ -101,7 +105,8 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     """A newly enrolled cluster."""
-    recording, store = read_recording(), tmp_path / CLUSTER
+    recording = read_recording()
+    store = tmp_path / CLUSTER
     for key, content in recording["store"].items():
         (store / key).parent.mkdir(parents=True, exist_ok=True)
         (store / key).write_text(content)

@@ -120,7 +120,8 @@ def test_rehearsal_is_needed_only_for_a_new_control_plane_configuration(
 
 
 def test_workers_cannot_overtake_a_control_plane_that_is_left_out_or_not_selected() -> None:
-    control_plane, workers = make_group("cp", "1.34.0"), make_group("web", "1.34.0")
+    control_plane = make_group("cp", "1.34.0")
+    workers = make_group("web", "1.34.0")
     nodes = [make_node("cp-1"), make_node("web-1")]
 
     assert make_plan([control_plane, workers], nodes).violations == ()
@@ -208,7 +209,8 @@ def test_not_ready_worker_that_a_rollout_changed_is_included_if_it_responds() ->
 
 
 def test_old_coordinator_is_refused_unless_the_agents_are_upgraded() -> None:
-    groups, nodes = [make_group("cp")], [with_applied(make_node("cp-1"), agents_version="0.3.0")]
+    groups = [make_group("cp")]
+    nodes = [with_applied(make_node("cp-1"), agents_version="0.3.0")]
     upgrade = make_plan(groups, nodes, agents=AMD64)
 
     assert find_refusal(make_plan(groups, nodes)).code == "rollout-old-agents"
@@ -218,7 +220,8 @@ def test_old_coordinator_is_refused_unless_the_agents_are_upgraded() -> None:
 
 def test_new_kube_proxy_of_the_first_pass_needs_the_new_control_plane() -> None:
     proxy = {"image": "registry.example.com:5000/kube-proxy:v1.34.0@sha256:ab"}
-    workers, nodes = make_group("web", config=make_config(KubeProxy=proxy)), [make_node("cp-1"), make_node("web-1")]
+    workers = make_group("web", config=make_config(KubeProxy=proxy))
+    nodes = [make_node("cp-1"), make_node("web-1")]
     disabled = make_group("web", config=make_config(KubeProxy=proxy | {"enabled": False}))
 
     assert "kube-proxy of instance group web would run 1.34.0" in str(find_refusal(make_plan([workers], nodes)))
@@ -233,7 +236,8 @@ def test_pinned_image_of_the_api_server_counts_instead_of_the_kubernetes_version
 
 
 def test_node_that_joins_during_a_reboot_is_updated_only_if_its_configuration_differs() -> None:
-    before, after = "2026-12-25T23:59:59Z", "2026-12-26T00:00:01Z"
+    before = "2026-12-25T23:59:59Z"
+    after = "2026-12-26T00:00:01Z"
     nodes = [
         make_node("web-1", "new", created=before),
         make_node("web-2", "new", created=after),
@@ -270,7 +274,8 @@ def test_unsafe_change_of_one_group_prevents_the_whole_rollout_and_does_not_sugg
 
 
 def test_digest_covers_revisions_batch_sizes_and_agents_but_not_the_order() -> None:
-    web, db = make_group("web"), make_group("db")
+    web = make_group("web")
+    db = make_group("db")
     changed = replace(web, target=replace(web.target, revision="newer"))
     inputs = [
         ([web, db], None),
@@ -323,8 +328,10 @@ def test_instance_type_and_root_volume_are_compared_with_the_node(spec: dict[str
 
 def test_changed_image_is_reported_until_the_older_machines_are_gone() -> None:
     recorded = MachineSettings(group="web", seen=NOW, fields={"image": "ami-1"})
-    spec, later = Section("spec", {"image": "ami-2"}), NOW + timedelta(days=9)
-    old, new = make_node("web-1", created="2026-12-01T00:00:00Z"), make_node("web-2", created="2026-12-30T00:00:00Z")
+    spec = Section("spec", {"image": "ami-2"})
+    later = NOW + timedelta(days=9)
+    old = make_node("web-1", created="2026-12-01T00:00:00Z")
+    new = make_node("web-2", created="2026-12-30T00:00:00Z")
 
     (difference,) = find_machine_differences(spec, [old, new], recorded)
 

@@ -14,7 +14,8 @@ from nodeup.cluster.rollout.client.groups import StoredGroup
 from nodeup.spec.boot import Role
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, edit_section, write_store
 
-CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
+CONTROL_PLANE = "control-plane-main"
+WORKERS = "nodes-main"
 
 
 def read(store: Path, cluster: str = CLUSTER) -> dict[str, StoredGroup]:

@@ -45,7 +45,8 @@ def test_warning_names_the_variable_and_is_short_for_a_large_cluster():
 
 
 def test_rollout_status_warns_even_if_the_cluster_has_had_no_rollout(tmp_path):
-    cluster, kubeconfig = KubeCluster(), tmp_path / "kubeconfig"
+    cluster = KubeCluster()
+    kubeconfig = tmp_path / "kubeconfig"
     metadata = {"name": "i-0123", "creationTimestamp": "2020-01-01T00:00:00Z"}
     cluster.put(
         "/api/v1/nodes/i-0123", {"metadata": metadata, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}

@@ -34,7 +34,8 @@ def test_only_an_addon_that_needs_a_rollout_is_awaited(
     (tmp_path / "addons").mkdir()
     (tmp_path / "addons/bootstrap-channel.yaml").write_text(CHANNEL)
     version = {"channel": f"{base}/addons/bootstrap-channel.yaml", "id": "k8s-1.16", "manifestHash": applied}
-    api, clock = MemoryKubeApi(MemoryCluster()), FakeClock(START)
+    api = MemoryKubeApi(MemoryCluster())
+    clock = FakeClock(START)
     metadata = {"name": "kube-system", "annotations": {"addons.k8s.io/cilium": json.dumps(version)}}
     api.create("/api/v1/namespaces", {"metadata": metadata})
 

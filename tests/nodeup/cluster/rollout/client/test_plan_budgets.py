@@ -12,7 +12,8 @@ from nodeup.cluster.rollout.objects.nodes import ClusterNode
 from tests.nodeup.cluster.rollout.client.budgets import make_pod, require
 
 TAINTED = NodeMarks(taints=("dedicated=db:NoSchedule",))
-NEVER, WARNING = [True], [False]
+NEVER = [True]
+WARNING = [False]
 
 
 def make_budget(name: str = "dns", status: dict[str, int] | None = None, **spec: object) -> dict[str, Any]:
@@ -106,7 +107,8 @@ def test_exhausted_budget_and_budget_of_an_operator_are_warnings() -> None:
 
 
 def test_budget_for_only_the_primary_of_a_workload_is_a_warning() -> None:
-    primary, replica = make_pod("a", kind="StatefulSet"), make_pod("b", kind="StatefulSet")
+    primary = make_pod("a", kind="StatefulSet")
+    replica = make_pod("b", kind="StatefulSet")
     primary["metadata"]["labels"]["role"] = "master"
     budget = make_budget(minAvailable=1, selector={"matchLabels": {"role": "master"}}, status={"expectedPods": 1})
 

@@ -11,7 +11,8 @@ from nodeup.cluster.rollout.client.plan_model import CohortPreview
 from nodeup.cluster.rollout.objects.task import Preview
 from tests.nodeup.cluster.rollout.client.budgets import make_pod, require
 
-A, B = {"pool": "a"}, {"pool": "b"}
+A = {"pool": "a"}
+B = {"pool": "b"}
 RESTART = Preview(restarts=("kubelet.service",))
 DRAIN = Preview(restarts=("kubelet.service",), drain_reasons=("the kubelet's version changes",))
 

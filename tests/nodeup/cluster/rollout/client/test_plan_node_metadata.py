@@ -40,7 +40,8 @@ def test_startup_taint_that_is_new_for_one_cohort_does_not_return_to_another() -
 def test_label_from_the_tags_of_an_instance_needs_a_new_machine_even_after_the_rollout() -> None:
     config = make_config(KubeletConfig={"nodeLabels": NEW_LABELS})
     group = make_group("web", config=config, cluster_spec=Section("spec", {"cloudProvider": "aws"}))
-    cohorts, marks = [(Preview(labels=OLD_LABELS), ["web-1"])], {"web-1": NodeMarks(labels=OLD_LABELS)}
+    cohorts = [(Preview(labels=OLD_LABELS), ["web-1"])]
+    marks = {"web-1": NodeMarks(labels=OLD_LABELS)}
 
     plan = plan_node_metadata(group, cohorts, marks)
 
@@ -53,6 +54,7 @@ def test_label_from_the_tags_of_an_instance_needs_a_new_machine_even_after_the_r
 
 def test_plan_lists_the_removal_of_a_taint_that_only_one_preview_reports() -> None:
     """SECURITY.md states this limit: only the nodes know their previous configuration."""
-    group, taints = make_group("web", config=make_config(KubeletConfig={})), ("manual:NoSchedule",)
+    group = make_group("web", config=make_config(KubeletConfig={}))
+    taints = ("manual:NoSchedule",)
     cohorts = [(Preview(taints=taints), ["web-1"]), (Preview(), ["web-2"])]
     assert plan_node_metadata(group, cohorts, {"web-2": NodeMarks(taints=taints)}).in_place.removed_taints == taints

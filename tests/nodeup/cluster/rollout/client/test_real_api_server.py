@@ -64,7 +64,8 @@ from tests.support.signing import write_executable, write_keys, write_signed_rel
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.timeout(600)]
 
-CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
+CONTROL_PLANE = "control-plane-main"
+WORKERS = "nodes-main"
 YES = ("--yes", "--cluster", CLUSTER, "--soak", "0")
 
 
@@ -102,7 +103,8 @@ def cluster(
     kubeconfig: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Iterator[Cluster]:
     """One control-plane node and two workers that run what the state store has."""
-    store, coordinator = write_store(tmp_path), threading.Event()
+    store = write_store(tmp_path)
+    coordinator = threading.Event()
     monkeypatch.setenv("KUBECONFIG", str(kubeconfig))
     monkeypatch.setenv("KOPS_STATE_STORE", f"file://{tmp_path}")
     monkeypatch.delenv("KOPS_CLUSTER_NAME", raising=False)
@@ -125,7 +127,8 @@ def set_sealing_key(cluster: Cluster, name: str, key: str) -> None:
 @contextmanager
 def finding_leaks(cluster: Cluster) -> Iterator[set[str]]:
     """Give each group a secret. After the block, the set has the groups whose secret any version of a Secret held."""
-    secrets, leaks = {group: os.urandom(16).hex().encode() for group in (CONTROL_PLANE, WORKERS)}, set()
+    secrets = {group: os.urandom(16).hex().encode() for group in (CONTROL_PLANE, WORKERS)}
+    leaks = set()
     for group, secret in secrets.items():
         path = next(cluster.store.glob(f"igconfig/*/{group}/nodeupconfig.yaml"))
         asset = {"name": "site", "path": "/etc/site.key", "content": secret.decode()}
@@ -168,7 +171,8 @@ def test_rollout_reveals_no_secret_and_survives_a_new_worker_and_a_new_coordinat
                 cluster.coordinator.set()
             return False
 
-        passes, key = itertools.count(), SealingKey.parse_or_generate()
+        passes = itertools.count()
+        key = SealingKey.parse_or_generate()
         run_coordinator(
             cluster.api, SystemClock(), node_name="new", stopping=threading.Event(), is_outdated=before_pass, key=key
         )
@@ -288,7 +292,8 @@ def test_retry_of_a_downgrade_that_stopped_after_its_last_node_is_no_success(clu
 
 
 def test_released_agents_get_secrets_only_in_a_confirmed_upgrade(cluster: Cluster, tmp_path: Path) -> None:
-    agents, source = publish_agents(tmp_path), unpack_released(tmp_path / "source", RELEASES[3])
+    agents = publish_agents(tmp_path)
+    source = unpack_released(tmp_path / "source", RELEASES[3])
     for name in ("cp-1", "worker-1", "worker-2"):
         set_sealing_key(cluster, name, "")
         cluster.nodes.ignored |= {(kind, name) for kind in TaskKind}
@@ -414,7 +419,8 @@ def test_group_label_is_written_on_approval_and_not_by_a_plan(cluster: Cluster) 
 
 
 def test_budget_that_can_never_be_met_is_refused_until_it_is_ignored(cluster: Cluster) -> None:
-    budgets, pods = "/apis/policy/v1/namespaces/default/poddisruptionbudgets", "/api/v1/namespaces/default/pods"
+    budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets"
+    pods = "/api/v1/namespaces/default/pods"
     cluster.api.create("/api/v1/namespaces/default/serviceaccounts", {"metadata": {"name": "default"}})
     cluster.api.create(budgets, {"metadata": {"name": "db"}, "spec": {"minAvailable": 1, "selector": {}}})
     spec = {"nodeName": "worker-2", "containers": [{"name": "db", "image": "db"}]}
@@ -438,7 +444,8 @@ def test_budget_that_can_never_be_met_is_refused_until_it_is_ignored(cluster: Cl
 
 
 def test_change_of_a_label_is_refused_while_a_pod_requires_the_old_value(cluster: Cluster) -> None:
-    namespace, old = "/api/v1/namespaces/kube-public", {"pool": "a"}
+    namespace = "/api/v1/namespaces/kube-public"
+    old = {"pool": "a"}
     cluster.api.patch(f"{NODES}/worker-2", {"metadata": {"labels": old}})
     cluster.api.create(f"{namespace}/serviceaccounts", {"metadata": {"name": "default"}})
     spec = {"nodeName": "worker-2", "nodeSelector": old, "containers": [{"name": "web", "image": "web"}]}

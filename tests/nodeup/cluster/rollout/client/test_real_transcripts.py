@@ -44,8 +44,10 @@ from tests.support.transcripts import check_transcript, elide
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.transcript, pytest.mark.timeout(600)]
 
-OLD, NEW = "1.33.4", "1.34.3"
-CONTROL_PLANE, WORKERS = "control-plane-main", "nodes-main"
+OLD = "1.33.4"
+NEW = "1.34.3"
+CONTROL_PLANE = "control-plane-main"
+WORKERS = "nodes-main"
 GROUPS = {"cp-1": CONTROL_PLANE, "worker-1": WORKERS, "worker-2": WORKERS}
 #: nodeup recognizes its single-file executable by this beginning.
 EXECUTABLE = b"#!/bin/sh\n# nodeup, protokube, "
@@ -88,7 +90,8 @@ class Site:
         if group == CONTROL_PLANE:
             node.apply()
             return
-        key, ca = generate_ec_key(), get_keysets()["kubernetes-ca"].primary
+        key = generate_ec_key()
+        ca = get_keysets()["kubernetes-ca"].primary
         host.write(MACHINE_KEY, key.reveal())
         controller = KopsController(
             cluster_name=CLUSTER, now=lambda: datetime.now(UTC), node_config=config.content.decode(), ca=ca.to_keypair()

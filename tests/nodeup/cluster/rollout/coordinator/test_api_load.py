@@ -67,7 +67,8 @@ def test_rollout_lists_the_nodes_once_and_sends_a_fixed_number_of_requests_per_n
 def test_cost_of_an_event_does_not_depend_on_the_number_of_nodes() -> None:
     def measure(size: int) -> float:
         simulation = Simulation({"web": (size, "1")})
-        rollout, node = simulation.rollout, simulation.nodes["web-1"]
+        rollout = simulation.rollout
+        node = simulation.nodes["web-1"]
         nodes = NodeIndex(rollout, simulation.nodes.values())
         started = time.thread_time()
         for _ in range(500):

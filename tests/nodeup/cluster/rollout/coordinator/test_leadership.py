@@ -10,8 +10,10 @@ from tests.fakes.memory_kube_api import MemoryCluster, MemoryKubeApi
 
 
 def elect() -> tuple[FakeClock, Leadership, Leadership]:
-    api, clock = MemoryKubeApi(MemoryCluster()), FakeClock()
-    leader, standby = Leadership(api, clock, "a"), Leadership(api, clock, "b")
+    api = MemoryKubeApi(MemoryCluster())
+    clock = FakeClock()
+    leader = Leadership(api, clock, "a")
+    standby = Leadership(api, clock, "b")
     assert (leader.get_term(), standby.get_term()) == (1, None)
     return clock, leader, standby
 

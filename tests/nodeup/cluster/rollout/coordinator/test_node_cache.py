@@ -11,7 +11,8 @@ from tests.fakes.rollout_nodes import build_node
 
 
 def test_cache_reports_relevant_changes_and_finds_the_group_of_a_new_bare_metal_node() -> None:
-    api, changes = MemoryKubeApi(MemoryCluster()), threading.Semaphore(0)
+    api = MemoryKubeApi(MemoryCluster())
+    changes = threading.Semaphore(0)
     for name in ("deleted", "unchanged"):
         api.create(NODES, build_node(name, "web"))
 

@@ -53,7 +53,8 @@ def test_admission_counts_nodes_that_are_not_ready(
     group: str, limit: str, states: list[tuple[bool, int | None]], *, has_canary: bool
 ) -> None:
     rollout = build_rollout({group: limit}, passed_canaries=(group,) if has_canary else ())
-    nodes, lost = [], set()
+    nodes = []
+    lost = set()
     for number, (is_updated, minutes) in enumerate(states):
         document = build_node(f"node-{number}", group)
         document["metadata"]["uid"] = str(number)

@@ -75,7 +75,8 @@ def connect_as_kubelet(access: KubeAccess, node: str) -> KubeApi:
     request = CertificateRequest(
         common_name=f"system:node:{node}", organization=("system:nodes",), usage=CertificateUsage.CLIENT
     )
-    now, hour = datetime.now(UTC), timedelta(hours=1)
+    now = datetime.now(UTC)
+    hour = timedelta(hours=1)
     issued = issue_certificate(
         request, signer=get_test_ca(), key=get_key(), not_before=now - hour, not_after=now + hour
     )
@@ -143,9 +144,11 @@ def test_kubelet_may_watch_only_its_own_node(admin: KubeApi, access: KubeAccess)
 
 
 def test_kubelet_can_read_its_task_and_write_its_result_and_nothing_else(admin: KubeApi, access: KubeAccess) -> None:
-    rollout, config = build_rollout({"web": "1"}), build_config("web")
+    rollout = build_rollout({"web": "1"})
+    config = build_config("web")
     start_rollout(admin, rollout)
-    stored, revision = read_rollout(admin), compute_revision(config)
+    stored = read_rollout(admin)
+    revision = compute_revision(config)
     uids = {name: admin.create(NODES, build_node(name, "web"))["metadata"]["uid"] for name in "ab"}
     task = Task(
         id="t", kind=TaskKind.APPLY, cluster="c", instance_group="web", node="a", revision=revision, rollout=rollout.id
@@ -266,7 +269,8 @@ def test_drain_deletes_a_pod_only_if_all_of_its_budgets_are_ignored(admin: KubeA
 
 def test_outdated_addon_pod_is_replaced_even_if_kops_did_not_mark_the_node(admin: KubeApi, access: KubeAccess) -> None:
     admin.create(NODES, build_node("cp-0", "cp"))
-    labels, path = {"k8s-app": "kops-controller"}, "/apis/apps/v1/namespaces/kube-system/daemonsets"
+    labels = {"k8s-app": "kops-controller"}
+    path = "/apis/apps/v1/namespaces/kube-system/daemonsets"
     template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "main", "image": "old"}]}}
     spec = {"selector": {"matchLabels": labels}, "template": template, "updateStrategy": {"type": "OnDelete"}}
     metadata = {"name": "kops-controller", "labels": {"addon.kops.k8s.io/name": "kops-controller.addons.k8s.io"}}
@@ -346,7 +350,8 @@ def running_coordinator(access: KubeAccess, node: str) -> Iterator[threading.Thr
 def test_coordinators_complete_a_rollout_although_they_lose_their_connections(
     admin: KubeApi, access: KubeAccess
 ) -> None:
-    control_planes, workers = ["cp-0", "cp-1", "cp-2"], ["web-0", "web-1", "web-2"]
+    control_planes = ["cp-0", "cp-1", "cp-2"]
+    workers = ["web-0", "web-1", "web-2"]
     for name in control_planes + workers:
         admin.create(NODES, build_node(name, name.split("-")[0]))
     create_pod(admin, "app", "web-1")

@@ -57,8 +57,12 @@ class Worker(FakeClock):
 
     def __init__(self, kubeconfig: Path, admin: KubeApi, directory: Path) -> None:
         super().__init__(datetime.now(UTC))
-        self.admin, self.name, self.node = admin, f"web-{next(NUMBERS)}", TrialNode(directory)
-        self.path, self.is_connected, self.loses_power = f"/api/v1/nodes/{self.name}", True, False
+        self.admin = admin
+        self.name = f"web-{next(NUMBERS)}"
+        self.node = TrialNode(directory)
+        self.path = f"/api/v1/nodes/{self.name}"
+        self.is_connected = True
+        self.loses_power = False
         status = {"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"bootID": "1"}}
         self.uid = admin.create("/api/v1/nodes", {"metadata": {"name": self.name}, "status": status})["metadata"]["uid"]
         admin.create(LEASES, {"metadata": {"name": self.name}})
@@ -74,7 +78,8 @@ class Worker(FakeClock):
         if self.loses_power:
             raise PowerCut
         if self.node.running == BAD.content and self.is_connected:
-            self.node.kubelet.active, self.node.kubelet.sub = "activating", "auto-restart"
+            self.node.kubelet.active = "activating"
+            self.node.kubelet.sub = "auto-restart"
             self.node.kubelet.restarts += 1
         elif self.is_connected or self.node.running == OLD.content:
             renewed = self.now().strftime("%Y-%m-%dT%H:%M:%S.%fZ")
@@ -114,7 +119,8 @@ def build_kubelet_kubeconfig(admin: Path, node: str) -> bytes:
     request = CertificateRequest(
         common_name=f"system:node:{node}", organization=("system:nodes",), usage=CertificateUsage.CLIENT
     )
-    now, hour = datetime.now(UTC), timedelta(hours=1)
+    now = datetime.now(UTC)
+    hour = timedelta(hours=1)
     issued = issue_certificate(request, signer=get_test_ca(), key=KEY, not_before=now - hour, not_after=now + hour)
     document = yaml.safe_load(admin.read_text())
     document["users"][0]["user"] = {
@@ -127,7 +133,8 @@ def build_kubelet_kubeconfig(admin: Path, node: str) -> bytes:
 @pytest.fixture(scope="module")
 def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     require_program(PROGRAM, "Kubernetes' API server")
-    directory, flags = tmp_path_factory.mktemp("api-server"), ["--enable-admission-plugins=NodeRestriction"]
+    directory = tmp_path_factory.mktemp("api-server")
+    flags = ["--enable-admission-plugins=NodeRestriction"]
     with running_etcd(directory) as etcd, running_api_server_on(directory, etcd.url, flags) as path:
         yield path
 
@@ -180,7 +187,8 @@ def test_kubelet_that_stops_renewing_its_lease_is_rolled_back_although_the_node_
 
 def restart_disconnected(worker: Worker, argv: tuple[str, ...]) -> CommandResult:
     # FakeSystemd reports this counter as the start time, in milliseconds since boot.
-    worker.node.kubelet.started, worker.is_connected = int(worker.monotonic() * 1000), False
+    worker.node.kubelet.started = int(worker.monotonic() * 1000)
+    worker.is_connected = False
     return worker.node.machine.systemd.answer(argv)
 
 
@@ -236,7 +244,8 @@ def test_machine_on_hold_fails_the_task(worker: Worker) -> None:
 
 
 def test_task_waits_for_etcd_until_it_is_withdrawn(worker: Worker) -> None:
-    host, seen = worker.node.host, []
+    host = worker.node.host
+    seen = []
 
     def observe_and_withdraw(_argv: tuple[str, ...]) -> None:
         seen.append(parse_task_status(worker.admin.get(worker.path)))

@@ -27,7 +27,8 @@ os.execv(sys.executable, [sys.executable, "-m", "etcdmanager.cli", *sys.argv[1:]
 def write_images(directory: Path, programs: Path, *, version: str = "1.34.0") -> list[dict[str, object]]:
     images = []
     for name in COMPONENTS:
-        path, members = directory / f"{name}.tar", {f"usr/local/bin/{name}": programs / name}
+        path = directory / f"{name}.tar"
+        members = {f"usr/local/bin/{name}": programs / name}
         save(path, Image(reference=f"registry.k8s.io/{name}:v{version}", file="", entry_point="", members=members))
         images.append({"sources": [f"file://{path}"], "hash": hashlib.sha256(path.read_bytes()).hexdigest()})
     return images
@@ -35,10 +36,12 @@ def write_images(directory: Path, programs: Path, *, version: str = "1.34.0") ->
 
 def add_custom_resource(api: KubeApi, plural: str) -> str:
     """Create a definition with two versions and one object, and return the definition's path."""
-    schema, kind = {"openAPIV3Schema": {"type": "object"}}, plural.title().removesuffix("s")
+    schema = {"openAPIV3Schema": {"type": "object"}}
+    kind = plural.title().removesuffix("s")
     versions = [{"name": name, "served": True, "storage": name == "v1", "schema": schema} for name in ("v1", "v2")]
     spec = {"group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": kind}, "versions": versions}
-    definitions, name = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{plural}.example.com"
+    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    name = f"{plural}.example.com"
     api.create(definitions, {"metadata": {"name": name}, "spec": spec})
     wait_until(lambda: '"Established", "status": "True"' in json.dumps(api.get(f"{definitions}/{name}")))
     api.create(

@@ -34,7 +34,8 @@ from tests.support.rehearsal_node import Edit, RehearsalNode, api_server, create
 
 pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.timeout(600)]
 
-BROKEN_KEY, BROKEN_VALUE = b"/registry/limitranges/default/broken-today", b"k8s\0\xff\xff"
+BROKEN_KEY = b"/registry/limitranges/default/broken-today"
+BROKEN_VALUE = b"k8s\0\xff\xff"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,7 +88,8 @@ def fill_cluster(cluster: RecordedCluster, url: str) -> None:
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    program, directory = require_program(PROGRAM, "Kubernetes' API server"), tmp_path_factory.mktemp("cluster")
+    program = require_program(PROGRAM, "Kubernetes' API server")
+    directory = tmp_path_factory.mktemp("cluster")
     images = write_images(directory, Path(os.environ.get("NEW_KUBE_APISERVER", program)).absolute().parent)
     encryption = write_encryption_config(directory / "encryption.yaml", b"a")
 
@@ -193,7 +195,8 @@ def test_unreadable_objects_and_a_bad_scheduler_setting_are_reported_together(st
         api_server(document)["runtimeConfig"] = {"networking.k8s.io/v1/ingressclasses": "false"}
 
     # The live cluster can now read the object that is corrupt in the backup.
-    cluster, valid = stage.cluster, {"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "broken-today"}}
+    cluster = stage.cluster
+    valid = {"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "broken-today"}}
     cluster.call(cluster.client.put(BROKEN_KEY, json.dumps(valid).encode()))
     try:
         scheduler, unserved, corrupt, secrets = stage.rehearse(edit, {"encryptionconfig": encryption}).problems

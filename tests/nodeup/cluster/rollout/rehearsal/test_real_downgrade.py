@@ -26,7 +26,8 @@ RULES = "field PodTemplate.template.spec.containers[].restartPolicyRules"
 
 def create_stateful_set_with_pod_limits(api: KubeApi) -> None:
     """Use a field that 1.33 knows, but enables only with a feature gate."""
-    labels, mount = {"app": "db"}, {"name": "data", "mountPath": "/data"}
+    labels = {"app": "db"}
+    mount = {"name": "data", "mountPath": "/data"}
     pod = {
         "resources": {"limits": {"cpu": "1"}},
         "containers": [{"name": "db", "image": "db", "volumeMounts": [mount]}],
@@ -53,7 +54,8 @@ def test_older_server_reports_dropped_fields_and_unreadable_objects(tmp_path: Pa
             runtimeConfig={f"networking.k8s.io/v1/{name}": "false" for name in ("ipaddresses", "servicecidrs")},
         )
 
-    node, gates = create_node(tmp_path, edit), "--feature-gates=HostnameOverride=true,ContainerRestartRules=true"
+    node = create_node(tmp_path, edit)
+    gates = "--feature-gates=HostnameOverride=true,ContainerRestartRules=true"
     with recorded_cluster(tmp_path, api_server_arguments=[gates]) as cluster, cluster.open_api() as api:
         shutil.copy(cluster.kubeconfig, node.root / "var/lib/kubectl/kubeconfig")
 

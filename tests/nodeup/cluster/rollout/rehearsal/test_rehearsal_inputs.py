@@ -106,7 +106,8 @@ def test_new_certificate_is_issued_without_replacing_that_of_the_node(node: Rehe
 
 
 def test_binary_of_a_new_image_is_pulled_from_its_registry(record: Record) -> None:
-    registry, layer = Registry(), make_layer({"usr/local/bin/kube-apiserver": b"pulled"})
+    registry = Registry()
+    layer = make_layer({"usr/local/bin/kube-apiserver": b"pulled"})
     registry.index = json.dumps({"layers": [{"digest": digest(layer), "size": len(layer)}]}).encode()
     registry.blobs[digest(layer)] = layer
 
