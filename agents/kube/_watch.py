@@ -12,7 +12,7 @@
 
 The loop follows client-go's Reflector (tools/cache/reflector.go), except that it expects etcd to be restored. A server
 whose revision has gone back accepts a watch from a later version, and sends nothing until it reaches that version. So
-by default, the loop starts over after every interruption, and it never resumes without checking the server's version.
+by default, the loop starts over after every interruption, and otherwise checks the server's version before it resumes.
 
 `KubeApi.watch` detects a connection that has gone silent. `_watch_timing` chooses the timeouts and delays.
 """
@@ -144,6 +144,8 @@ class Watch:
         if self._must_check_version:
             self._check_version(api)
         timeout = self._limit_to_deadline(timeout or choose_timeout(random.random()))  # noqa: S311
+        # One attempt is made even after the deadline.
+        timeout = max(timeout, timedelta(seconds=1))
         self._watch_start = self._clock.monotonic()
         events = api.watch(self._path, timeout=timeout, fields=self._fields, resource_version=self.version)
         with closing(events):

@@ -157,6 +157,7 @@ def test_one_attempt_is_made_after_the_deadline():
     server = ScriptedServer([5])
     follow(server, lists=False, deadline=-5)
     assert server.requests == ["watch"]
+    assert server.timeouts == [SECOND], "a socket rejects a negative timeout"
 
 
 def test_no_event_is_delivered_and_no_request_is_sent_after_a_stop():

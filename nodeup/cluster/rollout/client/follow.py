@@ -25,7 +25,7 @@ from nodeup.cluster.rollout.objects.addons import note_outdated_addons
 from nodeup.cluster.rollout.objects.nodes import ClusterNode, has_configuration, is_up_to_date, parse_node
 from nodeup.cluster.rollout.objects.record import ActiveNode, NodeStep, Rollout, RolloutPhase
 from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
-from nodeup.cluster.rollout.objects.store import StoredRollout, parse_rollout
+from nodeup.cluster.rollout.objects.store import StoredRollout, parse_rollout, read_rollout
 
 log = logging.getLogger(__name__)
 
@@ -119,19 +119,24 @@ class Follower:
             self._report_failure(error, _OUTAGE_TIMEOUT)
 
     def _watch_record(self, api: KubeApi) -> None:
+        # A watch that starts over does not report that the record was deleted in the meantime.
+        if not self._watch.version and read_rollout(api) is None:
+            raise self._build_missing_record_error()
         events = self._watch.iter_events(api, timeout=_WATCH_TIMEOUT)
         with closing(events), api.clone() as requests:
             for kind, secret in events:
                 if kind != "BOOKMARK":
                     rollout = parse_rollout(secret).rollout
                     if kind == "DELETED" or rollout.id != self._rollout.id:
-                        raise NotFoundError(
-                            f"the record of rollout {self._rollout.id} was deleted or replaced",
-                            hint="see nodeup rollout status",
-                        )
+                        raise self._build_missing_record_error()
                     self._report_record(requests, rollout)
                 if not self._rollout.needs_coordinator:
                     return
+
+    def _build_missing_record_error(self) -> NotFoundError:
+        return NotFoundError(
+            f"the record of rollout {self._rollout.id} was deleted or replaced", hint="see nodeup rollout status"
+        )
 
     def _report_record(self, api: KubeApi, rollout: Rollout) -> None:
         remaining = {node.uid for node in rollout.active}
