@@ -106,8 +106,8 @@ class AttemptLoop:
         return self._stopping.wait(delay.total_seconds())
 
     def _list_tolerated_steps(self) -> set[str] | None:
-        """Return the only steps that may stay pending, or None if every step that the kubelet does not need may."""
-        if self._request.is_trial:
+        """Return the steps that may stay pending. None allows every step that the kubelet does not need."""
+        if self._request.is_started_by_rollout:
             return list_tolerated_in_trial(read_pending_steps(self._host))
         return set() if self._request.rollback_on_failure else None
 

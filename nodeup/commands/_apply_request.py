@@ -27,7 +27,7 @@ class ApplyRequest:
     lift_hold: bool = False
     accept_stored_config: bool = False
     #: True if `nodeup rollout execute` started this run. That process holds the apply lock.
-    is_trial: bool = False
+    is_started_by_rollout: bool = False
     #: True if systemd started this run, and the run configures the machine.
     is_started_by_systemd: bool = False
 

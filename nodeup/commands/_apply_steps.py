@@ -54,22 +54,25 @@ class Applier:
 
     def lock_machine(self) -> AbstractContextManager[ApplyLock | None]:
         """Hold the apply lock. In a rollout's trial, the parent process holds it, and the context's value is None."""
-        if self._request.is_trial:
+        if self._request.is_started_by_rollout:
             return nullcontext()
         return hold_apply_lock(self._host, self._clock)
 
-    def refuse_if_on_hold(self) -> None:
-        """Raise RefusedError if an operator has blocked changes, unless the request lifts that hold."""
+    def lift_hold_if_requested(self) -> None:
+        """Remove the block on changes that `nodeup rollback --hold` has set."""
         if self._request.lift_hold:
             lift_hold(self._host)
+
+    def refuse_if_on_hold(self) -> None:
+        """Raise RefusedError if an operator has blocked changes."""
         refuse_if_hold_file_exists(self._host)
 
-    def remove_old_versions(self) -> None:
+    def remove_old_nodeup_copies(self) -> None:
         """Delete the unpacked copies of earlier executables."""
         if self._request.is_for_machine and (running := find_running_copy(str(nodeup.__file__))) is not None:
             remove_old_copies(running)
 
-    def lower_cpu_priority(self) -> None:
+    def lower_cpu_priority_if_service(self) -> None:
         """Let the services take precedence over nodeup's unit, if the machine is already configured."""
         if self._request.is_started_by_systemd:
             lower_priority_if_configured(self._host)
@@ -79,7 +82,7 @@ class Applier:
         if self._request.accept_stored_config:
             accept_stored_config(self._host, self._clock, self._request.options)
 
-    def converge_or_roll_back(self, lock: ApplyLock | None) -> ConvergeResult | None:
+    def converge_with_retries(self, lock: ApplyLock | None) -> ConvergeResult | None:
         """Apply the plan, with retries. Return None if a signal stopped the run.
 
         Raises:
@@ -99,17 +102,16 @@ class Applier:
             raise
 
     def schedule_pending_steps(self, result: ConvergeResult) -> None:
-        """Set a timer that retries the failed steps which the kubelet does not need, if there are any.
-
-        Raises:
-            AgentError: The error of such a step, unless a boot or a rollout waits for this run.
-        """
+        """Set a timer that retries the failed steps which the kubelet does not need, if there are any."""
         if result.is_complete:
             return
         from nodeup.commands._retry import schedule_retry
 
         schedule_retry(self._host, self._clock, self._request.options)
-        if self._request.is_unattended or self._request.is_trial:
+
+    def fail_manual_run_if_incomplete(self, result: ConvergeResult) -> None:
+        """Raise the error of a pending step, unless a boot or a rollout waits for this run."""
+        if result.is_complete or self._request.is_unattended or self._request.is_started_by_rollout:
             return
         error = select_primary_error(result)
         error.hint = error.hint or "the kubelet does not need the failed steps; `nodeup status` lists them as pending"

@@ -59,7 +59,7 @@ class ClusterSelection:
         return name or self.confirmed_name or os.environ.get("KOPS_CLUSTER_NAME", "").strip()
 
     @contextmanager
-    def pin_suggested_commands(self) -> Iterator[None]:
+    def add_cluster_options_to_hints(self) -> Iterator[None]:
         """Make the rollout commands that the block suggests select this cluster, not kubectl's current one."""
         given = {"kubeconfig": self.kubeconfig, "context": self.context, "state": self.state, "name": self.name}
         options = "".join(f" --{name} {shlex.quote(value)}" for name, value in given.items() if value)

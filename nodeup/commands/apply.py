@@ -32,21 +32,29 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _apply_node(request: ApplyRequest) -> ExitCode:
-    """Bring the machine to its desired state. After SIGTERM or Ctrl-C, running steps finish but no new step starts."""
+    """Bring the machine to its desired state.
+
+    After SIGTERM or Ctrl-C, running steps finish but no new step starts.
+
+    Raises:
+        AgentError: If the last attempt fails. With --rollback-on-failure, the run's changes are undone first.
+    """
     from nodeup.commands._apply_steps import Applier, check_request
 
     check_request(request)
     applier = Applier(request)
     with applier.lock_machine() as lock:
+        applier.lift_hold_if_requested()
         applier.refuse_if_on_hold()
-        applier.remove_old_versions()
-        applier.lower_cpu_priority()
+        applier.remove_old_nodeup_copies()
+        applier.lower_cpu_priority_if_service()
         applier.accept_stored_config_if_requested()
         # Each attempt loads the configuration, plans and converges: see `_apply_once` in nodeup/run/attempt.py.
-        result = applier.converge_or_roll_back(lock)
+        result = applier.converge_with_retries(lock)
     if result is None:
         return ExitCode.INTERRUPTED
     applier.schedule_pending_steps(result)
+    applier.fail_manual_run_if_incomplete(result)
     _print_changes(request.output, result)
     return ExitCode.OK
 
@@ -114,7 +122,7 @@ def _parse_request(arguments: argparse.Namespace) -> ApplyRequest:
         lift_hold=arguments.lift_hold,
         # Programs that were written for an earlier release do not pass these two.
         accept_stored_config=bool(vars(arguments).get("accept_stored_config")),
-        is_trial=bool(vars(arguments).get("trial")),
+        is_started_by_rollout=bool(vars(arguments).get("trial")),
         is_started_by_systemd="INVOCATION_ID" in os.environ and options.root is None,
     )
 

@@ -182,7 +182,7 @@ def _reject_conflicting_options(arguments: argparse.Namespace) -> None:
 def _show_or_control(request: _ControlRequest) -> ExitCode:
     from nodeup.commands.rollout_control import _control
 
-    with request.cluster.pin_suggested_commands():
+    with request.cluster.add_cluster_options_to_hints():
         if request.action == "status":
             _warn_about_agents(request.cluster)
         return _control(request)

@@ -25,7 +25,7 @@ from agents.kube.api import KubeApi
 from agents.pki.signatures import PublicKey, read_public_key
 from nodeup.cluster.removal.identity import require_named_cluster
 from nodeup.cluster.rollout.client._draft import Draft, TargetCluster, draft_rollout
-from nodeup.cluster.rollout.client._proposal import Proposal, propose_rollout, start_proposal
+from nodeup.cluster.rollout.client._proposal import Proposal, collect_previews_and_plan, start_proposal
 from nodeup.cluster.rollout.client._request import RolloutRequest
 from nodeup.cluster.rollout.client._unsealed_groups import allow_unsealed, find_unsealed_groups, warn_about_unsealed
 from nodeup.cluster.rollout.client.plan import find_refusal
@@ -82,21 +82,28 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _roll_out(request: _StartRequest) -> ExitCode:
-    """Plan a rollout, start it once it is confirmed, and follow it to its end."""
+    """Plan a rollout, start it once it is confirmed, and follow it to its end.
+
+    The plan changes no machine, but it waits for a preview from one node of each group. The exit code is FINDING if
+    even a successful rollout leaves differences between the cluster and the state store.
+    """
     clock = SystemClock()
-    with request.cluster.pin_suggested_commands(), request.cluster.open_api() as api:
+    with request.cluster.add_cluster_options_to_hints(), request.cluster.open_api() as api:
         previous = read_rollout(api)
         if previous and not can_be_replaced(previous.rollout, is_unattended=request.rollout.reboot_if_needed):
             return _show_unfinished(request, api, clock, previous.rollout)
         cluster = _identify_cluster(request, api, previous)
         draft = draft_rollout(api, clock, cluster, request.rollout)
-        draft = _confirm_unsealed_groups(request, draft)
-        proposal = propose_rollout(api, clock, draft, request.rollout)
-        code = _show_or_confirm_plan(request, proposal)
-        if code is None:
-            started = start_proposal(api, clock, proposal, replaces=previous)
-            code = RolloutMonitor(request.cluster, request.output, api, clock).await_end(started, detach=request.detach)
-    return ExitCode.FINDING if code is ExitCode.OK and proposal.leaves_work_undone else code
+        draft = _confirm_unencrypted_secrets(request, draft)
+        proposal = collect_previews_and_plan(api, clock, draft, request.rollout)
+        exit_code = _show_plan_or_confirm(request, proposal)
+        if exit_code is None:  # The operator has confirmed the plan.
+            rollout = start_proposal(api, clock, proposal, replaces=previous)
+            monitor = RolloutMonitor(request.cluster, request.output, api, clock)
+            exit_code = monitor.await_end(rollout, detach=request.detach)
+    if exit_code is ExitCode.OK and proposal.leaves_work_undone:
+        return ExitCode.FINDING
+    return exit_code
 
 
 def _show_unfinished(request: _StartRequest, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
@@ -134,7 +141,7 @@ def _identify_cluster(request: _StartRequest, api: KubeApi, previous: StoredRoll
     return cluster
 
 
-def _confirm_unsealed_groups(request: _StartRequest, draft: Draft) -> Draft:
+def _confirm_unencrypted_secrets(request: _StartRequest, draft: Draft) -> Draft:
     """Warn about the groups that old agents need unencrypted, and allow that unless the command only plans."""
     unsealed = find_unsealed_groups(draft)
     if unsealed is None:
@@ -149,7 +156,7 @@ def _confirm_unsealed_groups(request: _StartRequest, draft: Draft) -> Draft:
     return allow_unsealed(draft, unsealed)
 
 
-def _show_or_confirm_plan(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
+def _show_plan_or_confirm(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
     """Show the plan, and return an exit code unless the operator approves it. Raise the error of a refused plan."""
     plan = _describe_plan(request, proposal)
     if plan.refused is not None:

@@ -65,11 +65,11 @@ def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
         DeadlineError: If the restore makes no progress within the timeout.
     """
     request.require_matching_cluster_name()
-    proposal = _choose_and_check_data(request)
+    proposal = _choose_data_and_evaluate_rules(request)
     if (exit_code := _show_plan_or_confirm(request, proposal)) is not None:
         return exit_code
 
-    plan = _build_backup_if_needed(request, proposal)
+    plan = _replay_deltas_if_point_in_time(request, proposal)
     _print_unseen_warnings(request, proposal, plan)
     queued = _queue_for_leader(request, plan)
     if not request.should_wait:
@@ -125,7 +125,7 @@ class _Proposal:
     kubernetes: KubernetesSurvey
 
 
-def _choose_and_check_data(request: RestoreBackupRequest) -> _Proposal:
+def _choose_data_and_evaluate_rules(request: RestoreBackupRequest) -> _Proposal:
     """Find the full backup or the deltas that have the requested data, and evaluate the safety rules. Read-only."""
     at = request.point.at if request.point is not None else ""
     backup = choose_backup(request.target, request.backup, at, on_warning=show_message)
@@ -148,17 +148,17 @@ def _show_plan_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) ->
     return exit_code
 
 
-def _build_backup_if_needed(request: RestoreBackupRequest, proposal: _Proposal) -> RestorePlan:
+def _replay_deltas_if_point_in_time(request: RestoreBackupRequest, proposal: _Proposal) -> RestorePlan:
     """Return the plan for a full backup, because the leader restores nothing else.
 
     For a point in time, replay the deltas into a new backup in the store, and evaluate the safety rules again.
     """
     if isinstance(proposal.plan, RestorePlan):
         return proposal.plan
-    point = proposal.plan
-    backup = create_backup_for_plan(point, request.target.backups, scratch=request.scratch, report=show_percentage)
+    point_plan = proposal.plan
+    backup = create_backup_for_plan(point_plan, request.target.backups, scratch=request.scratch, report=show_percentage)
     verification = _configure_verification(request, is_required=not request.should_wait)
-    plan = plan_restore(request.target, backup, request.overrides, verification, point=point)
+    plan = plan_restore(request.target, backup, request.overrides, verification, point=point_plan)
     require_restore_allowed(plan.judgement)
     return plan
 
@@ -181,6 +181,7 @@ def _print_unseen_warnings(request: RestoreBackupRequest, proposal: _Proposal, p
 def _queue_for_leader(request: RestoreBackupRequest, plan: RestorePlan) -> QueuedRestore:
     """Write the restore command to the store, in upstream's format."""
     overrides = request.overrides
+    # Keep the objects that record machines and disks in their latest state.
     keep_latest = not (overrides.exact or overrides.clone)
     return queue_restore(plan, overrides, reason=request.reason, timeout=request.timeout, keep_latest=keep_latest)
 

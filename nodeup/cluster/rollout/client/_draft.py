@@ -60,7 +60,7 @@ class Draft:
 
 
 def draft_rollout(api: KubeApi, clock: Clock, cluster: TargetCluster, request: RolloutRequest) -> Draft:
-    """Read what the rollout would apply. Nothing is changed.
+    """Read what the rollout would apply, and wait if kops is still updating addons. Nothing is changed.
 
     Raises:
         RefusedError: If the state store or the release no longer matches the request's revision.

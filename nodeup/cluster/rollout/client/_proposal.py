@@ -43,16 +43,16 @@ class Proposal:
         return bool(self.plan.rollout.left_out) or is_failed_downgrade
 
 
-def propose_rollout(api: KubeApi, clock: Clock, draft: Draft, request: RolloutRequest) -> Proposal:
+def collect_previews_and_plan(api: KubeApi, clock: Clock, draft: Draft, request: RolloutRequest) -> Proposal:
     """Ask the nodes what would change, and return the plan.
 
     Raises:
         RefusedError: If the drains no longer match the request's revision, or a rotation would change more than keys.
     """
-    survey = _complete_survey(api, draft)
+    survey = _add_launch_settings_and_warnings(api, draft)
     plan = _preview_changes(api, clock, draft, survey, allow_downgrade=request.allow_downgrade)
     plan = add_balancers(api, plan, survey.groups, survey.nodes, draft.cluster.environment)
-    plan = _add_restore_steps(plan, draft.cluster, request)
+    plan = _add_restore_instructions(plan, draft.cluster, request)
     if request.restrict_to_keys is not None:
         plan = request.restrict_to_keys(plan)
     elif draft.pending_addons:
@@ -69,7 +69,7 @@ def start_proposal(api: KubeApi, clock: Clock, proposal: Proposal, *, replaces: 
     return start_rollout(api, clock, proposal.plan.rollout, proposal.survey.groups, replaces=replaces)
 
 
-def _complete_survey(api: KubeApi, draft: Draft) -> Survey:
+def _add_launch_settings_and_warnings(api: KubeApi, draft: Draft) -> Survey:
     """Add the warnings about the agents' release, and the launch settings of new machines."""
     survey = draft.survey
     if draft.rollout.agents is not None:
@@ -87,7 +87,7 @@ def _preview_changes(api: KubeApi, clock: Clock, draft: Draft, survey: Survey, *
         return rehearse_downgrade(api, clock, replace(plan, allows_downgrade=allow_downgrade), survey)
 
 
-def _add_restore_steps(plan: RolloutPlan, cluster: TargetCluster, request: RolloutRequest) -> RolloutPlan:
+def _add_restore_instructions(plan: RolloutPlan, cluster: TargetCluster, request: RolloutRequest) -> RolloutPlan:
     options = (option for option in request.repeated_options if option != "--allow-downgrade")
     command = " ".join(("nodeup rollout --allow-downgrade", *options))
     return add_restore_steps(plan, state=cluster.state_store, command=command, environment=cluster.environment)
