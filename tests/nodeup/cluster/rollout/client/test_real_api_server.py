@@ -22,13 +22,14 @@ import pytest
 import yaml
 
 from agents.clock import SystemClock
-from agents.errors import RefusedError
+from agents.errors import NotFoundError, RefusedError
 from agents.exit_codes import ExitCode
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi, PatchType
 from agents.kube.node_annotations import (
     CONFIGURATION_ANNOTATION,
+    ROLLOUT_SECRET,
     TASK_ANNOTATION,
     format_annotation,
     get_annotation,
@@ -38,6 +39,7 @@ from agents.pki.sealing import SealingKey
 from nodeup import cli
 from nodeup.cluster.rollout.client._scheduling import parse_node_marks
 from nodeup.cluster.rollout.client._state_store import read_groups
+from nodeup.cluster.rollout.client.follow import Follower
 from nodeup.cluster.rollout.coordinator.loop import run_coordinator
 from nodeup.cluster.rollout.objects.nodes import GROUP_LABEL
 from nodeup.cluster.rollout.objects.record import Downgrade, NodeMetadata, Rollout, RolloutPhase
@@ -523,6 +525,17 @@ def test_rotation_follows_or_aborts_an_unfinished_rollout(cluster: Cluster, abor
 
     assert read_rollout(cluster.api).rollout.phase is phase
     assert cluster.capsys.readouterr().out == ""
+
+
+def test_follower_that_starts_over_notices_that_the_record_is_gone(cluster: Cluster) -> None:
+    cluster.set_log_level(WORKERS, 4)
+    cluster.run(*YES, "--detach")
+    # A follower has no version after its watch has expired, as it does after a restore of etcd.
+    stored = replace(read_rollout(cluster.api), version="")
+    cluster.api.delete(f"{SECRETS_PATH}/{ROLLOUT_SECRET}")
+
+    with pytest.raises(NotFoundError, match="was deleted or replaced"):
+        Follower(cluster.api.clone, SystemClock(), stored, print).run()
 
 
 def test_unfinished_rollout_blocks_another_and_can_be_paused_and_aborted(cluster: Cluster) -> None:
