@@ -17,6 +17,8 @@ from decimal import Decimal
 from io import BytesIO
 from typing import Any
 
+from agents.errors import SpecError
+
 #: The self-described CBOR tag of RFC 8949, with which the server starts every CBOR value.
 CBOR_PREFIX = b"\xd9\xd9\xf7"
 #: Marks a Go []byte, which JSON shows in base64. A byte string without this tag is text.
@@ -37,10 +39,17 @@ def convert_to_json(value: bytes) -> bytes:
 
     Raises:
         ValueError: If the value is invalid CBOR, or has content that JSON cannot express.
+        SpecError: If the value is CBOR, and cbor2 is not installed.
     """
     if not is_cbor(value):
         return value
-    import cbor2
+    try:
+        import cbor2
+    except ModuleNotFoundError as error:
+        raise SpecError(
+            "cannot read a custom resource that is stored as CBOR: the Python package cbor2 is not installed",
+            hint="run this command on Linux, or run pip install 'cbor2>=6.3', which needs Rust on an Intel Mac",
+        ) from error
 
     # By default, cbor2 also builds dates, regular expressions and cyclic references, which the server never writes.
     decoders: dict[int, Callable[[Any, bool], str]] = defaultdict(lambda: _reject_tag, {_BASE64_TAG: _encode_base64})

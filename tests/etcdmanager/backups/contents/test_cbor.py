@@ -7,6 +7,7 @@ and widget.json is its response for the same Widget. ../facts/test_rules.py has 
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agents.errors import SpecError
 from etcdmanager.object_history.apiserver.decoder import open_decoder
 from etcdmanager.object_history.objects.metadata import read_metadata
 from etcdmanager.object_history.undelete.summary import _decode_metadata
@@ -120,3 +122,11 @@ def test_invalid_value_is_reported_as_corrupt(name: str) -> None:
 def test_damaged_value_raises_only_value_errors(offset: int, damage: bytes) -> None:
     with suppress(ValueError):
         convert_to_json(WIDGET[:offset] + damage + WIDGET[offset + len(damage) :])
+
+
+def test_missing_library_is_not_reported_as_an_invalid_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "cbor2", None)
+
+    assert convert_to_json(b"{}") == b"{}"
+    with pytest.raises(SpecError, match="cbor2 is not installed"):
+        convert_to_json(CBOR_PREFIX + b"\xa0")
