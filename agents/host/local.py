@@ -197,7 +197,7 @@ class AccountNameCache:
     def look_up_name(self, number: int) -> str:
         """Return the name for an ID, or the ID as a string if it has no name."""
         state = _get_file_fingerprint(self._database)
-        (cached_state, names) = self._cache
+        cached_state, names = self._cache
         if state is None or state != cached_state:
             names = {}
             self._cache = (state, names)

@@ -1,4 +1,4 @@
-"""Restrict a plan to the steps that `nodeup apply --only` selects."""
+"""Restrict a plan to the steps that the option --only selects."""
 
 from __future__ import annotations
 

@@ -173,7 +173,7 @@ class VolumeController:
 
     def _read_clock(self) -> datetime:
         """Return the current time. If the system clock jumped since the last pass, shift the stored timestamps too."""
-        (last, ticks) = self._observed_at
+        last, ticks = self._observed_at
         self._observed_at = (self._clock.now(), self._clock.monotonic())
         now = self._observed_at[0]
         jump = now - last - timedelta(seconds=self._observed_at[1] - ticks)

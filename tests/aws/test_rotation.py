@@ -138,8 +138,7 @@ def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation, applic
     assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
     assert "was started" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
 
-    # Restarting all pods can saturate two cores, which delays writes although every API server is up.
-    with assert_clients_undisturbed(cluster, application, max_gap=5):
+    with assert_clients_undisturbed(cluster, application):
         assert "default/client-" in rotate("start", *APPROVE)
         assert "does not trust the new CA" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
         workstation.export_kubeconfig()

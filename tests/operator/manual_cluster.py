@@ -103,7 +103,7 @@ def manual_cluster(directory: Path) -> Iterator[ManualCluster]:
         asyncio.run(group.until_healthy(within=120))
 
         url = f"https://127.0.0.1:{group.client_port}"
-        (ca, certificate, key) = _write_client_files(group)
+        ca, certificate, key = _write_client_files(group)
         flags = [f"--etcd-cafile={ca}", f"--etcd-certfile={certificate}", f"--etcd-keyfile={key}"]
         kubeconfig = stack.enter_context(running_api_server_on(directory, url, flags))
         kubeconfig.write_text(

@@ -594,7 +594,7 @@ class SimulatedCluster:
         Passes are skipped while nothing changes, because they would reach the same decision.
         """
         self.rounds += 1
-        (loop, lock) = self.leaders[name]
+        loop, lock = self.leaders[name]
         started = self.loop.time()
         seen = self._state_fingerprint(lock)
         before, since = self._seen.get(name, (None, started))

@@ -164,7 +164,7 @@ class InvariantChecker:
     def check_action_start(self, me: str, action: a.Action) -> None:
         """Check that a manager acts only while it leads, and starts no new operation during a pause."""
         world = self._world
-        (loop, lock) = self._world.leaders[me]
+        loop, lock = self._world.leaders[me]
         self._began_under[me] = loop.news.epoch
         if lock.lease is None and lock.orphaned_epoch is None:
             self.record_violation(f"{me} acted after its leadership ended: {a.describe_action(action)}")

@@ -485,7 +485,7 @@ class SimulatedMachine:
                 if request.replaced_token not in self.disk.kept:
                     raise NotFoundError("the trash holds no such data", code="replaced-data-gone")
                 life = self.world.etcds[request.replaced_token]
-                (revision, keys) = self.disk.kept[request.replaced_token]
+                revision, keys = self.disk.kept[request.replaced_token]
             elif self.disk.token not in self.world.etcds or (self.etcd is None and not request.from_disk):
                 raise RefusedError("etcd not running", code="etcd-not-running")
             else:

@@ -49,7 +49,7 @@ def write_keypair(
 ) -> tuple[Path, Path]:
     """Write a certificate whose common name is the file's name, and its key. `days` is its validity from now."""
     key = generate_ec_key()
-    (first, last) = (datetime.now(UTC) + timedelta(days=each) for each in days)
+    first, last = (datetime.now(UTC) + timedelta(days=each) for each in days)
     request = CertificateRequest(common_name=stem.name, alternate_names=tuple(names), usage=usage)
     pem = issue_certificate(request, signer=signer or get_test_ca("etcd-ca"), key=key, not_before=first, not_after=last)
     stem.with_suffix(".crt").write_bytes(pem)

@@ -76,7 +76,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     etcd, name = parse_etcd_and_name(arguments, wanted="[ETCD] [NAME]", default="")
     target = resolve_target(arguments, etcd)
     require_managed_store(target.store)
-    (report, refusal) = read_report_for_recovery(target)
+    report, refusal = read_report_for_recovery(target)
     now = datetime.now(UTC)
     sources = list_recovery_sources(report, target.backups, now)
     gone = list_gone_members(report)

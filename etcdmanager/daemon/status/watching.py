@@ -78,8 +78,8 @@ class DatabaseSizeHistory:
 
 
 def _hourly_growth(rows: tuple[tuple[datetime, int], ...]) -> int | None:
-    (first_at, first) = rows[0]
-    (last_at, last) = rows[-1]
+    first_at, first = rows[0]
+    last_at, last = rows[-1]
     elapsed = last_at - first_at
     return round((last - first) * (timedelta(hours=1) / elapsed)) if elapsed >= _MIN_RATE_SPAN else None
 

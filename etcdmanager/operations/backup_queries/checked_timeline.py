@@ -31,7 +31,7 @@ class CheckedTimeline(Timeline):
         point = super().resolve(text, now=now)
         is_latest = parse_bound(text, now=now) is None
         if self._recorded and point.revision:
-            (chain, last) = self._recorded
+            chain, last = self._recorded
             gap = point.gap
             if gap and gap.loses_changes and (point.revision < last or point.time < chain.started_at):
                 return replace(point, gap=replace(gap, first_revision=point.revision + 1))

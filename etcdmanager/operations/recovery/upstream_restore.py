@@ -131,7 +131,7 @@ def _require_executed(
     `earlier_poll` is the monotonic time of a poll shortly before the deletion, and the spec's write time that it saw.
     """
     written_at = read_spec_write_time(control)
-    (polled_at, earlier_written_at) = earlier_poll
+    polled_at, earlier_written_at = earlier_poll
     if written_at == spec_written_at:
         raise ConflictError(
             f"restore command {command.name} was deleted from the store before upstream finished it",

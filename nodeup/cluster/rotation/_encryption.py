@@ -46,7 +46,7 @@ def rewrite_and_verify(
     report: Callable[[str], None],
 ) -> None:
     """Rewrite the encrypted objects. Raise RefusedError if the second configuration could not read every value."""
-    (config, remaining) = change
+    config, remaining = change
     progress = StepReporter()
     result = rewrite_objects(api, config.resources, lambda count: progress.show(f"rewrote {count_of(count, 'object')}"))
     progress.show("")

@@ -124,7 +124,7 @@ class ClusterObserver:
         memory.is_view_cached = stored.is_cached and not store_away
         if was_idle and not stored.is_cached:  # The doorbell has rung, perhaps because a command changed the backups.
             memory.invalidate_backup_listing()
-        (peers, absent) = described
+        peers, absent = described
         control = stored.control
         documents = stored.documents
         peers = tuple(mark_if_replaced(peer, control.replaced) for peer in peers)

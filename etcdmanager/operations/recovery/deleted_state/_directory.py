@@ -50,8 +50,8 @@ class ClusterDirectory:
 
     def has_same_content(self, first: ObjectVersion, second: ObjectVersion) -> bool:
         """Return whether two small versions of one object are equal."""
-        (store, one) = self._locate(first)
-        (_, other) = self._locate(second)
+        store, one = self._locate(first)
+        _, other = self._locate(second)
         return first.size_bytes == second.size_bytes and store.read_digest(one) == store.read_digest(other)
 
     def read_section(self, version: ObjectVersion, name: str) -> Mapping[str, Any]:

@@ -211,8 +211,8 @@ def test_claim_is_bound_to_a_volume_that_comes_back_with_it() -> None:
 
 
 def test_claim_with_retained_data_comes_back_without_the_restore_that_owned_it() -> None:
-    (restore, definition) = custom("Restore", spec={"backupName": "march"})
-    (volume, _) = bound_volume("Retain")
+    restore, definition = custom("Restore", spec={"backupName": "march"})
+    volume, _ = bound_volume("Retain")
     claim = named("PersistentVolumeClaim", "data", restore, spec={"volumeName": "disk"})
 
     _, step = plan_for(restore, claim, live={each.key: each.document for each in (volume, definition)}).steps
