@@ -496,7 +496,7 @@ def create_rotation_rollouts(cluster: Cluster) -> RotationRollouts:
     return RotationRollouts(request, cluster.api, find_cluster(request.cluster))
 
 
-def test_rotation_rolls_out_its_keys_and_refuses_any_other_change(cluster: Cluster) -> None:
+def test_rotation_refuses_other_changes_and_nodes_with_unknown_keys(cluster: Cluster) -> None:
     rollouts = create_rotation_rollouts(cluster)
     cluster.set_log_level(WORKERS, 4)
     cluster.coordinator.set()
@@ -504,13 +504,9 @@ def test_rotation_rolls_out_its_keys_and_refuses_any_other_change(cluster: Clust
         rollouts.run([WORKERS], is_urgent=False)
 
     cluster.nodes.preview = Preview(settings=(SettingChange(path="KeypairIDs.service-account", old="1", new="2"),))
-    rollouts.run([WORKERS], is_urgent=True)
-
-    rollout = read_rollout(cluster.api).rollout
-    assert (rollout.phase, rollout.keys_only, rollout.needs_rehearsal) == (RolloutPhase.COMPLETE, True, False)
-    assert [(group.name, group.may_drain) for group in rollout.groups] == [(WORKERS, False)]
-    output, errors = cluster.capsys.readouterr()
-    assert (output, ": Complete" in errors) == ("", True)
+    # The simulated nodes do not report their keys.
+    with pytest.raises(RefusedError, match="the keys of worker-1, worker-2 are unknown"):
+        rollouts.run([WORKERS], is_urgent=True)
 
 
 @pytest.mark.parametrize(("abort", "phase"), [(False, RolloutPhase.COMPLETE), (True, RolloutPhase.ABORTED)])
