@@ -7,8 +7,8 @@ from nodeup.cluster.rotation.steps import choose_rotation
 from tests.nodeup.cluster.rotation.encryption_steps import NEW, NOW, parse, take_step
 from tests.support.released import RELEASES, unpack_released
 
-START_ROTATION = """
-from tests.nodeup.cluster.rotation.encryption_steps import *
+#: This runs in the source tree of the release, where the helpers are in a test file.
+START_ROTATION = """from tests.nodeup.cluster.rotation.test_steps import *
 stored = parse(write(secrets=[provider("aescbc", "key1"), IDENTITY]))
 print(take_step(stored, choose_rotation(stored, is_applied=True, key="", now=NOW)).content.reveal().decode(), end="")
 """

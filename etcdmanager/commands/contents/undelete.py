@@ -60,7 +60,7 @@ from etcdmanager.operations.target.upstream_refusals import build_unknown_deleti
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
-log = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 _MAX_LISTED = 8
 _HELM_ROLLBACK = re.compile(r"helm rollback \S+ \d+ --namespace [\w-]+")
@@ -211,7 +211,7 @@ def _parse_options(arguments: argparse.Namespace) -> UndeleteOptions:
     if arguments.output and is_dry_run(arguments):
         raise SpecError("--out writes files, so it cannot be combined with --dry-run", code="usage")
     if arguments.output.lower() == "json":
-        log.warning("%s is the directory for the manifests; for JSON output, use -o json", arguments.output)
+        _log.warning("%s is the directory for the manifests; for JSON output, use -o json", arguments.output)
     if arguments.output:
         _validate_output(
             Path(arguments.output), changes_cluster=arguments.yes or arguments.finish_deletion or arguments.replace

@@ -145,11 +145,11 @@ class LocalMachine:
 
 @contextmanager
 def take_over_machine(
-    host: Host, clock: Clock, *, timeout: timedelta, on_wait: Callable[[str], None]
+    host: Host, clock: Clock, *, patience: timedelta, on_wait: Callable[[str], None]
 ) -> Iterator[None]:
     """Hold the apply lock, after waiting for the boot unit and for any other nodeup process.
 
-    The boot unit retries forever, so it is stopped after `timeout` and started again afterwards. `on_wait` is called
+    The boot unit retries forever, so it is stopped after `patience` and started again afterwards. `on_wait` is called
     with the reason for each wait, and may raise an exception to end it.
     """
     with ExitStack() as stack:
@@ -157,7 +157,7 @@ def take_over_machine(
         is_still_busy = poll(
             lambda: _is_boot_unit_busy(host),
             until=lambda is_busy: not is_busy,
-            delays=delays_within(clock, timeout, _POLL_INTERVAL),
+            delays=delays_within(clock, patience, _POLL_INTERVAL),
             sleep=clock.sleep,
             on_wait=lambda _: on_wait(f"waiting for {UNIT} to finish"),
         )

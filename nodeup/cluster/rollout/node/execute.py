@@ -127,7 +127,7 @@ class _Executor:
         self._register_secrets(unpack_configuration(journal.configuration, revision=task.revision))
         if journal.phase is not TrialPhase.REPORTING:
             log.info("resuming task %s in phase %s", task.id, journal.phase.value)
-            with take_over_machine(self.host, self.clock, timeout=task.health_timeout, on_wait=self._reporter(task)):
+            with take_over_machine(self.host, self.clock, patience=task.health_timeout, on_wait=self._reporter(task)):
                 journal = self._run_trial(journal)
         self._report_journal(journal)
 
@@ -225,7 +225,7 @@ class _Executor:
         while True:
             refuse_if_hold_file_exists(self.host)
             # The lock is released while etcd needs this node, because that can last long.
-            with take_over_machine(self.host, self.clock, timeout=_BOOT_UNIT_TIMEOUT, on_wait=wait):
+            with take_over_machine(self.host, self.clock, patience=_BOOT_UNIT_TIMEOUT, on_wait=wait):
                 if not (obstacle := find_etcd_obstacle(self.host)):
                     refuse_if_hold_file_exists(self.host)
                     self.node.report_start(task.id)

@@ -251,7 +251,7 @@ def test_boot_unit_that_retries_forever_is_stopped_for_the_task_and_started_agai
     clock = FakeClock()
     reasons = set[str]()
 
-    with take_over_machine(node.host, clock, timeout=timedelta(minutes=1), on_wait=reasons.add):
+    with take_over_machine(node.host, clock, patience=timedelta(minutes=1), on_wait=reasons.add):
         assert (unit.active, clock.monotonic(), is_locked(node.host)) == ("inactive", 60, True)
 
     assert (unit.active, is_locked(node.host), reasons) == ("active", False, {f"waiting for {UNIT} to finish"})
