@@ -187,7 +187,7 @@ RULES = {
         *("", "latency; 30"),
     ),
     "a retired token is never used again": (
-        *("_witness", "= _generate_token(), None, 0", "= self._token, None, 0"),
+        *("_witness", "                self._token = _generate_token()\n", ""),
         *("", "10; apart b; apart c; 10; latency; links; 15"),
     ),
     "the holder counts a lease from before its request": (
@@ -215,7 +215,11 @@ RULES = {
         *("", "12; apart a; store-stale; misjudge b; misjudge c; 100"),
     ),
     "a new holder checks for the marker again": (
-        *("lock", "former=former), True", "former=former), False"),
+        *(
+            "lock",
+            "former=former)\n            self._should_recheck = True",
+            "former=former)\n            self._should_recheck = False",
+        ),
         *("", "1; apart a; store-stale; misjudge b; misjudge c; 20"),
     ),
     "a majority waits for the record of another group": (
