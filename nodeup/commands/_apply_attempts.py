@@ -122,10 +122,11 @@ class AttemptLoop:
 
     def _build_timeout_error(self) -> DeadlineError:
         unfinished = format_names(self._unfinished, limit=MAX_LISTED_STEPS) or "everything"
+        hint = "the completed changes are kept, and the next apply will do the rest"
+        if self._request.rollback_on_failure:
+            hint = "allow more time with --max-time"
         return DeadlineError(
-            f"timed out after --max-time {self._request.max_time}; not done: {unfinished}",
-            code="max-time",
-            hint="the completed changes are kept, and the next apply will do the rest",
+            f"timed out after --max-time {self._request.max_time}; not done: {unfinished}", code="max-time", hint=hint
         )
 
 

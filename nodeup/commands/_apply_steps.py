@@ -10,6 +10,7 @@ import nodeup
 from agents.clock import SystemClock
 from agents.errors import AccessError, AgentError, SpecError
 from agents.service.signals import stop_on_signals
+from agents.values.durations import parse_human_duration
 from nodeup.commands._apply_attempts import AttemptLoop
 from nodeup.commands._apply_request import ApplyRequest
 from nodeup.commands._stored_config import accept_stored_config
@@ -26,8 +27,8 @@ from nodeup.status.lock import ApplyLock, hold_apply_lock
 from nodeup.status.progress import CONSOLE, ProgressReporter
 
 
-def check_request(request: ApplyRequest) -> None:
-    """Raise an error if the user lacks the privileges for the request, or its options conflict."""
+def require_root_and_valid_options(request: ApplyRequest) -> None:
+    """Raise an error if the user lacks the privileges for the request, or its options are invalid."""
     if request.is_for_machine and os.geteuid() != 0:
         raise AccessError(
             "nodeup apply changes the machine and needs root",
@@ -39,6 +40,8 @@ def check_request(request: ApplyRequest) -> None:
             code="usage",
             hint="the next boot would apply the whole accepted configuration anyway",
         )
+    if request.max_time:
+        parse_human_duration(request.max_time)
 
 
 class Applier:
@@ -77,7 +80,7 @@ class Applier:
         if self._request.is_started_by_systemd:
             lower_priority_if_configured(self._host)
 
-    def accept_stored_config_if_requested(self) -> None:
+    def approve_state_store_config_if_requested(self) -> None:
         """Approve the state store's current configuration, so that the attempts load it."""
         if self._request.accept_stored_config:
             accept_stored_config(self._host, self._clock, self._request.options)
@@ -101,7 +104,7 @@ class Applier:
                 self._progress.report_failure(error)
             raise
 
-    def schedule_pending_steps(self, result: ConvergeResult) -> None:
+    def schedule_retry_of_failed_steps(self, result: ConvergeResult) -> None:
         """Set a timer that retries the failed steps which the kubelet does not need, if there are any."""
         if result.is_complete:
             return

@@ -78,7 +78,7 @@ class RotationRollouts:
 
     def _start(self, rollout: RolloutRequest, output: CommonOptions) -> ExitCode:
         approval = Confirmation(yes=True, cluster=self.cluster.name, output=output)
-        return _roll_out(_StartRequest(cluster=self._select_cluster(), rollout=rollout, confirmation=approval))
+        return _roll_out(_StartRequest(selection=self._select_cluster(), options=rollout, confirmation=approval))
 
     def _watch(self, output: CommonOptions) -> ExitCode:
         request = _ControlRequest(action="status", cluster=self._select_cluster(), output=output, watch=True)

@@ -34,26 +34,26 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _apply_node(request: ApplyRequest) -> ExitCode:
     """Bring the machine to its desired state.
 
-    After SIGTERM or Ctrl-C, running steps finish but no new step starts.
+    After SIGTERM, Ctrl-C or --max-time, running steps finish but no new step starts.
 
     Raises:
         AgentError: If the last attempt fails. With --rollback-on-failure, the run's changes are undone first.
     """
-    from nodeup.commands._apply_steps import Applier, check_request
+    from nodeup.commands._apply_steps import Applier, require_root_and_valid_options
 
-    check_request(request)
+    require_root_and_valid_options(request)
     applier = Applier(request)
     with applier.lock_machine() as lock:
         applier.lift_hold_if_requested()
         applier.refuse_if_on_hold()
         applier.remove_old_nodeup_copies()
         applier.lower_cpu_priority_if_service()
-        applier.accept_stored_config_if_requested()
+        applier.approve_state_store_config_if_requested()
         # Each attempt loads the configuration, plans and converges: see `_apply_once` in nodeup/run/attempt.py.
         result = applier.converge_with_retries(lock)
     if result is None:
         return ExitCode.INTERRUPTED
-    applier.schedule_pending_steps(result)
+    applier.schedule_retry_of_failed_steps(result)
     applier.fail_manual_run_if_incomplete(result)
     _print_changes(request.output, result)
     return ExitCode.OK

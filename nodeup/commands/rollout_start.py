@@ -65,8 +65,8 @@ _REPEATED_OPTIONS = (
 class _StartRequest:
     """A rollout to plan, and how to confirm and follow it."""
 
-    cluster: ClusterSelection
-    rollout: RolloutRequest
+    selection: ClusterSelection
+    options: RolloutRequest
     confirmation: Confirmation
     #: True to return as soon as the rollout has started.
     detach: bool = False
@@ -74,6 +74,11 @@ class _StartRequest:
     @property
     def output(self) -> CommonOptions:
         return self.confirmation.output
+
+    @property
+    def is_unattended(self) -> bool:
+        """True for --reboot-if-needed, which usually runs from a timer."""
+        return self.options.reboot_if_needed
 
 
 def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
@@ -84,32 +89,38 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
 def _roll_out(request: _StartRequest) -> ExitCode:
     """Plan a rollout, start it once it is confirmed, and follow it to its end.
 
-    The plan changes no machine, but it waits for a preview from one node of each group. The exit code is FINDING if
-    even a successful rollout leaves differences between the cluster and the state store.
+    Planning changes no machine. It writes the new configurations to the Kubernetes API, so that one node of each group
+    can report what it would change. After the start, a coordinator on the control plane drives the rollout, even if
+    this process exits. The exit code is FINDING if the cluster still differs from the state store after the rollout.
+
+    Raises:
+        BusyError: If the request is to start a rollout while another one is unfinished.
+        RefusedError: If the plan is unsafe, differs from the one that --revision approves, or is not confirmed.
+        AgentError: If the rollout stops at a failed node. That node rolls back, and the finished nodes keep the change.
     """
     clock = SystemClock()
-    with request.cluster.add_cluster_options_to_hints(), request.cluster.open_api() as api:
+    with request.selection.add_cluster_options_to_hints(), request.selection.open_api() as api:
         previous = read_rollout(api)
-        if previous and not can_be_replaced(previous.rollout, is_unattended=request.rollout.reboot_if_needed):
-            return _show_unfinished(request, api, clock, previous.rollout)
+        if previous and not can_be_replaced(previous.rollout, is_unattended=request.is_unattended):
+            return _show_unfinished_or_refuse(request, api, clock, previous.rollout)
         cluster = _identify_cluster(request, api, previous)
-        draft = draft_rollout(api, clock, cluster, request.rollout)
+        draft = draft_rollout(api, clock, cluster, request.options)
         draft = _confirm_unencrypted_secrets(request, draft)
-        proposal = collect_previews_and_plan(api, clock, draft, request.rollout)
-        exit_code = _show_plan_or_confirm(request, proposal)
+        proposal = collect_previews_and_plan(api, clock, draft, request.options)
+        exit_code = _show_refuse_or_confirm(request, proposal)
         if exit_code is None:  # The operator has confirmed the plan.
             rollout = start_proposal(api, clock, proposal, replaces=previous)
-            monitor = RolloutMonitor(request.cluster, request.output, api, clock)
+            monitor = RolloutMonitor(request.selection, request.output, api, clock)
             exit_code = monitor.await_end(rollout, detach=request.detach)
     if exit_code is ExitCode.OK and proposal.leaves_work_undone:
         return ExitCode.FINDING
     return exit_code
 
 
-def _show_unfinished(request: _StartRequest, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
+def _show_unfinished_or_refuse(request: _StartRequest, api: KubeApi, clock: Clock, rollout: Rollout) -> ExitCode:
     """Print the status of the rollout that blocks a new one. Raise BusyError if the request was to start one."""
-    verify_cluster_name(request.cluster.get_named_cluster(), rollout)
-    RolloutMonitor(request.cluster, request.output, api, clock).print_status(rollout)
+    verify_cluster_name(request.selection.get_named_cluster(), rollout)
+    RolloutMonitor(request.selection, request.output, api, clock).print_status(rollout)
     if request.confirmation.yes and not request.confirmation.plan:
         raise BusyError(
             f"cannot start a rollout: rollout {rollout.id} is not finished",
@@ -121,7 +132,7 @@ def _show_unfinished(request: _StartRequest, api: KubeApi, clock: Clock, rollout
 
 def _identify_cluster(request: _StartRequest, api: KubeApi, previous: StoredRollout | None) -> TargetCluster:
     """Find the cluster's name and state store, and check that the kubeconfig leads to that cluster."""
-    named = request.cluster.get_named_cluster()
+    named = request.selection.get_named_cluster()
     nodes = list_nodes(api)
     name = resolve_cluster_name(named, nodes)
     if not named and not request.output.json:
@@ -131,12 +142,12 @@ def _identify_cluster(request: _StartRequest, api: KubeApi, previous: StoredRoll
     environment = read_unit_environment(LocalHost(), os.environ)
     cluster = TargetCluster(
         name=name,
-        source=locate_cluster(request.cluster.state, name, environment),
+        source=locate_cluster(request.selection.state, name, environment),
         environment=environment,
         last_rollout=previous.rollout if previous else None,
     )
     if all(node.applied is None for node in nodes):
-        context = request.cluster.get_context_cluster()
+        context = request.selection.get_context_cluster()
         require_named_cluster(api, name, context_cluster=context, state=cluster.state_store, environment=environment)
     return cluster
 
@@ -156,7 +167,7 @@ def _confirm_unencrypted_secrets(request: _StartRequest, draft: Draft) -> Draft:
     return allow_unsealed(draft, unsealed)
 
 
-def _show_plan_or_confirm(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
+def _show_refuse_or_confirm(request: _StartRequest, proposal: Proposal) -> ExitCode | None:
     """Show the plan, and return an exit code unless the operator approves it. Raise the error of a refused plan."""
     plan = _describe_plan(request, proposal)
     if plan.refused is not None:
@@ -183,7 +194,7 @@ def _describe_plan(request: _StartRequest, proposal: Proposal) -> CommandPlan:
         text=f"{text}\n",
         refused=refusal,
         is_empty=not plan.rollout.groups,
-        confirm_options=("--revision", proposal.digest, *request.rollout.repeated_options),
+        confirm_options=("--revision", proposal.digest, *request.options.repeated_options),
     )
 
 
@@ -204,7 +215,7 @@ def locate_cluster(option: str, cluster: str, environment: Mapping[str, str]) ->
 
 
 def _parse_request(arguments: argparse.Namespace) -> _StartRequest:
-    rollout = RolloutRequest(
+    options = RolloutRequest(
         instance_groups=tuple(arguments.instance_group),
         reboot=arguments.reboot,
         reboot_if_needed=arguments.reboot_if_needed,
@@ -222,8 +233,8 @@ def _parse_request(arguments: argparse.Namespace) -> _StartRequest:
         repeated_options=tuple(repeat_options(arguments, _REPEATED_OPTIONS)),
     )
     return _StartRequest(
-        cluster=parse_cluster_selection(arguments),
-        rollout=rollout,
+        selection=parse_cluster_selection(arguments),
+        options=options,
         confirmation=parse_confirmation(arguments),
         detach=arguments.detach,
     )

@@ -289,13 +289,29 @@ def test_hint_for_a_full_disk_names_the_directory_to_move(history: History, tmp_
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.slow)])
 def test_terminated_export_leaves_no_copy_of_the_data(history: History, tmp_path: Path, number: signal.Signals) -> None:
-    options = (f"--backup-store=file://{history.store}", f"--binaries={etcd_binaries()}", f"--scratch={tmp_path}")
-    command = [sys.executable, "-m", "etcdmanager.cli", "export-snapshot", str(tmp_path / "snapshot.db"), *options]
+    binaries = install_etcd_that_never_serves(tmp_path / "bin")
+    scratch = tmp_path / "scratch"
+    scratch.mkdir()
+    options = (f"--backup-store=file://{history.store}", f"--binaries={binaries}", f"--scratch={scratch}")
+    command = [sys.executable, "-m", "etcdmanager.cli", "export-snapshot", str(scratch / "snapshot.db"), *options]
+
     with subprocess.Popen(command) as process:
-        wait_until(lambda: any(tmp_path.glob("*/etcd.log")))
+        wait_until(lambda: (binaries / "started").exists() or process.poll() is not None)
         process.send_signal(number)
 
-    assert (process.returncode, list(tmp_path.iterdir())) == (130, [])
+    assert (process.returncode, list(scratch.iterdir())) == (130, [])
+
+
+def install_etcd_that_never_serves(directory: Path) -> Path:
+    """A real etcd could finish the export before the test sends its signal."""
+    directory.mkdir()
+    (directory / "etcdutl").symlink_to(etcd_binaries() / "etcdutl")
+    (directory / "etcd").write_text(
+        f'#!/bin/sh\n[ "$1" = --version ] && exec {etcd_binaries()}/etcd "$1"\n'
+        f": >{directory}/started\nexec /bin/sleep 300\n"
+    )
+    (directory / "etcd").chmod(0o755)
+    return directory
 
 
 def upstream_store(directory: Path, version: str = VERSION) -> Path:

@@ -55,7 +55,8 @@ def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
     """Replace the data of an etcd cluster with a backup or an earlier state, or only show the plan.
 
     The cluster is not changed before the restore is queued in the backup store. The leader then performs the restore,
-    even if this process exits. The state of Kubernetes afterwards does not affect the exit code.
+    even if this process exits. A restore that no leader starts within the timeout expires. The state of Kubernetes
+    afterwards does not affect the exit code.
 
     Raises:
         RefusedError: If a safety rule forbids the restore, or the confirmation fails.
@@ -63,13 +64,14 @@ def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
         VerificationError: If the backup is corrupt.
         BusyError: If another restore is queued or in progress.
         DeadlineError: If the restore makes no progress within the timeout.
+        AgentError: If the leader reports that the restore has failed.
     """
     request.require_matching_cluster_name()
-    proposal = _choose_data_and_evaluate_rules(request)
-    if (exit_code := _show_plan_or_confirm(request, proposal)) is not None:
+    proposal = _plan_without_writing(request)
+    if (exit_code := _show_refuse_or_confirm(request, proposal)) is not None:
         return exit_code
 
-    plan = _replay_deltas_if_point_in_time(request, proposal)
+    plan = _store_new_backup_if_point_in_time(request, proposal)
     _print_unseen_warnings(request, proposal, plan)
     queued = _queue_for_leader(request, plan)
     if not request.should_wait:
@@ -125,7 +127,7 @@ class _Proposal:
     kubernetes: KubernetesSurvey
 
 
-def _choose_data_and_evaluate_rules(request: RestoreBackupRequest) -> _Proposal:
+def _plan_without_writing(request: RestoreBackupRequest) -> _Proposal:
     """Find the full backup or the deltas that have the requested data, and evaluate the safety rules. Read-only."""
     at = request.point.at if request.point is not None else ""
     backup = choose_backup(request.target, request.backup, at, on_warning=show_message)
@@ -134,7 +136,7 @@ def _choose_data_and_evaluate_rules(request: RestoreBackupRequest) -> _Proposal:
     return _propose_full_backup(request, backup or request.backup)
 
 
-def _show_plan_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) -> ExitCode | None:
+def _show_refuse_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) -> ExitCode | None:
     """Return an exit code if the plan is only shown, or None if the restore is allowed and confirmed."""
     plan = proposal.plan
     if isinstance(plan, PointInTimePlan):
@@ -148,7 +150,7 @@ def _show_plan_or_confirm(request: RestoreBackupRequest, proposal: _Proposal) ->
     return exit_code
 
 
-def _replay_deltas_if_point_in_time(request: RestoreBackupRequest, proposal: _Proposal) -> RestorePlan:
+def _store_new_backup_if_point_in_time(request: RestoreBackupRequest, proposal: _Proposal) -> RestorePlan:
     """Return the plan for a full backup, because the leader restores nothing else.
 
     For a point in time, replay the deltas into a new backup in the store, and evaluate the safety rules again.

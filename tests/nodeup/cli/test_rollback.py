@@ -21,6 +21,7 @@ from nodeup.engine.undo_records import (
     write_change,
     write_run,
 )
+from nodeup.run.hold import HOLD_FILE
 from tests.support.node_directory import OS_RELEASE, Node
 
 pytestmark = pytest.mark.extended
@@ -145,6 +146,16 @@ def test_apply_lists_unfinished_steps_if_max_time_is_exceeded(node: Node) -> Non
 
     assert "timed out after --max-time 0s; not done: " in text
     node.apply("--max-time", "5m")
+
+
+def test_invalid_max_time_is_refused_before_the_hold_is_lifted(applied: Node) -> None:
+    hold = applied.root / HOLD_FILE.lstrip("/")
+    hold.parent.mkdir(parents=True, exist_ok=True)
+    hold.write_text("")
+
+    applied.apply("--lift-hold", "--max-time", "soon", code=3)
+
+    assert hold.exists()
 
 
 def test_rollback_on_failure_reverts_failed_apply(applied: Node) -> None:
