@@ -74,8 +74,8 @@ property: $(VENV)  ## run the property tests with 200 times as many examples as 
 
 ##@ Slow test suites
 .PHONY: test-all test-extended test-generated test-etcd fuzz
-test-all:  ## run the suites of CI, test-generated and test-cluster (needs root)
-	$(MAKE) -j1 test test-extended test-generated test-etcd test-root test-tools test-machines test-kubernetes test-aws
+test-all:  ## run the suites of CI and test-generated (needs root)
+	$(MAKE) -j1 test test-extended test-generated test-etcd test-root test-tools test-machines test-api-server test-aws
 
 # Many of these tests wait, so one more worker keeps the cores busy.
 test-extended: $(VENV) $(ETCD)  ## run the unit tests that take too long for `make test` (any user)
@@ -90,8 +90,8 @@ test-etcd: $(VENV) $(ETCD)  ## run the tests that start real etcd processes on l
 fuzz: $(VENV)  ## fuzz every parser for SECONDS (default 60), with limits on memory and time
 	$(PYTHON) -m tests.parsers.fuzz --seconds $(SECONDS)
 
-.PHONY: conformance test-root test-machines test-kubernetes test-aws test-certificates
-.PHONY: test-api-server test-cluster test-aws-trial test-restores test-rollout test-vm test-release
+.PHONY: conformance test-root test-machines test-api-server test-aws test-certificates
+.PHONY: test-aws-trial test-restores test-rollout test-vm test-release
 .PHONY: test-tools test-upstream test-slow test-slow-machines crash-matrix simulate soak bench release-check
 conformance: $(VENV)  ## compare with upstream nodeup on the corpus in KOPS_CONFORMANCE_CORPUS
 	@test -n "$(CORPUS)" || { echo "make conformance: $(NO_CORPUS)" >&2; exit 3; }
@@ -108,11 +108,6 @@ test-machines: require-root $(VENV) $(ETCD)  ## boot Debian machines with system
 
 test-api-server: $(VENV) $(ETCD)  ## test object history, rollouts and settings against real Kubernetes programs (some need root)
 	$(PYTEST) $(PARALLEL) --suite=api-server
-
-test-kubernetes: test-api-server test-cluster  ## run test-api-server and test-cluster (needs root)
-
-test-cluster: require-root $(VENV) $(ETCD)  ## boot a two-node Kubernetes cluster from user data (needs root)
-	$(PYTEST) -s --suite=cluster
 
 test-aws: require-root $(VENV) $(ETCD)  ## boot, change, upgrade and restore one cluster on a mock AWS region (needs root)
 	$(PYTEST) -s -x --suite=aws

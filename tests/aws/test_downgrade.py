@@ -18,7 +18,6 @@ from agents.exit_codes import ExitCode
 from tests.aws.cluster import running_cluster
 from tests.aws.installation import CLUSTER, WORKER_GROUP
 from tests.aws.kops_installation import KOPS, KopsInstallation
-from tests.aws.pending_reboot import assert_only_pending_node_reboots_within_window
 from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_kubelet_versions
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
@@ -53,14 +52,9 @@ class InstallationWithBundledEtcd(KopsInstallation):
 def workstation(executable: Path) -> Iterator[Workstation]:
     etcd_binaries("3.6.14")  # Skips the tests if the image of etcd 3.6 would contain an older release.
     with running_cluster(executable, InstallationWithBundledEtcd) as cluster:
+        cluster.wait_until_healthy(within=1500)
+        cluster.wait_for_reports()
         yield Workstation(cluster, cluster.installation)
-
-
-def test_only_the_node_with_a_pending_reboot_restarts_in_its_window(workstation: Workstation) -> None:
-    workstation.cluster.wait_until_healthy(within=1500)
-    workstation.cluster.wait_for_reports()
-
-    assert_only_pending_node_reboots_within_window(workstation)
 
 
 def test_upgrade_changes_kubernetes_and_etcd(workstation: Workstation) -> None:

@@ -17,7 +17,9 @@ from agents.kube.node_annotations import parse_applied_configuration
 from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, CONTROL_PLANE_GROUP, ZONES
 from tests.aws.kops_installation import KOPS, KopsInstallation
+from tests.aws.pending_reboot import assert_only_pending_node_reboots_within_window
 from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_kubelet_versions, list_nodes
+from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
 
 pytestmark = [
@@ -65,6 +67,10 @@ def test_new_cluster_is_up_to_date(cluster: Cluster) -> None:
     cluster.wait_for_reports()
 
     assert_up_to_date(cluster)
+
+
+def test_only_the_node_with_a_pending_reboot_restarts_in_its_window(cluster: Cluster, kops: KopsInstallation) -> None:
+    assert_only_pending_node_reboots_within_window(Workstation(cluster, kops))
 
 
 def test_setting_label_and_taint_reach_workers_without_group_label(cluster: Cluster, kops: KopsInstallation) -> None:

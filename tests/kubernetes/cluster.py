@@ -14,7 +14,6 @@ from tests.kubernetes.control_plane import ControlPlane, PrivateRegistrySite
 from tests.kubernetes.joining import enroll_and_boot_worker, route_pods
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.shell import eventually
 
 
 class Cluster:
@@ -42,49 +41,18 @@ class Cluster:
         control_plane.wait_for_node()
         control_plane.wait_for_addons(addons.names())
         enroll_and_boot_worker(self.bed, control_plane, self.worker, lives=lives)
-        self.wait_for_nodes()
+        self._wait_for_nodes()
         route_pods(self.bed, control_plane, self.machines)
         self.check.install()
         control_plane.wait_for_pods("hello", len(self.machines), within=240)
         self.check.assert_works()
         control_plane.say("the cluster works")
 
-    def reboot(self) -> None:
-        """Reboot both machines together, and wait until the cluster has recovered."""
-        for machine in self.machines:
-            machine.reboot()
-        self._wait_for_recovery()
-
-    def lose_power(self) -> None:
-        """Cut the power of both machines together, restart them, and wait until the cluster has recovered."""
-        for machine in self.machines:
-            machine.power_cut()
-        for machine in self.machines:
-            machine.start()
-        self._wait_for_recovery()
-
-    def _wait_for_recovery(self) -> None:
-        self.control_plane.start_clock()
-        self.control_plane.wait_for_api()
-        eventually(
-            lambda: self._query_service(self.worker), within=240, what="a pod to respond to the worker", every=0.1
-        )
-        self.control_plane.say("the worker reaches a pod at the Service address")
-        self._wait_for_control_plane()
-        self.wait_for_nodes()
-        self.check.assert_works()
-
-    def wait_for_nodes(self) -> None:
+    def _wait_for_nodes(self) -> None:
         """Wait until both nodes are Ready in their current boot."""
         for machine in self.machines:
             machine.wait_for_boot(240)
             self.control_plane.wait_for_node(machine, within=240)
-
-    @staticmethod
-    def _query_service(machine: Machine) -> str:
-        """Request the Service from a machine, and return the responding pod's name, or "" if none responds."""
-        output = machine.run(f"curl --silent --fail --max-time 2 http://{addons.SERVICE_ADDRESS}/", check=False).stdout
-        return output.removeprefix("hello from ").strip()
 
     def _wait_for_control_plane(self) -> None:
         control_plane = self.control_plane

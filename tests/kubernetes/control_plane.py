@@ -22,7 +22,6 @@ ADDRESS = "10.222.0.11"
 ASSETS_URL = f"http://{GATEWAY}:{WEB_PORT}/assets"
 DISKS = {"vdb": "etcd-main", "vdc": "etcd-events"}
 #: The control plane components, in startup order.
-COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
 
 
 class KubernetesSite(Site):
@@ -183,20 +182,6 @@ def _readiness(node: dict[str, object]) -> str:
 def find_pid(machine: Machine, program: str) -> str:
     """Return the PID of the oldest process of a container's program, or "" if none is running."""
     return machine.run(f"pgrep -xo -f '/usr/local/bin/{program}( .*)?'", check=False).stdout.strip()
-
-
-def format_memory_usage(machine: Machine) -> str:
-    """Return the proportional set sizes of the machine's processes in MiB, largest first."""
-    text = machine.run(
-        'for d in /proc/[0-9]*; do awk -v n="$(cat $d/comm 2>/dev/null)" \'/^Pss:/ {print $2, '
-        "n}' $d/smaps_rollup 2>/dev/null; done"
-    ).stdout
-    sums: dict[str, int] = {}
-    for line in text.splitlines():
-        size, _, name = line.partition(" ")
-        sums[name] = sums.get(name, 0) + int(size)
-    parts = ", ".join(f"{name} {size // 1024}" for name, size in sorted(sums.items(), key=lambda item: -item[1])[:12])
-    return f"{sum(sums.values()) // 1024} MiB: {parts}"
 
 
 def collect_diagnostics(machine: Machine) -> str:

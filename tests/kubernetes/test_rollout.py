@@ -22,7 +22,7 @@ from nodeup.cluster.rollout.objects.secrets import SECRETS_PATH
 from nodeup.cluster.rollout.objects.store import parse_rollout
 from tests.kubernetes import addons
 from tests.kubernetes.assets import kubernetes_version
-from tests.kubernetes.control_plane import collect_diagnostics
+from tests.kubernetes.control_plane import collect_diagnostics, find_pid
 from tests.kubernetes.programs import kubernetes_programs, older_kubernetes_programs
 from tests.kubernetes.rollout_checks import (
     APPROVE,
@@ -394,6 +394,17 @@ def test_drift_appears_on_the_node_and_clears_after_an_apply(cluster: ThreeNodeC
     assert "nodeup apply" in description
     nodeup(worker, "apply")
     kubectl(f"wait node/{worker.name} --for condition=ConfigurationDrift=false --timeout 55s")
+
+
+def test_apply_restores_deleted_manifest_and_its_pod(cluster: ThreeNodeCluster) -> None:
+    machine = cluster.members[0].machine
+    machine.run("rm /etc/kubernetes/manifests/kube-scheduler.manifest")
+    eventually(lambda: not find_pid(machine, "kube-scheduler"), within=90, what="kube-scheduler to stop", every=0.5)
+
+    nodeup(machine, "apply")
+
+    eventually(lambda: find_pid(machine, "kube-scheduler"), within=90, what="kube-scheduler", every=0.5)
+    nodeup(machine, "verify")
 
 
 def test_remove_node_drains_and_deletes_a_worker(cluster: ThreeNodeCluster, workstation: Workstation) -> None:

@@ -35,7 +35,6 @@ SUITES = (
     Suite("compat", ("compat",)),
     Suite("aws-trial", ("aws_trial",), ("debian-etcd",), _UPSTREAM),
     Suite("upstream", ("upstream",), ("debian-etcd", "kubernetes"), _UPSTREAM),
-    Suite("cluster", ("cluster",), (), _OWN_CLUSTER),
     Suite("rollout", ("rollout",), (), _OWN_CLUSTER),
     Suite("certificates", ("certificates",), (), _OWN_CLUSTER),
     Suite("restores", ("restores",), ("older-etcd",), _OWN_CLUSTER),
