@@ -83,10 +83,9 @@ def check_restore(
         )
     view = control.observe()
     stuck = _find_superseded_restore(target, control, view, supersede=overrides.supersede)
-    names = none_on_error(SpecError, lambda: lookup_kops_etcd_cluster(target.etcd))
     request = RestoreOptions(
         cluster=target.kops_cluster,
-        etcd_cluster=names.cluster_name if names is not None else "",
+        etcd_cluster=_get_kops_etcd_name(target),
         discard_newer=overrides.discard_newer,
         again=overrides.again,
         clone=overrides.clone,
@@ -122,6 +121,12 @@ def check_restore(
         for entry in check_restore_rules(request, chosen, situation)
     )
     return RestoreCheckResult(chosen=chosen, found=situation, refused=refused, supersedes=stuck)
+
+
+def _get_kops_etcd_name(target: Target) -> str:
+    """Return the name that kops gives the etcd cluster. Without kops it can have any name, so return ""."""
+    names = none_on_error(SpecError, lambda: lookup_kops_etcd_cluster(target.etcd))
+    return names.cluster_name if names is not None and target.kops_cluster else ""
 
 
 def find_restore_refusal(judgement: RestoreCheckResult) -> RefusedError | None:

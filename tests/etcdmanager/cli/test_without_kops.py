@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,9 +17,12 @@ from etcdmanager.cli import SUBCOMMANDS, run_command_line
 from etcdmanager.commands.common.target import resolve_target
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.daemon.status.advice import strip_kops_hints
+from etcdmanager.stored.backups.storage.store import BackupStore
 from etcdmanager.stored.control.store import ControlStore
+from tests.fakes.leader import make_upstream_meta
 from tests.support.command_lines import get_subcommand_parser
 from tests.support.leader_status import THREE_MEMBERS, VERSION, make_leader_status
+from tests.support.snapshot import manifest, sample_backups, snapshot
 
 CLUSTER_SELECTION_OPTIONS = {"--state", "--name", "--backup-store", "--config", "--key-file"}
 KOPS_TERMS = re.compile(r"kops|nodeup|protokube|etcdClusters|/var/log/etcd")
@@ -107,6 +111,25 @@ def test_configured_cluster_name_is_printed_in_plan_and_accepted_as_confirmation
     assert "--yes --cluster orders" in plan
     assert not KOPS_TERMS.search(plan)
     assert run_command_line([*line, "--yes", "--cluster", name]) == code
+
+
+@pytest.mark.parametrize(("name", "code"), [((), ExitCode.OK), (("--name", "prod.example.com"), ExitCode.REFUSED)])
+def test_backup_of_etcd_cluster_with_any_name_is_restored_unless_kops_names_the_cluster(
+    store: LocalStore, capsys: pytest.CaptureFixture[str], name: tuple[str, ...], code: ExitCode
+) -> None:
+    sample = sample_backups(Path(store.url.removeprefix("file://")))
+    backup = sample.newest
+    content = snapshot(sample.keys)
+    recorded = replace(manifest(content), cluster="", etcd_cluster="orders")
+    store.delete("control/_status.json")
+    BackupStore(store).write_snapshot(backup, [content])
+    BackupStore(store).commit(backup, make_upstream_meta(), recorded)
+
+    result = run_command_line(
+        ["restore-backup", backup, "--discard-newer", "--plan", "--backup-store", store.url, *name]
+    )
+
+    assert (result, "S8-other-cluster" in capsys.readouterr().out) == (code, code is ExitCode.REFUSED)
 
 
 def test_doctor_gives_no_kops_hints_without_kops(
