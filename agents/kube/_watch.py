@@ -155,7 +155,7 @@ class Watch:
                 self._lists_since_event = 0
                 yield kind, document
                 self.version = document["metadata"]["resourceVersion"]
-        if self._measure_since(self._watch_start) < timeout - _TIMEOUT_TOLERANCE:
+        if self._measure_since(self._watch_start) < max(timeout - _TIMEOUT_TOLERANCE, timeout / 2):
             raise WatchClosedError("the API server ended the watch")
         self._outage_start = None
 

@@ -153,6 +153,12 @@ def test_deadline_limits_timeouts_and_delays():
     assert server.delays == [3]
 
 
+def test_watch_that_ends_at_once_is_delayed_in_the_last_second_too():
+    server = ScriptedServer([], [])
+    follow(server, lists=False, deadline=1, retry_interval=2 * SECOND)
+    assert (server.requests, server.delays) == (["watch"], [1])
+
+
 def test_one_attempt_is_made_after_the_deadline():
     server = ScriptedServer([5])
     follow(server, lists=False, deadline=-5)
