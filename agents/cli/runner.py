@@ -81,7 +81,7 @@ def run_with_error_handling(act: Callable[[], int], *, as_json: bool = False) ->
     file) is printed as one line, and -v adds the traceback. Any other exception is a bug and propagates with its
     traceback.
     """
-    _prepare_output_streams()
+    _prepare_output_streams(as_json=as_json)
     try:
         code = act()
         with explain_output_errors(), ignore_closed_pipe():
@@ -107,20 +107,21 @@ def run_with_error_handling(act: Callable[[], int], *, as_json: bool = False) ->
     return code
 
 
-def _prepare_output_streams() -> None:
+def _prepare_output_streams(*, as_json: bool) -> None:
     """Make sure that stdout and stderr exist and can encode any text.
 
     Python sets a stream to None if the caller closed it (`>&-`). Characters that the terminal's encoding lacks, and
     undecodable bytes in file names, are written as backslash escapes. By default Python escapes them only on stderr and
-    raises an error on stdout.
+    raises an error on stdout. JSON is always UTF-8 (RFC 8259), and does not allow those escapes.
     """
     if sys.stdout is None or sys.stderr is None:
         # No `with` block is used, because the stream must stay open until the process exits.
         devnull = Path(os.devnull).open("w", encoding="utf-8")  # noqa: SIM115
         sys.stdout = sys.stdout or devnull
         sys.stderr = sys.stderr or devnull
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8" if as_json else None, errors="backslashreplace")
 
 
 def _convert_os_error(error: OSError) -> AgentError:

@@ -193,6 +193,16 @@ def test_unencodable_output_is_escaped_instead_of_failing(encoding: str, shown: 
     assert (result.stdout.strip(), result.stderr) == (shown, b"")
 
 
+@pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
+def test_json_is_utf8_in_every_locale(encoding: str) -> None:
+    code = (
+        "from agents.cli.runner import run_with_error_handling\n"
+        r"""run_with_error_handling(lambda: print('["na\xefve"]') or 0, as_json=True)"""
+    )
+    output = subprocess.check_output([sys.executable, "-c", code], env={"PYTHONIOENCODING": encoding})
+    assert json.loads(output) == ["naïve"]
+
+
 def test_error_reports_that_command_completed_if_only_writing_its_output_failed() -> None:
     code = (
         "from agents.cli.output import *; from agents.cli.runner import *\n"
