@@ -150,9 +150,9 @@ def parse_arguments(argv: Sequence[str]) -> CtlArguments:
     Raises:
         SpecError: If a flag or its value is invalid.
     """
-    # Flags after the command are ignored, as with upstream. A change must not start if one of them is --dry-run.
-    if any(word.lstrip("-").startswith("dry-run") for word in argv):
-        raise SpecError("etcd-manager-ctl does not support --dry-run; use etcd-manager, which shows a plan first")
+    # Flags after the command are ignored, as with upstream. A change must not start if one of them asks for a plan.
+    if any(word.startswith("-") and word.lstrip("-").startswith(("dry", "plan")) for word in argv):
+        raise SpecError("etcd-manager-ctl does not support --dry-run or --plan; use etcd-manager, which shows a plan")
     values, positionals = parse_flags_with_defaults([_ALIASES.get(word, word) for word in argv], _FLAGS)
     if not values["member-count"].isdecimal():
         raise SpecError(f"invalid value {values['member-count']!r} for flag -member-count")

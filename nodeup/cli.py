@@ -85,6 +85,9 @@ def _configure_subcommand(parser: argparse.ArgumentParser, name: str) -> None:
 def _plan_apply(arguments: argparse.Namespace) -> ExitCode:
     """Run `apply --dry-run`."""
     from nodeup.commands import plan
+    from nodeup.commands.options import build_session_options
+    from nodeup.run.hold import refuse_if_hold_file_exists
+    from nodeup.session.options import open_host
 
     if arguments.only or arguments.accept_stored_config:
         raise SpecError(
@@ -92,6 +95,8 @@ def _plan_apply(arguments: argparse.Namespace) -> ExitCode:
             code="usage",
             hint="omit that option to see everything that a plain apply would change",
         )
+    if not arguments.lift_hold:
+        refuse_if_hold_file_exists(open_host(build_session_options(arguments)))
     return plan.run(argparse.Namespace(**vars(arguments), no_diff=False))
 
 

@@ -240,5 +240,6 @@ def test_upstream_style_tool_accepts_json_and_does_not_ignore_dry_run(run: Run, 
     program = f"etcd-manager-ctl -backup-store={tmp_path}"
 
     assert run(f"{program} configure-cluster --dry-run")[0] == 2
+    assert run(f"{program} configure-cluster --plan")[0] == 2
     assert not any(tmp_path.iterdir())
     assert json.loads(run(f"{program} --json list-backups")[1])["kind"] == "BackupList"

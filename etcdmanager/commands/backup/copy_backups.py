@@ -64,6 +64,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         only=arguments.only or ("latest" if arguments.latest else ""),
     )
     if is_dry_run(arguments):
+        if arguments.with_keys:
+            _open_directory(cluster)
         _print_plan(get_common_options(arguments), source, target, missing)
         return ExitCode.OK
     steps = StepReporter()

@@ -17,8 +17,10 @@ from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.errors import AgentError
 from agents.exit_codes import ExitCode
+from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
+from etcdmanager.commands.cluster._request_plan import refuse_if_paused
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
@@ -76,20 +78,22 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         text=text,
         refused=no_room if report_problem is None else report_problem.to_error(),
     )
+    timeout = parse_human_duration(arguments.timeout)
+    plan = refuse_if_paused(plan, target.control.observe().pause, expiry=datetime.now(UTC) + timeout)
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
-    timeout = parse_human_duration(arguments.timeout)
     responses: list[MemberResponse] = []
     for row in rows:
         try:
-            response = request_member_change(
-                target,
-                MemberOperation.DEFRAGMENT,
-                row.name,
-                timeout=timeout,
-                reason=arguments.reason,
-                on_interrupt=print_status,
-            )
+            with interrupt_on_termination():
+                response = request_member_change(
+                    target,
+                    MemberOperation.DEFRAGMENT,
+                    row.name,
+                    timeout=timeout,
+                    reason=arguments.reason,
+                    on_interrupt=print_status,
+                )
         except AgentError:
             for earlier in responses:
                 print_status(earlier.text)

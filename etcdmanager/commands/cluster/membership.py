@@ -12,9 +12,12 @@ from datetime import UTC, datetime
 from agents.cli.confirm import CommandPlan, add_confirmation_options, show_plan_or_confirm
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
+from agents.errors import RefusedError
 from agents.exit_codes import ExitCode
+from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
+from etcdmanager.commands.cluster._request_plan import refuse, refuse_if_paused
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.target import add_target_options, resolve_target
 from etcdmanager.daemon.status.liveness import read_live_report
@@ -82,12 +85,14 @@ def _run(arguments: argparse.Namespace, verb: MemberOperation) -> ExitCode:
         removal = plan_member_removal(report, verb, name, datetime.now(UTC))
         member = removal.member
         plan = _build_removal_plan(target, verb, removal)
+    timeout = parse_human_duration(arguments.timeout)
+    plan = refuse_if_paused(plan, target.control.observe().pause, expiry=datetime.now(UTC) + timeout)
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
-    timeout = parse_human_duration(arguments.timeout)
-    response = request_member_change(
-        target, verb, member, timeout=timeout, reason=arguments.reason, on_interrupt=print_status
-    )
+    with interrupt_on_termination():
+        response = request_member_change(
+            target, verb, member, timeout=timeout, reason=arguments.reason, on_interrupt=print_status
+        )
     content = {"verb": verb.value, "member": member, "request": response.id, "text": response.text, "changed": True}
     print_result(get_common_options(arguments), "MemberResult", content, response.text)
     return ExitCode.OK
@@ -98,9 +103,13 @@ def _build_move_plan(report: ClusterReport, member: str) -> CommandPlan:
         f"raft leadership would move from {report.cluster.raft_leader or '(no leader)'} to {member}; "
         "writes pause for less than a second"
     )
-    return CommandPlan(
+    plan = CommandPlan(
         kind="MemberPlan", document={"verb": "move-leader", "member": member, "changed": False}, text=text
     )
+    if report.cluster.has_quorum:
+        return plan
+    hint = "to find the cause, run: etcd-manager doctor"
+    return refuse(plan, RefusedError("cannot move the raft leadership without quorum", code="no-quorum", hint=hint))
 
 
 def _build_removal_plan(target: Target, verb: MemberOperation, removal: MemberRemoval) -> CommandPlan:

@@ -48,10 +48,10 @@ def request_member_change(
         not_after=now + timeout,
     )
     requests = target.control.member_requests
-    requests.submit(request)
-    target.wake_leader()
-    target.record_event(verb.value, f"requested {verb.value} {name}", request.reason)
     try:
+        requests.submit(request)
+        target.wake_leader()
+        target.record_event(verb.value, f"requested {verb.value} {name}", request.reason)
         response = poll_for_response(lambda: requests.read_response(request.id), within=timeout)
     except KeyboardInterrupt:
         on_interrupt(f"{verb.value} {name} {_cancel_request(requests, request, target)}")

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import signal
+import subprocess
+import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from agents.exit_codes import ExitCode
+from agents.stores.local import LocalStore
 from etcdmanager.cli import run_command_line
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.leader_status import (
@@ -18,6 +22,7 @@ from tests.support.leader_status import (
     make_member_status,
     make_store_with_status,
 )
+from tests.support.recorded_cluster import wait_until
 from tests.support.snapshot import sample_backups
 
 CONSENT = f"--yes --cluster {CLUSTER}"
@@ -27,6 +32,18 @@ REQUEST = f"{CONSENT} --timeout 1ms"
 
 def read_tree(directory: Path) -> dict[Path, bytes | None]:
     return {path: path.read_bytes() if path.is_file() else None for path in directory.rglob("*")}
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStore:
+    for name in ("KOPS_STATE_STORE", "KOPS_CLUSTER_NAME"):
+        monkeypatch.delenv(name, raising=False)
+    store = make_store_with_status(tmp_path)
+    members = [make_member_status(member["name"], dbSizeBytes=1 << 20) for member in THREE_MEMBERS]
+    store.write("control/_status.json", make_leader_status(*members, commonVersions=[VERSION, "3.5.30"]))
+    ControlStore(store).write_created_marker(datetime.now(UTC))
+    sample_backups(Path(store.url.removeprefix("file://")))
+    return store
 
 
 @pytest.mark.parametrize(
@@ -44,15 +61,8 @@ def read_tree(directory: Path) -> dict[Path, bytes | None]:
     ids=lambda line: line.split()[0],
 )
 def test_dry_run_changes_nothing_although_the_command_would(
-    line: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    line: str, store: LocalStore, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for name in ("KOPS_STATE_STORE", "KOPS_CLUSTER_NAME"):
-        monkeypatch.delenv(name, raising=False)
-    store = make_store_with_status(tmp_path)
-    members = [make_member_status(member["name"], dbSizeBytes=1 << 20) for member in THREE_MEMBERS]
-    store.write("control/_status.json", make_leader_status(*members, commonVersions=[VERSION, "3.5.30"]))
-    ControlStore(store).write_created_marker(datetime.now(UTC))
-    sample_backups(Path(store.url.removeprefix("file://")))
     words = [*line.format(directory=tmp_path).split(), "--backup-store", store.url]
     before = read_tree(tmp_path)
 
@@ -64,3 +74,35 @@ def test_dry_run_changes_nothing_although_the_command_would(
     assert read_tree(tmp_path) == before
     run_command_line(words)
     assert read_tree(tmp_path) != before
+
+
+@pytest.mark.parametrize("line", ["defrag", "move-leader", "replace-member etcd-b"])
+def test_request_and_its_dry_run_are_refused_if_a_pause_outlasts_the_timeout(
+    line: str, store: LocalStore, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = [*line.split(), *CONSENT.split(), "--backup-store", store.url]
+    assert run_command_line(["pause", "--for", "1h", "--backup-store", store.url]) == ExitCode.OK
+
+    assert run_command_line([*words, "--dry-run"]) == ExitCode.REFUSED
+    assert "Refused (paused)" in capsys.readouterr().out
+    assert run_command_line(words) == ExitCode.REFUSED
+    assert run_command_line([*words, "--dry-run", "--timeout", "2h"]) == ExitCode.OK
+
+
+def test_dry_run_of_move_leader_is_refused_without_quorum(store: LocalStore) -> None:
+    store.write("control/_status.json", make_leader_status(*THREE_MEMBERS, hasQuorum=False))
+
+    assert run_command_line(["move-leader", "etcd-b", "--dry-run", "--backup-store", store.url]) == ExitCode.REFUSED
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("command", ["defrag", "move-leader"])
+def test_terminated_command_cancels_its_request(command: str, store: LocalStore) -> None:
+    words = [sys.executable, "-m", "etcdmanager.cli", command, *CONSENT.split(), "--backup-store", store.url]
+
+    with subprocess.Popen(words) as process:
+        wait_until(lambda: ControlStore(store).observe().member_requests)
+        process.send_signal(signal.SIGTERM)
+
+    assert process.returncode == ExitCode.INTERRUPTED
+    assert not ControlStore(store).observe().member_requests

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 import pytest
 
 from agents.exit_codes import ExitCode
+from agents.host.rooted import RootedHost
+from nodeup.run.hold import place_hold
 from tests.support.node_directory import Node, tree
 
 pytestmark = pytest.mark.extended
@@ -28,3 +32,11 @@ def test_dry_run_reports_pending_changes_and_makes_none(applied: Node, line: str
     applied.nodeup(*words, "--root", str(applied.root), "--dry-run", code=ExitCode.FINDING)
 
     assert tree(applied.root) == before
+
+
+def test_dry_run_of_apply_is_refused_by_a_hold_that_it_would_not_lift(applied: Node) -> None:
+    place_hold(RootedHost(applied.root), reason="held by a test", now=datetime.now(UTC))
+
+    applied.apply("--dry-run", code=ExitCode.REFUSED)
+    applied.apply("--dry-run", "--lift-hold")
+    applied.apply(code=ExitCode.REFUSED)
