@@ -144,7 +144,7 @@ def _list_suite_steps(suite: Suite) -> Iterator[Step]:
     assert files, f"make {suite.target} lists no tests:\n{listing}"
     for file in files:
         yield Step(
-            name=f"{suite.target} {file}", command=_build_command(suite, "--strict-skips", "--durations=5", file)
+            name=f"{suite.target} {file}", command=_build_command(suite, "--strict-skips", "--durations=5", "-s", file)
         )
 
 
