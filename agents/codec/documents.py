@@ -65,9 +65,11 @@ def _load_yaml_documents(text: str | bytes, loader: type[Any], *, where: str) ->
         if isinstance(error, yaml.scanner.ScannerError) and error.context_mark:
             suspects.insert(1, error.context_mark.line)
         cause = _format_confusable_hint(decoded, suspects)
-        raise SpecError(
-            f"{where}:{line} not valid YAML: {error.problem or error.context}{cause}", code="yaml"
-        ) from error
+        problem = error.problem or error.context
+        # The libyaml of PyYAML 6.0.5 has a higher limit than ours, but can reach it first while it reads ahead.
+        if problem == "exceeded maximum nesting depth":
+            problem = TOO_DEEP_MESSAGE
+        raise SpecError(f"{where}:{line} not valid YAML: {problem}{cause}", code="yaml") from error
     except yaml.reader.ReaderError as error:
         # libyaml reports the position in bytes, so convert it to a character index.
         index = len(decoded.encode()[: error.position].decode(errors="ignore"))
