@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
-from agents.errors import NotFoundError, RefusedError, SpecError, none_on_error
+from agents.errors import NotFoundError, RefusedError, SpecError
 from agents.values.timestamps import format_second, format_timestamp
 from agents.values.versions import Version
-from etcdmanager.config.spec import ClusterSpec, lookup_kops_etcd_cluster
+from etcdmanager.config.spec import KOPS_CLUSTERS, ClusterSpec, manager_unit_name
 from etcdmanager.daemon.status.advice import insert_cluster_name
 from etcdmanager.daemon.status.read import read_report
 from etcdmanager.daemon.status.versions import read_cluster_versions
@@ -85,7 +85,7 @@ def check_restore(
     stuck = _find_superseded_restore(target, control, view, supersede=overrides.supersede)
     request = RestoreOptions(
         cluster=target.kops_cluster,
-        etcd_cluster=_get_kops_etcd_name(target),
+        etcd_cluster=_choose_expected_name(target, chosen.etcd_cluster),
         discard_newer=overrides.discard_newer,
         again=overrides.again,
         clone=overrides.clone,
@@ -123,10 +123,18 @@ def check_restore(
     return RestoreCheckResult(chosen=chosen, found=situation, refused=refused, supersedes=stuck)
 
 
-def _get_kops_etcd_name(target: Target) -> str:
-    """Return the name that kops gives the etcd cluster. Without kops it can have any name, so return ""."""
-    names = none_on_error(SpecError, lambda: lookup_kops_etcd_cluster(target.etcd))
-    return names.cluster_name if names is not None and target.kops_cluster else ""
+def _choose_expected_name(target: Target, recorded: str) -> str:
+    """Return the --cluster-name that the target's own backups record, or "" if it is unknown.
+
+    `recorded` is the name in the backup.
+    """
+    if target.configured_name:
+        # A report has only the manager's unit, which is the same for "etcd" and "main".
+        is_same = manager_unit_name(recorded) == manager_unit_name(target.configured_name)
+        return recorded if is_same else target.configured_name
+    kops_names = {row.kops_name: row.cluster_name for row in KOPS_CLUSTERS}
+    may_be_kops = bool(target.kops_cluster) or recorded in kops_names.values()
+    return kops_names.get(target.etcd, "") if may_be_kops else ""
 
 
 def find_restore_refusal(judgement: RestoreCheckResult) -> RefusedError | None:

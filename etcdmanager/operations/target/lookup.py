@@ -103,7 +103,8 @@ def find_target(
     )
     is_local = is_same_url(url, local_flags.get("backup-store", ""))
     configured = local_flags.get("cluster-name", "") if is_local else ""
-    name = cluster or kops_cluster_from_url(url) or configured
+    kops_cluster = cluster or kops_cluster_from_url(url)
+    name = kops_cluster or configured
     # Reading the cluster name from the store costs an extra request, so do it only for subcommands that prompt for that
     # name as confirmation.
     if not name and selection.typed_name is not None:
@@ -112,7 +113,8 @@ def find_target(
         cluster=selection.confirmation_name(url, name),
         etcd=kops_name,
         store=store,
-        kops_cluster=cluster or kops_cluster_from_url(url),
+        kops_cluster=kops_cluster,
+        configured_name="" if kops_cluster else name,
         kops_config_base=in_state_store.config_base if in_state_store else _find_config_base(selection, url, variables),
         key_file=selection.read_key_file(variables) or local_flags.get("backup-encryption-key-file", ""),
         require_encryption=selection.requires_encryption(variables, local_flags),

@@ -38,6 +38,7 @@ def find_node_target(
         # here.
         store=open_backup_store(url, environment=config.environment),
         kops_cluster=local_cluster,
+        configured_name="" if local_cluster else config.cluster_name,
         kops_config_base=config_base_from_url(url),
         key_file=selection.key_file or config.backup_encryption_key_file,
         require_encryption=config.require_encryption or selection.requires_encryption(os.environ, {}),

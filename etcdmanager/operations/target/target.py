@@ -35,6 +35,8 @@ class Target:
     store: Store
     #: The kops cluster name, or "" if neither the command line nor the store's URL contains it.
     kops_cluster: str = ""
+    #: Without kops, the managers' --cluster-name if a configuration or their last report has it. Otherwise "".
+    configured_name: str = ""
     #: The cluster's directory in the kops state store, or "" if it is unknown.
     kops_config_base: str = ""
     #: The file with the keys for encrypted backups, or "" if none was specified.

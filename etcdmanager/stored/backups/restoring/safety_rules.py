@@ -274,7 +274,7 @@ def _check_other_cluster(
         code="S8-other-cluster",
         reason=(
             f"the backup belongs to {chosen.cluster or '?'} / {chosen.etcd_cluster or '?'}, "
-            f"not to {intent.cluster} / {intent.etcd_cluster}"
+            f"not to {intent.cluster or '?'} / {intent.etcd_cluster}"
         ),
         override="--clone",
     )
