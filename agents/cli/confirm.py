@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from agents.cli._conventions import is_dry_run
 from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.suggested_commands import complete_commands
@@ -79,7 +80,9 @@ def require_confirmed_cluster(arguments: argparse.Namespace, cluster: str) -> No
 
     `show_plan_or_confirm` checks this too. Call it earlier to reject a wrong name before any other work.
     """
-    if cluster and arguments.yes and arguments.cluster != cluster:
+    # A dry run has no --yes, but must not accept a name that the real run rejects.
+    is_checked = cluster and (arguments.yes or (is_dry_run(arguments) and arguments.cluster))
+    if is_checked and arguments.cluster != cluster:
         found = arguments.cluster or "none"
         raise RefusedError(
             f"--yes requires --cluster {cluster}, found {found}; nothing was changed", code="cluster-name"

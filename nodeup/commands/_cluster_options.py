@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from agents.cli._conventions import is_dry_run
 from agents.cli.confirm import (
     CommandPlan,
     ConfirmationMode,
@@ -77,9 +78,10 @@ class ClusterSelection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Confirmation:
-    """The values of --plan, --yes and --cluster. The methods are the functions of `agents.cli.confirm`."""
+    """The values of --plan, --dry-run, --yes and --cluster. The methods are the functions of `agents.cli.confirm`."""
 
     plan: bool = False
+    dry_run: bool = False
     yes: bool = False
     cluster: str = ""
     output: CommonOptions
@@ -98,7 +100,12 @@ class Confirmation:
 
     def _to_arguments(self) -> argparse.Namespace:
         return argparse.Namespace(
-            plan=self.plan, yes=self.yes, cluster=self.cluster, json=self.output.json, no_color=not self.output.color
+            plan=self.plan,
+            dry_run=self.dry_run,
+            yes=self.yes,
+            cluster=self.cluster,
+            json=self.output.json,
+            no_color=not self.output.color,
         )
 
 
@@ -119,7 +126,11 @@ def parse_cluster_selection(arguments: argparse.Namespace) -> ClusterSelection:
 def parse_confirmation(arguments: argparse.Namespace) -> Confirmation:
     """Convert the options that confirm a change."""
     return Confirmation(
-        plan=arguments.plan, yes=arguments.yes, cluster=arguments.cluster or "", output=get_common_options(arguments)
+        plan=arguments.plan,
+        dry_run=is_dry_run(arguments),
+        yes=arguments.yes,
+        cluster=arguments.cluster or "",
+        output=get_common_options(arguments),
     )
 
 

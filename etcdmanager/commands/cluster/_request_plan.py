@@ -1,4 +1,4 @@
-"""Refuse the plan of a request that the leader would not start, so that a dry run predicts the real run. No I/O."""
+"""Refuse the plan of a request that the leader would not start, so that a dry run predicts the real run."""
 
 from __future__ import annotations
 

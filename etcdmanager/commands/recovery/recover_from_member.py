@@ -22,7 +22,7 @@ from agents.cli.options import get_common_options
 from agents.cli.output import print_result
 from agents.cli.tables import format_table
 from agents.codec.encode import encode_attributes
-from agents.errors import AgentError
+from agents.errors import AgentError, SpecError
 from agents.exit_codes import ExitCode
 from agents.values._counts import count_of
 from agents.values.durations import parse_human_duration
@@ -73,7 +73,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     """Compare the possible recovery sources, or recover from the named member."""
-    etcd, name = parse_etcd_and_name(arguments, wanted="[ETCD] [NAME]", default="")
+    etcd, name = _parse_etcd_and_member(arguments)
     target = resolve_target(arguments, etcd)
     require_managed_store(target.store)
     report, refusal = read_report_for_recovery(target)
@@ -128,6 +128,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     finished = FinishedRestore(kind="RecoveryResult", document=content, text=summary, receipt=receipt)
     print_restore_result(get_common_options(arguments), finished, survey, timeout, is_quiet=False)
     return ExitCode.OK
+
+
+def _parse_etcd_and_member(arguments: argparse.Namespace) -> tuple[str, str]:
+    etcd, name = parse_etcd_and_name(arguments, wanted="[ETCD] [NAME]", default="")
+    if not name and arguments.yes and not arguments.plan:
+        raise SpecError(
+            "--yes needs the name of a member; nothing was changed",
+            code="usage",
+            hint="omit --yes to compare the members' data",
+        )
+    return etcd, name
 
 
 def _format_advice(

@@ -106,3 +106,10 @@ def test_terminated_command_cancels_its_request(command: str, store: LocalStore)
 
     assert process.returncode == ExitCode.INTERRUPTED
     assert not ControlStore(store).observe().member_requests
+
+
+def test_dry_run_refuses_wrong_cluster_name(store: LocalStore) -> None:
+    words = ["prune", "--dry-run", "--yes", "--backup-store", store.url]
+
+    assert run_command_line([*words, "--cluster", "other"]) == ExitCode.REFUSED
+    assert run_command_line(words) == ExitCode.OK

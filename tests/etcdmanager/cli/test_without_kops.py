@@ -113,23 +113,47 @@ def test_configured_cluster_name_is_printed_in_plan_and_accepted_as_confirmation
     assert run_command_line([*line, "--yes", "--cluster", name]) == code
 
 
-@pytest.mark.parametrize(("name", "code"), [((), ExitCode.OK), (("--name", "prod.example.com"), ExitCode.REFUSED)])
-def test_backup_of_etcd_cluster_with_any_name_is_restored_unless_kops_names_the_cluster(
-    store: LocalStore, capsys: pytest.CaptureFixture[str], name: tuple[str, ...], code: ExitCode
+@pytest.mark.parametrize(
+    ("recorded", "known_from", "is_refused"),
+    [
+        ("orders", "config", False),
+        ("orders", "report", False),
+        ("orders", "nowhere", False),
+        ("blog", "config", True),
+        ("blog", "report", True),
+        ("etcd", "report", True),
+        ("etcd", "nowhere", False),
+        ("etcd-events", "nowhere", True),
+    ],
+)
+def test_restore_compares_cluster_name_of_backup_with_that_of_managers(
+    store: LocalStore, tmp_path: Path, capsys: pytest.CaptureFixture[str], recorded, known_from, is_refused
 ) -> None:
-    sample = sample_backups(Path(store.url.removeprefix("file://")))
-    backup = sample.newest
+    """All members are lost, so no cluster ID can tell the backups apart."""
+    sample = sample_backups(tmp_path / "bucket")
     content = snapshot(sample.keys)
-    recorded = replace(manifest(content), cluster="", etcd_cluster="orders")
-    store.delete("control/_status.json")
-    BackupStore(store).write_snapshot(backup, [content])
-    BackupStore(store).commit(backup, make_upstream_meta(), recorded)
-
-    result = run_command_line(
-        ["restore-backup", backup, "--discard-newer", "--plan", "--backup-store", store.url, *name]
+    BackupStore(store).write_snapshot(sample.newest, [content])
+    BackupStore(store).commit(
+        sample.newest, make_upstream_meta(), replace(manifest(content), cluster="", etcd_cluster=recorded)
     )
+    report = {**json.loads(make_leader_status()), "agent": "etcd-manager@orders"}
+    store.write("control/_status.json", json.dumps(report).encode())
+    if known_from != "report":
+        store.delete("control/_status.json")
+    selection = ("--backup-store", store.url)
+    if known_from == "config":
+        selection = ("--config", write_manager_config(store, tmp_path))
 
-    assert (result, "S8-other-cluster" in capsys.readouterr().out) == (code, code is ExitCode.REFUSED)
+    code = run_command_line(["restore-backup", "latest", "--discard-newer", "--plan", *selection])
+
+    assert code == (ExitCode.REFUSED if is_refused else ExitCode.OK)
+    assert ("S8-other-cluster: the backup belongs to" in capsys.readouterr().out) == is_refused
+
+
+def test_recovery_with_yes_but_without_member_is_a_usage_error(store: LocalStore) -> None:
+    words = ["recover-from-member", "--yes", "--cluster", "orders", "--backup-store", store.url]
+
+    assert run_command_line(words) == ExitCode.USAGE
 
 
 def test_doctor_gives_no_kops_hints_without_kops(
