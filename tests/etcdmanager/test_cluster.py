@@ -353,8 +353,8 @@ def run_object_store(kind: str) -> Iterator[tuple[str, dict[str, str]]]:
     "kind",
     [
         pytest.param("s3", marks=pytest.mark.s3),
-        "ceph",
-        "swift",
+        pytest.param("ceph", marks=pytest.mark.slow),
+        pytest.param("swift", marks=pytest.mark.slow),
         pytest.param(
             "another",
             marks=pytest.mark.skipif("TEST_STORE_URL" not in os.environ, reason="TEST_STORE_URL is not set"),

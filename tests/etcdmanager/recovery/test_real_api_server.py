@@ -299,6 +299,7 @@ def test_api_server_of_another_cluster_is_not_trusted(cluster: Cluster, tmp_path
     assert not found["impact"]["changes"]
 
 
+@pytest.mark.slow
 def test_exact_restore_reports_stale_objects_and_its_undo_ends_ready(cluster: Cluster) -> None:
     words = ("--exact", "--json", "--timeout", "30s", *cluster.on_node)
     result = json.loads(cluster.run("restore-backup", cluster.backup, *YES, *words))
