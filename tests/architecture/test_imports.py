@@ -467,3 +467,9 @@ def test_nodeup_status_does_not_import_the_engine_or_planners() -> None:
         name for name in result.stdout.split() if name.startswith(("nodeup.engine", "nodeup.planners", "nodeup.assets"))
     ]
     assert needless == []
+
+
+def test_idle_manager_does_not_load_the_object_history() -> None:
+    program = "import sys, etcdmanager.run; print(*(m for m in sys.modules if 'object_history' in m))"
+    result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert result.stdout.split() == [], "only a restore needs these modules, and each node runs two managers"

@@ -29,7 +29,6 @@ from agents.errors import (
 from agents.values.etcd_quota import effective_quota_bytes
 from etcdmanager.config.spec import ClusterSpec, _kops_config_base_from_url, kops_cluster_from_url
 from etcdmanager.daemon.member.loop import MemberController
-from etcdmanager.daemon.member.operations._keep_latest import KeepLatestJob
 from etcdmanager.daemon.member.operations.logical_restore import copy_backup_into_etcd
 from etcdmanager.daemon.member.runtime.local_etcd import LocalEtcd, LocalEtcdAddress
 from etcdmanager.daemon.member.storage.layout import validate_cluster_token
@@ -37,12 +36,9 @@ from etcdmanager.daemon.member.storage.restore_journal import RestoreIntent
 from etcdmanager.daemon.member.storage.trash import token_from_trash_name
 from etcdmanager.etcd._disk_space import need_to_defragment, require_space
 from etcdmanager.etcd.client import EtcdClient
-from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
 from etcdmanager.peering import messages as m
 from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
 from etcdmanager.peering.work import WorkKind
-from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
-from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.formats.key_sources import create_key_source
 from etcdmanager.stored.backups.formats.wal import read_log_end
 from etcdmanager.stored.backups.importing.salvage import DataDirectorySalvager, read_last_write_time
@@ -357,6 +353,12 @@ class MemberJobs:
         Raises:
             TransientError: If the local etcd does not run the restored data in quarantine.
         """
+        # These modules take 2 MiB, and only a restore needs them.
+        from etcdmanager.daemon.member.operations._keep_latest import KeepLatestJob
+        from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
+        from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
+        from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
+
         setup = self._member.setup
         address = await self._address()
         state = (await self._member.read_state()).state

@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
-from statistics import median_low
 
 from etcdmanager.stored.backups.storage.listing import ListedBackup
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX, BackupName
@@ -44,7 +43,10 @@ class UpstreamBackups:
     def interval(self) -> timedelta:
         """An estimate of the backup interval. It is at least the default, because each election adds a backup."""
         gaps = [later.taken_at - earlier.taken_at for earlier, later in pairwise(self.listed[-_BACKUPS_FOR_INTERVAL:])]
-        return max(median_low(gaps), _DEFAULT_INTERVAL) if gaps[1:] else _DEFAULT_INTERVAL
+        if not gaps[1:]:
+            return _DEFAULT_INTERVAL
+        median = sorted(gaps)[(len(gaps) - 1) // 2]  # Every manager loads this module, and `statistics` is large.
+        return max(median, _DEFAULT_INTERVAL)
 
     def age(self, now: datetime) -> timedelta:
         """Return the age of the newest backup."""
