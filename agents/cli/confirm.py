@@ -81,7 +81,7 @@ def require_confirmed_cluster(arguments: argparse.Namespace, cluster: str) -> No
     `show_plan_or_confirm` checks this too. Call it earlier to reject a wrong name before any other work.
     """
     # A dry run has no --yes, but must not accept a name that the real run rejects.
-    is_checked = cluster and (arguments.yes or (is_dry_run(arguments) and arguments.cluster))
+    is_checked = cluster and (arguments.yes or (is_dry_run(arguments) and vars(arguments).get("cluster")))
     if is_checked and arguments.cluster != cluster:
         found = arguments.cluster or "none"
         raise RefusedError(
