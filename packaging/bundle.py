@@ -123,7 +123,7 @@ unpack() (
   read_archive %(xz)d | tail -c +%(rest)d | extract_xz && wait $! && extract_zstd || { wait; rm -rf "$part"; exit 2; }
   list_files "$part" > "$part/.complete"
   flush || sync
-  # The Rust coreutils 0.0.17 replace a directory that appears between their check and the rename. flock is optional.
+  # The mv of the Rust coreutils 0.0.17 copies after any failed rename, so take turns. flock is optional.
   { flock -w 5 9; mv -T "$part" "$home"; } 2>/dev/null 9< "$part/.." && exit
   is_home_trusted && repair   # $home is damaged, or another process unpacked the same digest first
   failed=$? && rm -rf "$part" && [ "$failed" = 0 ]

@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
     if is_dry_run(arguments):
         if arguments.with_keys:
-            _open_directory(cluster)
+            _open_directory(cluster)  # Fails, as the real run does, if no state store is selected.
         _print_plan(get_common_options(arguments), source, target, missing)
         return ExitCode.OK
     steps = StepReporter()

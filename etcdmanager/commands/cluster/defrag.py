@@ -20,7 +20,7 @@ from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
-from etcdmanager.commands.cluster._request_plan import refuse_if_paused
+from etcdmanager.commands.cluster._request_plan import refuse, refuse_if_paused
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
@@ -63,21 +63,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     items = [{"member": row.name, "dbSizeBytes": row.db_size_bytes, "dbInUseBytes": bytes_in_use(row)} for row in rows]
     # A stale report is acceptable if only the plan is shown.
     report_problem = None if is_plan_only(arguments) else check_report_is_usable(report, datetime.now(UTC))
-    no_room = _check_disk_space(rows)
-    text = _format_plan_table(rows)
-    if no_room is not None:
-        text += f"\nRefused ({no_room.code}): {no_room}\n{no_room.hint}"
     plan = CommandPlan(
         kind="DefragPlan",
-        document={
-            **target.identity_fields,
-            "changed": False,
-            "items": items,
-            "refused": no_room.code if no_room else None,
-        },
-        text=text,
-        refused=no_room if report_problem is None else report_problem.to_error(),
+        document={**target.identity_fields, "changed": False, "items": items, "refused": None},
+        text=_format_plan_table(rows),
+        refused=None if report_problem is None else report_problem.to_error(),
     )
+    if (no_room := _check_disk_space(rows)) is not None:
+        plan = refuse(plan, no_room)
     timeout = parse_human_duration(arguments.timeout)
     plan = refuse_if_paused(plan, target.control.observe().pause, expiry=datetime.now(UTC) + timeout)
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
