@@ -1,4 +1,4 @@
-"""Refuse the plan of a request that the leader would not start, so that a dry run predicts the real run."""
+"""Say in the plan of a request why the leader would not start it, so that a dry run predicts the real run."""
 
 from __future__ import annotations
 
@@ -6,17 +6,24 @@ from dataclasses import replace
 from datetime import datetime
 
 from agents.cli.confirm import CommandPlan
-from agents.errors import AgentError, RefusedError
+from agents.errors import AgentError
 from agents.values.timestamps import format_timestamp
 from etcdmanager.stored.control.pause import LeaderPause
 
 
-def refuse_if_paused(plan: CommandPlan, pause: LeaderPause | None, *, expiry: datetime) -> CommandPlan:
-    """Refuse the plan if the leader is still paused when the request expires. A shorter pause only delays it."""
-    if pause is None or not pause.is_active(expiry):
+def add_pause_warning(plan: CommandPlan, pause: LeaderPause | None, now: datetime) -> CommandPlan:
+    """Warn that the request would wait for the end of a pause.
+
+    A pause is no reason to refuse. To choose which member leaves, an operator queues the request during a pause.
+    """
+    if pause is None or not pause.is_active(now):
         return plan
-    message = f"{pause.by} paused the leader until {format_timestamp(pause.until)}, so the request would time out"
-    return refuse(plan, RefusedError(message, code="paused", hint="end the pause first: etcd-manager resume"))
+    until = format_timestamp(pause.until)
+    warning = (
+        f"! {pause.by} paused the leader until {until}. The request waits for `etcd-manager resume`, "
+        "and is canceled after --timeout."
+    )
+    return replace(plan, document={**plan.document, "pausedUntil": until}, text=f"{plan.text}\n{warning}")
 
 
 def refuse(plan: CommandPlan, error: AgentError) -> CommandPlan:

@@ -20,7 +20,7 @@ from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
-from etcdmanager.commands.cluster._request_plan import refuse, refuse_if_paused
+from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
 from etcdmanager.commands.common.target import add_cluster_arguments, resolve_target
 from etcdmanager.daemon.status.formatting import format_size
 from etcdmanager.daemon.status.model import MemberStatus
@@ -72,7 +72,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if (no_room := _check_disk_space(rows)) is not None:
         plan = refuse(plan, no_room)
     timeout = parse_human_duration(arguments.timeout)
-    plan = refuse_if_paused(plan, target.control.observe().pause, expiry=datetime.now(UTC) + timeout)
+    plan = add_pause_warning(plan, target.control.observe().pause, datetime.now(UTC))
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
     responses: list[MemberResponse] = []

@@ -17,7 +17,7 @@ from agents.exit_codes import ExitCode
 from agents.service.signals import interrupt_on_termination
 from agents.values.durations import parse_human_duration
 from etcdmanager.commands.cluster._output import print_status
-from etcdmanager.commands.cluster._request_plan import refuse, refuse_if_paused
+from etcdmanager.commands.cluster._request_plan import add_pause_warning, refuse
 from etcdmanager.commands.common.backup_argument import parse_etcd_and_name
 from etcdmanager.commands.common.target import add_target_options, resolve_target
 from etcdmanager.daemon.status.liveness import read_live_report
@@ -86,7 +86,7 @@ def _run(arguments: argparse.Namespace, verb: MemberOperation) -> ExitCode:
         member = removal.member
         plan = _build_removal_plan(target, verb, removal)
     timeout = parse_human_duration(arguments.timeout)
-    plan = refuse_if_paused(plan, target.control.observe().pause, expiry=datetime.now(UTC) + timeout)
+    plan = add_pause_warning(plan, target.control.observe().pause, datetime.now(UTC))
     if (exit_code := show_plan_or_confirm(arguments, target.cluster, plan)) is not None:
         return exit_code
     with interrupt_on_termination():

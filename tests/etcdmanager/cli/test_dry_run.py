@@ -77,16 +77,15 @@ def test_dry_run_changes_nothing_although_the_command_would(
 
 
 @pytest.mark.parametrize("line", ["defrag", "move-leader", "replace-member etcd-b"])
-def test_request_and_its_dry_run_are_refused_if_a_pause_outlasts_the_timeout(
+def test_request_waits_during_a_pause_and_its_dry_run_says_so(
     line: str, store: LocalStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = [*line.split(), *CONSENT.split(), "--backup-store", store.url]
     assert run_command_line(["pause", "--for", "1h", "--backup-store", store.url]) == ExitCode.OK
 
-    assert run_command_line([*words, "--dry-run"]) == ExitCode.REFUSED
-    assert "Refused (paused)" in capsys.readouterr().out
-    assert run_command_line(words) == ExitCode.REFUSED
-    assert run_command_line([*words, "--dry-run", "--timeout", "2h"]) == ExitCode.OK
+    assert run_command_line([*words, "--dry-run"]) == ExitCode.OK
+    assert "The request waits for `etcd-manager resume" in capsys.readouterr().out
+    assert run_command_line([*words, "--timeout", "10ms"]) == ExitCode.TIMEOUT
 
 
 def test_dry_run_of_move_leader_is_refused_without_quorum(store: LocalStore) -> None:
