@@ -34,10 +34,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _apply_node(request: ApplyRequest) -> ExitCode:
     """Bring the machine to its desired state.
 
-    After SIGTERM, Ctrl-C or --max-time, running steps finish but no new step starts.
+    An attempt succeeds even if steps fail that the kubelet does not need. They are retried later, but a manual run
+    still fails. After SIGTERM or Ctrl-C, no new step starts and nothing is undone.
 
     Raises:
-        AgentError: If the last attempt fails. With --rollback-on-failure, the run's changes are undone first.
+        AgentError: If the last attempt fails or --max-time has passed. With --rollback-on-failure, the run first tries
+            to restore the files and units that it changed.
     """
     from nodeup.commands._apply_steps import Applier, require_root_and_valid_options
 

@@ -89,14 +89,16 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
 def _roll_out(request: _StartRequest) -> ExitCode:
     """Plan a rollout, start it once it is confirmed, and follow it to its end.
 
-    Planning changes no machine. It writes the new configurations to the Kubernetes API, so that one node of each group
-    can report what it would change. After the start, a coordinator on the control plane drives the rollout, even if
-    this process exits. The exit code is FINDING if the cluster still differs from the state store after the rollout.
+    Planning changes no machine. It writes the new configurations to the Kubernetes API, so that a sample of each
+    group's nodes can report what they would change, or rehearse a downgrade. After the start, a coordinator on the
+    control plane drives the rollout, even if this process exits. The exit code is FINDING if an unfinished rollout is
+    only shown, or if the cluster still differs from the state store after the rollout.
 
     Raises:
         BusyError: If the request is to start a rollout while another one is unfinished.
         RefusedError: If the plan is unsafe, differs from the one that --revision approves, or is not confirmed.
-        AgentError: If the rollout stops at a failed node. That node rolls back, and the finished nodes keep the change.
+        AgentError: If a failed node or an unhealthy cluster stops the rollout. A node that fails before it has
+            committed the change tries to roll back. All nodes that have committed it keep it.
     """
     clock = SystemClock()
     with request.selection.add_cluster_options_to_hints(), request.selection.open_api() as api:

@@ -55,15 +55,15 @@ def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
     """Replace the data of an etcd cluster with a backup or an earlier state, or only show the plan.
 
     The cluster is not changed before the restore is queued in the backup store. The leader then performs the restore,
-    even if this process exits. A restore that no leader starts within the timeout expires. The state of Kubernetes
-    afterwards does not affect the exit code.
+    even if this process is killed. Until a leader has claimed the restore, Ctrl-C cancels it and the timeout makes it
+    expire. Upstream's managers ignore that timeout. The state of Kubernetes afterwards does not affect the exit code.
 
     Raises:
         RefusedError: If a safety rule forbids the restore, or the confirmation fails.
         NotFoundError: If the store does not have the backup or the point in time.
         VerificationError: If the backup is corrupt.
         BusyError: If another restore is queued or in progress.
-        DeadlineError: If the restore makes no progress within the timeout.
+        DeadlineError: If the restore makes no progress within the timeout. The message says if it continues.
         AgentError: If the leader reports that the restore has failed.
     """
     request.require_matching_cluster_name()
