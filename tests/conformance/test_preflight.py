@@ -71,6 +71,8 @@ def list_expected_problems(sample: SampleCluster, tag: str) -> set[tuple[Severit
     stamp = next(content for key, content in sample.objects.items() if key.endswith("/kops-version.txt"))
     is_tested = re.search(r"image: ubuntu/images/.*-2[246]\.04-|image: ubuntu-os-cloud/ubuntu-2404", text)
     is_too_old = b"KubernetesVersion: 1.24." in configs
+    # Without cloud-init, a group can get the agents only through KOPS_BASE_URL.
+    needs_base_url = "gceUseStartupScript: true" in text
     conditions = {
         # Up to 1.36, kops tells its own nodeup whether to use gossip.
         (Severity.BLOCKER, "gossip-dns"): b"usesLegacyGossip: true" in configs or sample.name.startswith("gossip-"),
@@ -80,9 +82,9 @@ def list_expected_problems(sample: SampleCluster, tag: str) -> set[tuple[Severit
         (Severity.WARNING, "kops-version"): stamp.startswith(b"1.21."),
         (Severity.WARNING, "os-untested"): not is_tested and "18.04" not in text,
         (Severity.WARNING, "karpenter"): "manager: Karpenter" in text and tag >= "v1.34",
-        (Severity.WARNING, "user-data-reruns"): "cloudProvider: gce" in text,
-        (Severity.WARNING, "file-repository"): "fileRepository:" in text,
-        (Severity.WARNING, "terraform"): "    terraform:" in text,
+        (Severity.WARNING, "user-data-reruns"): needs_base_url,
+        (Severity.WARNING, "file-repository"): needs_base_url and "fileRepository:" in text,
+        (Severity.WARNING, "terraform"): needs_base_url and "    terraform:" in text,
         (Severity.WARNING, "etcd-manager-image"): "image: gcr.io/k8s-staging-etcdadm/" in text,
         (Severity.WARNING, "plan-warning"): not is_too_old
         and any(value in configs + sample.manifest for value in _INVALID_VALUES),

@@ -18,7 +18,7 @@ from tests.fakes.registry import digest
 from tests.machines.containerd_packages import ROOT, download_containerd_packages
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.machine import Machine
-from tests.machines.harness.shell import eventually
+from tests.machines.harness.shell import eventually, host
 from tests.support.http import FakeResponse, Request, http_server
 
 pytestmark = [pytest.mark.machine, pytest.mark.slow]
@@ -98,9 +98,8 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
     packages = download_containerd_packages()
     with Bed("containerd") as bed:
         machine = bed.machine("images")
-        for package in ("agents", "nodeup"):
-            for path in (ROOT / package).rglob("*.py"):
-                machine.put(f"/opt/code/{path.relative_to(ROOT)}", path.read_bytes())
+        for name in host("git", "-C", ROOT, "ls-files", "agents", "nodeup").stdout.splitlines():
+            machine.put(f"/opt/code/{name}", (ROOT / name).read_bytes())
         machine.put("/root/hello.tar", fetch_image_archive(tmp_path).read_bytes())
         machine.put("/root/converge.py", CONVERGE)
         for package_file in packages:
