@@ -48,7 +48,8 @@ def nodeup(machine: Machine, words: str, code: int = 0) -> str:
     """Run nodeup as root with an empty environment, and return stdout followed by stderr."""
     result = machine.run(f"cd /root; {NODEUP} {words}", check=False, timeout=120)
     assert result.returncode == code, f"{words}: exit {result.returncode}\n{result.stdout}\n{result.stderr}"
-    return result.stdout + result.stderr
+    # The containerd stub cannot list containers, which nodeup logs.
+    return result.stdout + re.sub(r"(?m)^.* INFO .* request ListContainers .*\n", "", result.stderr)
 
 
 def run_doctor(machine: Machine) -> dict[str, tuple[str, str]]:
@@ -111,7 +112,7 @@ FAULTS = {
     "a file system is full": MachineFault(
         rule="ND002",
         says="/var/cache/nodeup is full: writes to it will fail",
-        evidence="0 MiB of 1 MiB left",
+        evidence="0B of 1.0M left",
         do=(
             "mount -t tmpfs -o size=1m tmpfs /var/cache/nodeup; dd if=/dev/zero of=/var/cache/nodeup/f bs=64k "
             "2>/dev/null; true"
@@ -235,8 +236,7 @@ def count_unit_starts(machine: Machine) -> dict[str, int]:
 def test_certs_command_lists_all_certificates_as_ok_with_their_consumers(machine: Machine) -> None:
     text = nodeup(machine, "certs")
 
-    # A log line after the table may report that the containerd stub has no containers.
-    states = [line.split()[0] for line in text.splitlines()[1:] if " INFO " not in line]
+    states = [line.split()[0] for line in text.splitlines()[1:]]
     assert len(states) > 12
     assert set(states) == {"ok"}
     assert re.search(r"kubelet +/var/lib/kubelet/kubeconfig .* kubelet\.service$", text, re.MULTILINE)
