@@ -24,7 +24,10 @@ def stop_on_signals() -> threading.Event:
 
 @contextmanager
 def interrupt_on_termination() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that `finally` blocks run."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that `finally` blocks run. Only the main thread receives signals."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
     with ExitStack() as cleanup:
         for number in (signal.SIGTERM, signal.SIGHUP):
             # Keep a signal ignored if the caller asked for that, as nohup does.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -86,6 +87,13 @@ def test_request_waits_during_a_pause_and_its_dry_run_says_so(
     assert run_command_line([*words, "--dry-run"]) == ExitCode.OK
     assert "The request waits for `etcd-manager resume" in capsys.readouterr().out
     assert run_command_line([*words, "--timeout", "10ms"]) == ExitCode.TIMEOUT
+
+
+def test_request_can_be_made_from_another_thread(store: LocalStore) -> None:
+    words = ["defrag", *CONSENT.split(), "--timeout", "10ms", "--backup-store", store.url]
+
+    with ThreadPoolExecutor() as threads:
+        assert threads.submit(run_command_line, words).result() == ExitCode.TIMEOUT
 
 
 def test_dry_run_of_move_leader_is_refused_without_quorum(store: LocalStore) -> None:
