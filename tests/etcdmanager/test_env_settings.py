@@ -59,4 +59,4 @@ def test_etcd_starts_despite_invalid_env_variables_and_metrics_port_in_use(tmp_p
         )
         with manager_group(tmp_path, 1, extra=extra) as group:
             asyncio.run(start_and_write(group))
-            assert group.control.is_created()
+            asyncio.run(group.until(group.control.is_created))

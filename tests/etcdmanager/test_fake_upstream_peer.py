@@ -30,7 +30,7 @@ async def run_mixed_cluster(group: ManagerGroup, go: str) -> AsyncIterator[GoPee
             if name != go:
                 group.start(name)
         async with asyncio.timeout(60):
-            while len(peer.healthy()) < 3:  # noqa: ASYNC110
+            while len(peer.reached) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
         yield peer
 

@@ -21,6 +21,8 @@ from tests.support.managers import ManagerGroup, manager_group
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
+ALL_AGREE = "all members hold the same keys at revision 2 (3 compared)"
+
 
 def read_manager_logs(group: ManagerGroup) -> str:
     return "\n".join(manager.log() for manager in group.managers.values())
@@ -94,7 +96,7 @@ def test_inconsistent_member_is_reported_and_not_restarted(tmp_path: Path, versi
             group.start_all()
             await group.until_healthy()
             await group.until_written("etcd-a", b"key", b"as it was written")
-            await wait_until(lambda: "all 3 members hold the same keys" in read_manager_logs(group), group)
+            await wait_until(lambda: ALL_AGREE in read_manager_logs(group), group)
             pid = group.managers["etcd-c"].etcd_pid()
             corrupt_value(group, "etcd-c", b"as it was written", b"as it was DAMAGED")
             await wait_until(
@@ -136,7 +138,7 @@ def test_corrupt_alarm_is_cleared_after_member_is_replaced_following_runbook(
             group.start_all()
             await group.until_healthy()
             await group.until_written("etcd-a", b"key", b"as it was written")
-            await wait_until(lambda: "all 3 members hold the same keys" in read_manager_logs(group), group)
+            await wait_until(lambda: ALL_AGREE in read_manager_logs(group), group)
             raft_leader = ""
             for name in group.names:
                 async with group.client(name) as client:

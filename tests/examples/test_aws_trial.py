@@ -205,16 +205,17 @@ def test_clean_up_refuses_credentials_of_another_account(workstation):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_signal_stops_kops_and_cleans_up_despite_more_signals_and_closed_output(workstation, number):
     pid_file = workstation.directory / "pid"
+    before = workstation.s3.list_buckets()["Buckets"]
     with workstation.start("--yes", "--release=release", "--private-release") as process:
         kops = eventually(lambda: pid_file.exists() and pid_file.read_text().strip(), within=120, what="kops to start")
-        assert len(workstation.s3.list_buckets()["Buckets"]) == 2
+        assert len(workstation.s3.list_buckets()["Buckets"]) == len(before) + 2
         process.stdout.close()
         process.send_signal(number)
         eventually(lambda: not Path("/proc", kops).exists(), within=60, what="kops to stop")
         process.send_signal(number)
         assert process.wait(120) != 0
 
-    assert workstation.s3.list_buckets()["Buckets"] == []
+    assert workstation.s3.list_buckets()["Buckets"] == before
     (report,) = workstation.directory.glob("build/*/report.md")
     assert "| create the cluster | FAILED |" in report.read_text()
     assert "| check that nothing is left | passed |" in report.read_text()

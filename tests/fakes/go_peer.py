@@ -146,6 +146,8 @@ class GoPeer:
             self.kill_etcd()
 
     _clients: dict[str, PeerClient] = field(default_factory=dict)
+    #: The peers that have answered a ping. A call to another one can fail while gRPC waits to reconnect.
+    reached: set[str] = field(default_factory=set)
 
     async def _ping(self) -> None:
         while True:
@@ -153,6 +155,7 @@ class GoPeer:
                 if name != self.name:
                     with contextlib.suppress(Exception):
                         self.contact(await client.ping(self.info, deadline=SECOND))
+                        self.reached.add(name)
             await asyncio.sleep(1)
 
     def contact(self, info: m.PeerInfo) -> None:

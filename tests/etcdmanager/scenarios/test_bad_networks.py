@@ -199,9 +199,9 @@ def test_etcd_that_dies_during_backup_upload_is_restarted_immediately(tmp_path: 
                     for number in range(20):
                         await client.put(b"large/%d" % number, os.urandom(1 << 20))
                 proxy.delay(0.2, Direction.THERE)
-                decided = group.managers["etcd-a"].log().count("by rule backup_on_request")
+                decided = group.managers["etcd-a"].log().count("(rule backup_on_request)")
                 taking = asyncio.create_task(take_backup(group, "r2", within=120))
-                await group.until(lambda: group.managers["etcd-a"].log().count("by rule backup_on_request") > decided)
+                await group.until(lambda: group.managers["etcd-a"].log().count("(rule backup_on_request)") > decided)
                 await asyncio.sleep(2)
                 assert group.control.read_backup_response("r2") is None, "the backup must still be uploading"
                 pid = group.managers["etcd-a"].etcd_pid()

@@ -124,10 +124,12 @@ class ControlPlane:
         ).stdout
 
     def watch(self) -> subprocess.Popen[bytes]:
-        """Watch the worker's own node, as its kubelet does."""
+        """Watch the worker's own node, as its kubelet does. Wait for the response: until then, kubectl would retry."""
         path = "/api/v1/nodes?watch=1&fieldSelector=metadata.name%3Dnode-1"
-        argv = (self._kubectl, f"--kubeconfig={self._directory}/kubeconfig", "get", "--raw", path)
-        return self._network.serve(*argv, log="watch.log", namespace=self.namespace(NODE))
+        argv = (self._kubectl, f"--kubeconfig={self._directory}/kubeconfig", "-v=6", "get", "--raw", path)
+        watch = self._network.serve(*argv, log="watch.log", namespace=self.namespace(NODE))
+        eventually(lambda: "200 OK" in (self._directory / "watch.log").read_text(), within=60, what="a watch")
+        return watch
 
     def count_connections(self) -> dict[int, int]:
         """Return how many connections the worker has to each API server."""
@@ -161,14 +163,10 @@ def test_kubectl_fails_over_when_active_api_server_or_its_etcd_is_killed(
     )
     assert "Server Version" in control_plane.kubectl("version")
 
-    # A watch stays open until its server exits. Each server also has one connection for health checks.
+    # A watch stays open until its server exits. protokube has connections of its own to both servers.
+    before = control_plane.count_connections()
     watch = control_plane.watch()
-    busy = eventually(
-        lambda: [number for number, count in control_plane.count_connections().items() if count > 1],
-        within=60,
-        what="a watch",
-    )
-    (used,) = busy
+    (used,) = (number for number, count in control_plane.count_connections().items() if count > before[number])
     (control_plane.etcds if lost == "etcd" else control_plane.processes)[used].kill()
     started = time.monotonic()
 
