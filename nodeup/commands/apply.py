@@ -34,8 +34,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _apply_node(request: ApplyRequest) -> ExitCode:
     """Bring the machine to its desired state.
 
-    An attempt succeeds even if steps fail that the kubelet does not need. They are retried later, but a manual run
-    still fails. After SIGTERM or Ctrl-C, no new step starts and nothing is undone.
+    If the kubelet does not need a failed step, the attempt succeeds and the step is retried later. A manual run still
+    exits with an error. After SIGTERM or Ctrl-C, no new step starts and nothing is undone.
 
     Raises:
         AgentError: If the last attempt fails or --max-time has passed. With --rollback-on-failure, the run first tries

@@ -1,4 +1,4 @@
-"""Say in the plan of a request why the leader would not start it, so that a dry run predicts the real run."""
+"""Add warnings and refusals to the plan of a request, so that a dry run predicts the real run."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from etcdmanager.stored.control.pause import LeaderPause
 def add_pause_warning(plan: CommandPlan, pause: LeaderPause | None, now: datetime) -> CommandPlan:
     """Warn that the request would wait for the end of a pause.
 
-    A pause is no reason to refuse. To choose which member leaves, an operator queues the request during a pause.
+    The request is not refused, because an operator queues a removal during a pause to choose which member leaves.
     """
     if pause is None or not pause.is_active(now):
         return plan

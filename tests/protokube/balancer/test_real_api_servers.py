@@ -163,7 +163,7 @@ def test_kubectl_fails_over_when_active_api_server_or_its_etcd_is_killed(
     )
     assert "Server Version" in control_plane.kubectl("version")
 
-    # A watch stays open until its server exits. protokube has connections of its own to both servers.
+    # A watch stays open until its server exits. The worker already has other connections to both servers.
     before = control_plane.count_connections()
     watch = control_plane.watch()
     (used,) = (number for number, count in control_plane.count_connections().items() if count > before[number])
