@@ -212,6 +212,7 @@ require-kops:
 require-upstream:
 	@$(call require,KOPS KOPS_PROGRAMS KOPS_REPOSITORY GO_ETCD_MANAGER GO_ETCD_MANAGER_CTL)
 	@$(call require_programs,nodeup)
+	@test -x .cache/etcd/3.6.14/etcd || { echo "make: add etcd 3.6.14 to .cache/etcd (docs/design/testing.md)" >&2; exit 3; }
 
 $(VENV): packaging/requirements.txt pyproject.toml packaging/make-venv
 	packaging/make-venv
