@@ -212,7 +212,8 @@ require-kops:
 require-upstream:
 	@$(call require,KOPS KOPS_PROGRAMS KOPS_REPOSITORY GO_ETCD_MANAGER GO_ETCD_MANAGER_CTL)
 	@$(call require_programs,nodeup)
-	@test -x .cache/etcd/3.6.14/etcd || { echo "make: add etcd 3.6.14 to .cache/etcd (docs/design/testing.md)" >&2; exit 3; }
+	@test -x "$(or $(NODE_AGENTS_CACHE),.cache)/etcd/3.6.14/etcd" || \
+		{ echo "make: add etcd 3.6.14 to the cache (docs/design/testing.md)" >&2; exit 3; }
 
 $(VENV): packaging/requirements.txt pyproject.toml packaging/make-venv
 	packaging/make-venv
