@@ -92,6 +92,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         for test, message in skips:
             terminalreporter.line(f"{test}: {message}")
         terminalreporter.line("Provide what these tests need, or declare the skips in tests/suites/table.py.")
+        terminalreporter.line("Declared skips are accepted only if at least one test ran.")
 
 
 def _get_selected_suites(config: pytest.Config) -> list[Suite]:
@@ -121,5 +122,8 @@ def _list_skips(config: pytest.Config) -> list[tuple[str, str]]:
 
 
 def _list_refused_skips(config: pytest.Config) -> list[tuple[str, str]]:
+    """Return the skips that fail a strict run. If no test ran, that includes the expected ones."""
     skips = _list_skips(config) if config.option.strict_skips else []
+    if not _list_reports(config, "passed", "failed", "error") and not config.option.collectonly:
+        return skips
     return [(test, message) for test, message in skips if explain_skip(message) is None]

@@ -109,6 +109,15 @@ def test_unexpected_skip_fails_after_the_other_tests_ran(tmp_path: Path, skip: s
     assert json.loads((tmp_path / "unit.json").read_text()) == {"passed": 1, "failed": [], "skipped": {message: 1}}
 
 
+def test_expected_skip_fails_if_no_test_ran(tmp_path: Path) -> None:
+    files = {"test_a.py": "def test_skip(): pytest.skip('TEST_STORE_URL is not set')"}
+
+    result = run_pytest(tmp_path, files, "--suite=unit", "--strict-skips")
+
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED
+    assert "test_a.py::test_skip: TEST_STORE_URL is not set" in result.stdout
+
+
 def test_summary_fails_if_a_suite_of_ci_is_missing_without_a_reason(tmp_path: Path, capsys) -> None:
     missing, *others = IN_CI
     for suite in others:
