@@ -69,11 +69,8 @@ def test_new_cluster_is_up_to_date(cluster: Cluster) -> None:
     assert_up_to_date(cluster)
 
 
-def test_only_the_node_with_a_pending_reboot_restarts_in_its_window(cluster: Cluster, kops: KopsInstallation) -> None:
-    assert_only_pending_node_reboots_within_window(Workstation(cluster, kops))
-
-
 def test_setting_label_and_taint_reach_workers_without_group_label(cluster: Cluster, kops: KopsInstallation) -> None:
+    # This must be the first rollout, because a rollout adds the group label to the Nodes that it updates.
     assert [GROUP_LABEL in node["metadata"]["labels"] for node in list_nodes(cluster, WORKERS)] == [False, False]
     for group in WORKER_GROUPS:
         with kops.editing("instancegroup", group) as spec:
@@ -88,6 +85,10 @@ def test_setting_label_and_taint_reach_workers_without_group_label(cluster: Clus
         assert node["metadata"]["labels"].get("team") == "a"
         assert node["spec"].get("taints") == [{"key": "team", "value": "a", "effect": "PreferNoSchedule"}]
     assert_up_to_date(cluster)
+
+
+def test_only_the_node_with_a_pending_reboot_restarts_in_its_window(cluster: Cluster, kops: KopsInstallation) -> None:
+    assert_only_pending_node_reboots_within_window(Workstation(cluster, kops))
 
 
 def test_upgrade_takes_two_passes_and_replaces_kops_controller(cluster: Cluster, kops: KopsInstallation) -> None:
