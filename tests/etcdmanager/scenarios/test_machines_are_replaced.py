@@ -10,6 +10,7 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import kops_cluster_from_url
+from etcdmanager.daemon.status.read import read_report
 from tests.etcdmanager.manager_commands import run_etcd_manager
 from tests.etcdmanager.scenarios.helpers import read_cluster_id, read_value, set_member_count, take_backup
 from tests.support.etcd_binaries import VERSION
@@ -82,7 +83,8 @@ def test_empty_machines_form_no_cluster_until_backup_is_restored(play: ScenarioR
         boot_and_run(group, *returning)
         # The new machines may or may not have discovered a peer that stays away.
         codes = ("S1-cluster-was-created", *(("S1-peer-may-hold-data",) if gone else ()))
-        await group.until(lambda: any(group.find_wait_reason(code) for code in codes), within=120)
+        # The command checks --gone against the store's report, which follows the leader's own status by a few seconds.
+        await group.until(lambda: any(code in read_report(group.store, "main").message for code in codes), within=120)
         assert [manager.etcd_pid() for manager in group.managers.values()] == [None] * len(returning)
 
         consent = ("--yes", "--cluster", kops_cluster_from_url(group.store_url))
