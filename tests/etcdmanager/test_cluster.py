@@ -375,7 +375,7 @@ def test_leader_election_backup_and_restore_work_with_object_store(kind: str, tm
             await group.until_written("etcd-a", b"key", b"second")
             first = group.leader()
             group.kill(first)
-            # On Swift, a manager that dies while renewing the lock leaves a marker that expires after 18 s.
+            # On Swift, a manager that dies while renewing the lock leaves a marker that expires after 13 s.
             await wait_until(lambda: group.leader() not in {"", first}, group, within=60 if kind == "swift" else 30)
             group.start(first)
             await wait_for_restore(group, queue_restore(group, backup))

@@ -1,12 +1,14 @@
 """Fake Keystone v3 and Swift services on loopback, with one container and tokens that a test can revoke.
 
 As in real Swift (`_pre_create_checks` and `PUT` in swift/obj/server.py, 2.38), `If-None-Match` is checked before the
-object is written, not atomically. Several concurrent creates can all succeed, and the last write wins.
+object is written, not atomically. Several concurrent creates can all succeed, and the last write wins. An object whose
+`X-Delete-After` has passed counts as absent, also for that check.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import threading
 import time
 from collections import defaultdict
@@ -94,6 +96,14 @@ class SwiftServer:
     #: The creation of an object with this content finishes after one that starts later.
     slow_content: bytes | None = None
     creations: PendingCreations = field(default_factory=PendingCreations)
+    #: The time in seconds by which objects expire.
+    clock: Callable[[], float] = time.monotonic
+    expiries: dict[str, float] = field(default_factory=dict)
+
+    def delete_if_expired(self, name: str) -> None:
+        with self.bucket.lock:
+            if self.expiries.get(name, math.inf) <= self.clock():
+                self.bucket.objects.pop(name, None)
 
 
 @contextmanager
@@ -110,11 +120,12 @@ def swift_server() -> Iterator[SwiftServer]:
         if target.path[:2] != ("v1", "AUTH_p") or target.path[2] != CONTAINER:
             return FakeResponse(status=404)
         name = "/".join(target.path[3:])
+        swift.delete_if_expired(name)
 
         def respond() -> FakeResponse:
             with swift.bucket.lock:
                 return (
-                    _handle_object(swift.bucket, name, request)
+                    _handle_object(swift, name, request)
                     if name
                     else _handle_container(swift.bucket, request, target.query)
                 )
@@ -163,9 +174,11 @@ def _handle_keystone(swift: SwiftServer, request: Request, base: str) -> FakeRes
     return FakeResponse(status=201, body=json.dumps(document).encode(), headers={"X-Subject-Token": token})
 
 
-def _handle_object(bucket: Bucket, name: str, request: Request) -> FakeResponse:
+def _handle_object(swift: SwiftServer, name: str, request: Request) -> FakeResponse:
+    bucket = swift.bucket
     existing = bucket.objects.get(name)
     if request.method == "PUT":
+        swift.expiries[name] = swift.clock() + float(request.headers.get("x-delete-after", math.inf))
         return FakeResponse(status=201, headers={"ETag": bucket.put(name, request.body).etag})
     if existing is None:
         return FakeResponse(status=404)

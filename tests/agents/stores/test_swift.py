@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -247,6 +248,22 @@ def test_reads_ask_swift_for_the_newest_replica(server: SwiftServer) -> None:
 
     reads = [request for request in server.requests if request.method in {"GET", "HEAD"}]
     assert [request.headers.get("x-newest") for request in reads] == ["true"] * 3
+
+
+def test_marker_of_a_dead_writer_blocks_replacements_until_it_expires(server: SwiftServer) -> None:
+    store = open_store(server.url, environment=server.environment, patience=LOCK_REQUEST_TIMEOUT)
+    version = store.create("a", b"1")
+    server.clock = lambda: 0
+    with patch.object(store, "_confirm_creation", side_effect=SystemExit), pytest.raises(SystemExit):
+        store.replace_if_unchanged("a", b"dead", version)
+
+    server.clock = lambda: 12
+    with pytest.raises(ConflictError, match="being replaced by another writer"):
+        store.replace_if_unchanged("a", b"early", version)
+    server.clock = lambda: 13
+    store.replace_if_unchanged("a", b"2", version)
+
+    assert store.read("a") == b"2"
 
 
 def test_lock_objects_expire_automatically_and_are_not_listed(server: SwiftServer) -> None:
