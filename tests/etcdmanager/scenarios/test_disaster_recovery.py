@@ -25,8 +25,16 @@ YES = ("--yes", "--cluster", CLUSTER)
 async def wait_for_recommended_source(group: ManagerGroup, source: str) -> None:
     """Wait until `recover-from-member` recommends `source` as the option that loses the least data.
 
-    The leader reports the lost quorum before its member responds again.
+    `source` must be the only survivor. The command reads the leader's last report, which can still be one without
+    quorum from the cluster's formation. The leader also reports the lost quorum before its member responds again.
     """
+
+    def is_loss_reported() -> bool:
+        report = read_report(group.store, "main")
+        responding = [member.name for member in report.members if member.answers]
+        return responding == [source] and not report.cluster.has_quorum
+
+    await group.until(is_loss_reported, within=90)
     for _ in range(60):
         listing = await run_etcd_manager(group, "recover-from-member", "main", "--json")
         rows = json.loads(listing.stdout)["items"]
@@ -119,8 +127,6 @@ def test_machines_declared_lost_that_return_with_old_data_join_restored_cluster(
             with pytest.raises(AgentError):
                 await client.put(b"last", b"kept", deadline=timedelta(milliseconds=500))
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
-        # The command relies on the leader's last report.
-        await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
         await wait_for_recommended_source(group, "etcd-a")
         recovered = await run_etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
         assert recovered.returncode == ExitCode.OK, recovered.stderr + group.logs()
@@ -157,7 +163,6 @@ def test_recovery_from_surviving_member_works_even_if_that_member_also_lost_powe
             group.kill(name, etcd=True)
         group.start("etcd-a")
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
-        await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
         await wait_for_recommended_source(group, "etcd-a")
         assert "etcd-manager recover-from-member" in (await run_etcd_manager(group, "status")).stdout
 
@@ -183,7 +188,6 @@ def test_recover_from_stale_member_is_refused_if_backup_is_newer(tmp_path: Path)
             group.kill(name, etcd=True)
         group.start("etcd-a")
         await group.until(lambda: bool(group.find_wait_reason("no-quorum", "etcd-a")), within=90)
-        await group.until(lambda: not read_report(group.store, "main").cluster.has_quorum, within=90)
         await wait_for_recommended_source(group, "etcd-a")
 
         refused = await run_etcd_manager(group, "recover-from-member", "main", "etcd-a", *YES)
