@@ -112,7 +112,8 @@ def test_replacements_register_and_old_objects_disappear_after_exact_restore(clu
 
     # The controller manager waits six minutes before it detaches a volume that a dead Node reports as in use.
     eventually(is_cleaned_up, within=600, what="the objects of the terminated machines to disappear", every=2)
-    assert list_labels(cluster) == labels
+    # A new control-plane node may get the mock EBS driver's zone label only when its kubelet registers again.
+    assert labels - list_labels(cluster) == set()
     renew_certificate(cluster, worker)
     boot = cluster.nodes()[worker]["status"]["nodeInfo"]["bootID"]
     cluster.region.client("ec2").reboot_instances(InstanceIds=[worker])
@@ -150,8 +151,9 @@ def attach_volume(cluster: Cluster, node: str) -> None:
     request("PATCH", f"{ATTACHMENTS}/{attachment['metadata']['name']}/status", {"status": {"attached": True}})
 
 
-def list_labels(cluster: Cluster) -> dict[str, dict[str, str]]:
-    return {name: node["metadata"]["labels"] for name, node in cluster.nodes().items()}
+def list_labels(cluster: Cluster) -> set[tuple[str, str, str]]:
+    """Return the Node name, key and value of every label."""
+    return {(name, *label) for name, node in cluster.nodes().items() for label in node["metadata"]["labels"].items()}
 
 
 def renew_certificate(cluster: Cluster, worker: str) -> None:
