@@ -96,7 +96,7 @@ class SwiftServer:
     #: The creation of an object with this content finishes after one that starts later.
     slow_content: bytes | None = None
     creations: PendingCreations = field(default_factory=PendingCreations)
-    #: The time in seconds by which objects expire.
+    #: The clock for object expiry, in seconds.
     clock: Callable[[], float] = time.monotonic
     expiries: dict[str, float] = field(default_factory=dict)
 
