@@ -186,6 +186,10 @@ def test_control_plane_machine_can_be_replaced_with_blank_disks(
     assert cluster.members[1].kubectl("get configmap before --output name").strip() == "configmap/before"
     cluster.members[1].kubectl(f"delete node {replaced}")
     cluster.route_pods()
+    # Kubernetes replaces the pods of a deleted Node up to a minute later. The next test would count them as restarted.
+    list_orphans = f"get pods --all-namespaces --field-selector spec.nodeName={replaced} --output name"
+    eventually(lambda: not cluster.members[1].kubectl(list_orphans), within=180, what="pod garbage collection", every=2)
+    cluster.members[1].kubectl("rollout status deployment/web")
 
 
 def test_kubelet_setting_restarts_only_the_kubelets(
