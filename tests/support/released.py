@@ -17,6 +17,7 @@ RELEASES = (
     "ec4153ae5d5c68e064497ad59abe5cb3e0ac1542",
     "f76f04b3ecfea13998faa32e6c8265ff139b4b69",
     "919c8015bd2068895ff0370ea98ab7fc715f356b",
+    "6925aa879dbb75cdc28db54d5f5682d46b995700",
 )
 
 
