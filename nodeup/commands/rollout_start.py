@@ -89,10 +89,11 @@ def plan_and_start(arguments: argparse.Namespace) -> ExitCode:
 def _roll_out(request: _StartRequest) -> ExitCode:
     """Plan a rollout, start it once it is confirmed, and follow it to its end.
 
-    Planning changes no machine. It writes the new configurations to the Kubernetes API, so that a sample of each
-    group's nodes can report what they would change, or rehearse a downgrade. After the start, a coordinator on the
-    control plane drives the rollout, even if this process exits. The exit code is FINDING if an unfinished rollout is
-    only shown, or if the cluster still differs from the state store after the rollout.
+    Planning applies no configuration. It writes the new configurations to the Kubernetes API, so that a sample of each
+    group's nodes can report what they would change, or rehearse a downgrade. A node that rehearses may pin its current
+    configuration for the next boot. After the start, a coordinator on the control plane drives the rollout, even if
+    this process exits. The exit code is FINDING if an unfinished rollout is only shown, or if the cluster still differs
+    from the state store after the rollout.
 
     Raises:
         BusyError: If the request is to start a rollout while another one is unfinished.

@@ -56,7 +56,8 @@ def restore_cluster(request: RestoreBackupRequest) -> ExitCode:
 
     The cluster is not changed before the restore is queued in the backup store. The leader then performs the restore,
     even if this process is killed. Until a leader has claimed the restore, Ctrl-C cancels it and the timeout makes it
-    expire. Upstream's managers ignore that timeout. The state of Kubernetes afterwards does not affect the exit code.
+    expire. With upstream's managers, the restore stays queued in both cases. The state of Kubernetes afterwards does
+    not affect the exit code.
 
     Raises:
         RefusedError: If a safety rule forbids the restore, or the confirmation fails.
@@ -128,7 +129,10 @@ class _Proposal:
 
 
 def _plan_without_writing(request: RestoreBackupRequest) -> _Proposal:
-    """Find the full backup or the deltas that have the requested data, and evaluate the safety rules. Read-only."""
+    """Find the full backup or the deltas that have the requested data, and evaluate the safety rules.
+
+    The store is only read, except that a corrupt backup may be marked as such in its manifest.
+    """
     at = request.point.at if request.point is not None else ""
     backup = choose_backup(request.target, request.backup, at, on_warning=show_message)
     if backup is None and request.point is not None:

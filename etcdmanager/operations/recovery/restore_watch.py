@@ -1,8 +1,10 @@
 """Watch a queued restore until it succeeds or fails.
 
-Ctrl-C and timeouts are always safe. An unclaimed restore is canceled, so that it cannot start unexpectedly later. A
-restore that a leader is already running continues in the background. If the store is unreachable, the state of the
-restore is unknown, and the user is warned that it may still run.
+After Ctrl-C or a timeout, an unclaimed restore is canceled, so that it cannot start unexpectedly later. A restore that
+a leader is already running continues in the background. If the store is unreachable, the state of the restore is
+unknown, and the user is warned that it may still run.
+
+Upstream's managers do not claim a restore, so it is not safe to cancel theirs: see `upstream_restore.py`.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ def collect_previews_and_plan(api: KubeApi, clock: Clock, draft: Draft, request:
 
 
 def start_proposal(api: KubeApi, clock: Clock, proposal: Proposal, *, replaces: StoredRollout | None) -> StoredRollout:
-    """Write the record of an approved plan. From then on, a coordinator on the control plane drives the rollout."""
+    """Label the Nodes and store the approved plan. A coordinator on the control plane then drives the rollout."""
     label_nodes(api, proposal.survey, proposal.plan.rollout)
     return start_rollout(api, clock, proposal.plan.rollout, proposal.survey.groups, replaces=replaces)
 
