@@ -35,8 +35,8 @@ def _apply_node(request: ApplyRequest) -> ExitCode:
     """Bring the machine to its desired state.
 
     If the kubelet does not need a failed step, the attempt succeeds and the step is retried later. A manual run still
-    exits with an error, and with --rollback-on-failure the attempt fails too. After SIGTERM or Ctrl-C, no new step
-    starts and nothing is undone.
+    exits with an error. With --rollback-on-failure, any failed step fails the attempt. After SIGTERM or Ctrl-C, no new
+    step starts and nothing is undone.
 
     Raises:
         AgentError: If the last attempt fails or --max-time has passed. With --rollback-on-failure, the run first tries
