@@ -5,12 +5,16 @@ The outcome is also part of the claim and the receipt of a restore.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from agents.codec.fields import Int64
 
 #: The capability of managers that can keep objects in a restore.
 KEEPS_LATEST = "keep/1"
+
+#: The steps by which a restore keeps less if the objects do not fit, as phrases for what is still kept. A step is an
+#: index into this tuple. After the last one, the restore is exact.
+KEEP_STEPS = ("everything", "machines, disks, locks, status and the pods of StatefulSets", "machines and disks")
 
 #: The etcd key that names the only attempt that may write. The leader deletes it before it records the outcome.
 ATTEMPT_KEY = b"/etcd-manager/restore-attempt"
@@ -33,6 +37,10 @@ class KeepLatestRequest:
     is_copy_complete: bool = False
     #: The value that `ATTEMPT_KEY` must have during each write, or "" to write unconditionally.
     attempt: str = ""
+    #: The first of `KEEP_STEPS` to try. The member goes on to smaller ones until the objects fit into etcd.
+    step: int = 0
+    #: True to compare the prepared backup with the old cluster, which is still serving, and to write nothing.
+    is_rehearsal: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +49,16 @@ class KeptCount:
 
     noun: str
     count: int
+    #: The objects among `count` that the backup has and that the restore does not bring back.
+    removed: int = field(default=0, metadata={"omitempty": True})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptFinding:
+    """Objects that the operator must know about. docs/reference/etcd-manager.md lists the IDs."""
+
+    id: str
+    objects: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,3 +80,8 @@ class KeptObjects:
     suspended: tuple[str, ...] = ()
     #: etcd's revision after the last kept object was written, or 0 if none was written.
     revision: Int64 = 0
+    #: The entry of `KEEP_STEPS` that describes what was kept.
+    step: int = field(default=0, metadata={"omitempty": True})
+    #: The reason why the earlier steps were left out, or "" for the first step.
+    step_because: str = field(default="", metadata={"omitempty": True})
+    findings: tuple[KeptFinding, ...] = field(default=(), metadata={"omitempty": True})

@@ -270,7 +270,7 @@ class CommitRestoreResponse(_message.Message):
     def __init__(self, archived_token: _Optional[str] = ...) -> None: ...
 
 class KeepLatestRequest(_message.Message):
-    __slots__ = ("header", "cluster_token", "storage", "restored_revision", "backup_revision", "replaced_token", "is_copy_complete", "attempt")
+    __slots__ = ("header", "cluster_token", "storage", "restored_revision", "backup_revision", "replaced_token", "is_copy_complete", "attempt", "step", "is_rehearsal")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     STORAGE_FIELD_NUMBER: _ClassVar[int]
@@ -279,6 +279,8 @@ class KeepLatestRequest(_message.Message):
     REPLACED_TOKEN_FIELD_NUMBER: _ClassVar[int]
     IS_COPY_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    IS_REHEARSAL_FIELD_NUMBER: _ClassVar[int]
     header: _manager_pb2.CommonRequestHeader
     cluster_token: str
     storage: str
@@ -287,10 +289,12 @@ class KeepLatestRequest(_message.Message):
     replaced_token: str
     is_copy_complete: bool
     attempt: str
-    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ..., attempt: _Optional[str] = ...) -> None: ...
+    step: int
+    is_rehearsal: bool
+    def __init__(self, header: _Optional[_Union[_manager_pb2.CommonRequestHeader, _Mapping]] = ..., cluster_token: _Optional[str] = ..., storage: _Optional[str] = ..., restored_revision: _Optional[int] = ..., backup_revision: _Optional[int] = ..., replaced_token: _Optional[str] = ..., is_copy_complete: _Optional[bool] = ..., attempt: _Optional[str] = ..., step: _Optional[int] = ..., is_rehearsal: _Optional[bool] = ...) -> None: ...
 
 class KeptObjects(_message.Message):
-    __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision", "suspended")
+    __slots__ = ("source", "failure", "counts", "opaque", "edits", "retained", "revision", "suspended", "step", "step_because", "findings")
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -299,6 +303,9 @@ class KeptObjects(_message.Message):
     RETAINED_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    STEP_BECAUSE_FIELD_NUMBER: _ClassVar[int]
+    FINDINGS_FIELD_NUMBER: _ClassVar[int]
     source: str
     failure: str
     counts: _containers.RepeatedCompositeFieldContainer[KeptCount]
@@ -307,15 +314,28 @@ class KeptObjects(_message.Message):
     retained: _containers.RepeatedScalarFieldContainer[str]
     revision: int
     suspended: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, source: _Optional[str] = ..., failure: _Optional[str] = ..., counts: _Optional[_Iterable[_Union[KeptCount, _Mapping]]] = ..., opaque: _Optional[_Iterable[str]] = ..., edits: _Optional[_Iterable[str]] = ..., retained: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., suspended: _Optional[_Iterable[str]] = ...) -> None: ...
+    step: int
+    step_because: str
+    findings: _containers.RepeatedCompositeFieldContainer[KeptFinding]
+    def __init__(self, source: _Optional[str] = ..., failure: _Optional[str] = ..., counts: _Optional[_Iterable[_Union[KeptCount, _Mapping]]] = ..., opaque: _Optional[_Iterable[str]] = ..., edits: _Optional[_Iterable[str]] = ..., retained: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., suspended: _Optional[_Iterable[str]] = ..., step: _Optional[int] = ..., step_because: _Optional[str] = ..., findings: _Optional[_Iterable[_Union[KeptFinding, _Mapping]]] = ...) -> None: ...
 
 class KeptCount(_message.Message):
-    __slots__ = ("noun", "count")
+    __slots__ = ("noun", "count", "removed")
     NOUN_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
     noun: str
     count: int
-    def __init__(self, noun: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
+    removed: int
+    def __init__(self, noun: _Optional[str] = ..., count: _Optional[int] = ..., removed: _Optional[int] = ...) -> None: ...
+
+class KeptFinding(_message.Message):
+    __slots__ = ("id", "objects")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    objects: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, id: _Optional[str] = ..., objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AbortRestoreRequest(_message.Message):
     __slots__ = ("header", "cluster_token")

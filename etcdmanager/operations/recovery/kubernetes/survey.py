@@ -54,6 +54,9 @@ class KubernetesSurvey:
     backup: Inventory | None = None
     replaced: Inventory | None = None
     impact: RestoreImpact = RestoreImpact()  # noqa: RUF009 - frozen
+    #: The etcd keys of the declared objects that were deleted since the backup, and that the restore brings back. None
+    #: if they are unknown.
+    returned: tuple[bytes, ...] | None = None
 
 
 class UnpackedBackup:
