@@ -8,8 +8,9 @@ from datetime import UTC, datetime
 import pytest
 
 from etcdmanager.operations.recovery.kubernetes._health import Assessment, Baseline, assess, find_uncovered
-from etcdmanager.operations.recovery.kubernetes._impact import find_changes
+from etcdmanager.operations.recovery.kubernetes._impact import find_changes, find_repairs
 from etcdmanager.operations.recovery.kubernetes._inventory import Endpoint, Inventory, Kind, Summary
+from etcdmanager.operations.recovery.kubernetes._leases import list_active
 from etcdmanager.stored.control.hold import ClientHold, ControllerLease
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
@@ -182,3 +183,92 @@ def test_kept_node_must_report_but_a_returned_or_deleted_one_need_not(
     assert list_problems(found) == problems
     assert [note.id for note in found.notes] == notes
     assert found.is_recovering == bool(problems)
+
+
+@pytest.mark.parametrize(
+    ("kubelet", "problems"),
+    [
+        (replace(KUBELET, active_at=1200, revision=RESTORED), ["nodes-silent"]),
+        (replace(KUBELET, active_at=1200, revision=RESTORED + 9), ["nodes-silent"]),
+        (renew(KUBELET), []),
+    ],
+)
+def test_kept_lease_is_not_taken_for_a_renewed_one(kubelet: Summary, problems: list[str]) -> None:
+    first = cluster(SERVER, SCHEDULER, replace(KUBELET, active_at=1200, revision=RESTORED))
+
+    assert list_problems(assess(cluster(*RENEWED, kubelet), replace(BASELINE, first=first))) == problems
+
+
+def test_holder_of_a_kept_lease_is_recognized_as_a_survivor() -> None:
+    kept = replace(SCHEDULER, holder=SCHEDULER.holder.replace("a_", "b_"), revision=RESTORED)
+
+    found = assess(cluster(*RENEWED, renew(kept)), replace(BASELINE, first=cluster(SERVER, KUBELET, kept)))
+
+    assert list_problems(found) == ["controllers-survived"]
+
+
+def test_abandoned_lease_is_not_active_although_a_restore_wrote_it_last() -> None:
+    abandoned = replace(KUBELET, active_at=1, revision=SERVER.revision + 1)
+
+    assert list_active(cluster(SERVER, abandoned)) == {SERVER.name}
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_workloads_are_judged_only_once_the_controller_manager_has_a_leader(is_renewed: bool) -> None:
+    lease = replace(SCHEDULER, name="kube-system/kube-controller-manager")
+    backup = cluster(SERVER, lease)
+    now = cluster(*RENEWED, renew(lease, "new") if is_renewed else lease)
+
+    assert assess(now, replace(BASELINE, backup=backup, first=backup)).has_controller_manager == is_renewed
+
+
+def having(*objects: tuple[Kind, Summary]) -> Inventory:
+    found = {kind: {one.name: one for its, one in objects if its is kind} for kind in Kind}
+    return Inventory(cluster_uid="uid", objects=found)
+
+
+def by_id(concerns) -> dict[str, tuple[str, ...]]:
+    return {concern.id: concern.objects for concern in concerns}
+
+
+def test_only_ingresses_and_gateways_with_their_own_load_balancer_are_named() -> None:
+    def route(kind: Kind, name: str, address: str) -> tuple[Kind, Summary]:
+        return kind, Summary(name=f"shop/{name}", uid=name, address=address)
+
+    both = (route(Kind.SERVICE, "nginx", "nlb"), route(Kind.INGRESS, "group", "shared"))
+    backup = having(*both, route(Kind.GATEWAY, "old", "alb-1"), route(Kind.INGRESS, "late", ""))
+    addresses = {"new": "alb-2", "proxied": "nlb", "member": "shared", "pending": "", "late": "alb-3"}
+    current = having(*both, *(route(Kind.INGRESS, name, address) for name, address in addresses.items()))
+
+    assert by_id(find_changes(backup, current, keeps_latest=True)) == {
+        "load-balancers-created": ("ingress/shop/new (alb-2)",),
+        "load-balancers-deleted": ("gateway/shop/old (alb-1)",),
+    }
+
+
+def test_changed_address_records_matter_only_in_an_exact_restore() -> None:
+    same = (Kind.CALICO_BLOCK, Summary(name="same", revision=1))
+    backup = having(same, (Kind.CALICO_BLOCK, Summary(name="used", revision=2)), (Kind.CILIUM_NODE, Summary(name="a")))
+    current = having(same, (Kind.CALICO_BLOCK, Summary(name="used", revision=3)))
+    expected = {"pod-addresses-rewound": ("ciliumnode/a", "ipamblock/used")}
+
+    assert by_id(find_changes(backup, current)) == by_id(find_repairs(backup, current, was_announced=False)) == expected
+    assert not find_changes(backup, current, keeps_latest=True)
+    assert not find_repairs(backup, current, was_announced=True)
+
+
+def test_kinds_that_were_not_read_are_not_taken_for_deleted() -> None:
+    backup = having((Kind.JOB, Summary(name="a/job", uid="1")), (Kind.CILIUM_NODE, Summary(name="a")))
+
+    assert not find_changes(backup, Inventory(cluster_uid="uid", objects={}))
+
+
+def test_machines_of_karpenter_0_31_are_named_with_their_tag() -> None:
+    def machine(name: str, instance: str) -> tuple[Kind, Summary]:
+        return Kind.MACHINE, Summary(name=name, provider_id=instance and f"aws:///eu-west-1a/{instance}")
+
+    backup = having(machine("old", "i-1"), machine("launching", ""))
+    (change,) = find_changes(backup, having(machine("old", "i-1"), machine("launching", "i-2"), machine("new", "i-3")))
+
+    assert (change.id, change.objects) == ("machines-terminated", ("i-2 (Machine launching)", "i-3 (Machine new)"))
+    assert "Key=karpenter.sh/provisioner-name" in change.fix

@@ -23,6 +23,13 @@ from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi, PatchType
 from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
+from etcdmanager.operations.backup_queries.key_selection import KeySelection
+from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
+from etcdmanager.operations.recovery.kubernetes._inventory import Kind, Replicas, summarize_documents, summarize_stored
+from etcdmanager.operations.recovery.kubernetes._metadata_api import MetadataApi
+from etcdmanager.operations.recovery.kubernetes._returned import find_deleted_in_api
+from etcdmanager.operations.target.node_config import require_node_config
+from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from tests.fakes.leader import run_fake_leader
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
 from tests.support.managers import ManagerGroup, manager_group
@@ -38,12 +45,12 @@ SERVICES = "/api/v1/namespaces/default/services"
 BATCH = "/apis/batch/v1/namespaces/default"
 PODS = "/api/v1/namespaces/default/pods"
 SCHEMA = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-CLAIM_TYPE = {
-    "group": "karpenter.sh",
-    "scope": "Cluster",
-    "names": {"kind": "NodeClaim", "plural": "nodeclaims"},
-    "versions": [{"name": "v1", "served": True, "storage": True, "schema": SCHEMA}],
-}
+INGRESSES = "/apis/networking.k8s.io/v1/namespaces/default/ingresses"
+CUSTOM_OBJECTS = (
+    ("karpenter.sh/v1beta1", "NodeClaim", "default-a", {"providerID": "aws:///eu-west-1a/i-new"}),
+    ("karpenter.sh/v1alpha5", "Machine", "default-b", {"providerID": "aws:///eu-west-1a/i-newer"}),
+    ("cilium.io/v2", "CiliumNode", "new", {}),
+)
 POD = {"containers": [{"name": "c", "image": "c"}], "restartPolicy": "Never"}
 
 
@@ -94,6 +101,17 @@ class Cluster:
         )
         address = {"loadBalancer": {"ingress": [{"hostname": f"{name}.example.com"}]}}
         self.create(SERVICES, name, {"type": "LoadBalancer", "ports": [{"port": 80}]}, address)
+
+    def define(self, api_version: str, kind: str) -> None:
+        group, version = api_version.split("/")
+        names = {"kind": kind, "plural": f"{kind.lower()}s"}
+        versions = [{"name": version, "served": True, "storage": True, "schema": SCHEMA}]
+        spec = {"group": group, "scope": "Cluster", "names": names, "versions": versions}
+        self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{names['plural']}.{group}", spec)
+
+    def create_custom(self, api_version: str, kind: str, name: str, status: dict) -> None:
+        document = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "status": status}
+        self.api.create(f"/apis/{api_version}/{kind.lower()}s", document)
 
     def attach(self, volume: str, node: str) -> None:
         spec = {"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": volume}}
@@ -169,7 +187,8 @@ def cluster(running_cluster: Cluster) -> Cluster:
     cluster.add_machine("old", "100.96.1.0/24", "v1.30.1")
     cluster.attach("kept", "old")
     cluster.attach("old", "kept")
-    cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "nodeclaims.karpenter.sh", CLAIM_TYPE)
+    for api_version, kind, _, _ in CUSTOM_OBJECTS:
+        cluster.define(api_version, kind)
     owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "1", "controller": True}
     api.create(PODS, {"metadata": {"name": "web-a", "ownerReferences": [owner]}, "spec": POD})
     cluster.create(PODS, "db-0", {**POD, "nodeName": "old"})
@@ -191,8 +210,10 @@ def cluster(running_cluster: Cluster) -> Cluster:
     cluster.add_machine("new", "100.96.1.0/24", "v1.31.0")
     cluster.attach("kept", "new")
     api.delete("/apis/storage.k8s.io/v1/volumeattachments/csi-kept")
-    launched = {"metadata": {"name": "default-a"}, "status": {"providerID": "aws:///eu-west-1a/i-new"}}
-    api.create("/apis/karpenter.sh/v1/nodeclaims", {"apiVersion": "karpenter.sh/v1", "kind": "NodeClaim", **launched})
+    for custom in CUSTOM_OBJECTS:
+        cluster.create_custom(*custom)
+    backend = {"defaultBackend": {"service": {"name": "new", "port": {"number": 80}}}}
+    cluster.create(INGRESSES, "shop", backend, {"loadBalancer": {"ingress": [{"hostname": "alb.example.com"}]}})
     api.patch("/api/v1/nodes/kept", {"spec": {"unschedulable": True}})
     for name in ("web-a", "db-0"):
         api.patch(f"{PODS}/{name}", {"metadata": {"labels": {"debug": "true"}}})
@@ -238,8 +259,9 @@ CHANGES = {
     "volumes-deleted": ["old (vol-old, policy Retain)"],
     "volumes-moved": ["kept (vol-kept, on new)"],
     "attachments-stale": ["csi-kept (old on kept)"],
-    "machines-terminated": ["i-new (NodeClaim default-a)"],
-    "load-balancers-created": ["default/new (new.example.com)"],
+    "machines-terminated": ["i-new (NodeClaim default-a)", "i-newer (Machine default-b)"],
+    "pod-addresses-rewound": ["ciliumnode/new"],
+    "load-balancers-created": ["default/new (new.example.com)", "ingress/default/shop (alb.example.com)"],
     "load-balancers-deleted": ["default/old (old.example.com)"],
     "jobs-repeat": ["default/migrate"],
     "cron-jobs-repeat": ["default/invoices"],
@@ -297,6 +319,62 @@ def test_api_server_of_another_cluster_is_not_trusted(cluster: Cluster, tmp_path
     found = json.loads(output)["kubernetes"]
     assert "the kubeconfig points at another cluster" in found["notChecked"][0]
     assert not found["impact"]["changes"]
+
+
+ROLLING = {"rollingUpdate": {"maxUnavailable": "50%"}}
+COUNTS = {"observedGeneration": 1, "replicas": 7, "readyReplicas": 5}
+DAEMONS = {"observedGeneration": 1, "desiredNumberScheduled": 8, "currentNumberScheduled": 7, "numberReady": 5}
+#: The spec, the status and the summary of a workload of each kind.
+WORKLOADS = {
+    Kind.DEPLOYMENT: ({"strategy": ROLLING}, {"observedGeneration": 1}, Replicas(wanted=8, max_unavailable=4)),
+    Kind.REPLICA_SET: ({}, COUNTS, Replicas(wanted=8, existing=7, ready=5)),
+    Kind.REPLICATION_CONTROLLER: ({"selector": {"a": "b"}}, COUNTS, Replicas(wanted=8, existing=7, ready=5)),
+    Kind.STATEFUL_SET: (
+        {},
+        {**COUNTS, "updatedReplicas": 4, "observedGeneration": 0},
+        Replicas(wanted=8, ready=5, outdated=3, outdated_ready=3, max_unavailable=1, is_synced=False),
+    ),
+    Kind.DAEMON_SET: (
+        {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}}},
+        {**DAEMONS, "updatedNumberScheduled": 1},
+        Replicas(wanted=8, ready=5, outdated=6, outdated_ready=5, max_unavailable=2),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", WORKLOADS)
+def test_workload_has_the_same_numbers_in_etcd_and_in_the_api(cluster: Cluster, kind: Kind) -> None:
+    spec, status, expected = WORKLOADS[kind]
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": {**POD, "restartPolicy": "Always"}}
+    path = kind.list_paths("default")[0]
+    common = {"replicas": 8, "selector": {"matchLabels": {"a": "b"}}, "template": template}
+    etcd = LiveEtcdReader(require_node_config("main", path=cluster.on_node[1]))
+    cluster.create(path, "numbers", common | spec, status)
+    try:
+        listed = summarize_documents(kind, [cluster.api.get(f"{path}/numbers")])
+        values = etcd.read(KeySelection(prefix=kind.prefix + b"default/numbers"))
+        stored = summarize_stored(kind, values, AtRestCipher(list))
+    finally:
+        cluster.api.delete(f"{path}/numbers")
+
+    assert listed == stored
+    assert stored["default/numbers"].replicas == expected
+
+
+def test_deleted_objects_are_found_in_lists_of_metadata(cluster: Cluster) -> None:
+    path = "/api/v1/namespaces/default/secrets"
+    cluster.api.create(path, {"metadata": {"name": "intact"}, "stringData": {"password": "a"}})
+    cluster.api.create(path, {"metadata": {"name": "held", "finalizers": ["example.com/hold"]}})
+    cluster.api.delete(f"{path}/held")
+    names = ("secrets/default/intact", "secrets/default/held", "secrets/other/gone", "minions/kept", "a.io/widgets/a")
+    keys = [f"/registry/{name}".encode() for name in (*names, "karpenter.sh/machines/default-b")]
+
+    with MetadataApi(cluster.api.access) as api:
+        found = find_deleted_in_api(keys, api)
+        assert [item.get("data") for item in api.iter_objects(path)] == [None, None]
+
+    assert found.objects == ("secret/default/held (terminating)", "secret/other/gone")
+    assert found.unchecked == ("widgets.a.io (the API server does not serve this type)",)
 
 
 @pytest.mark.slow

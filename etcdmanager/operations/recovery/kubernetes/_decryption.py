@@ -41,21 +41,22 @@ def is_decryption_failure(error: Exception) -> bool:
     return "unable to transform key" in str(error) or "is not transformable" in str(error)
 
 
-def _list_resource(api: KubeApi, resource: str, query: dict[str, str]) -> None:
-    """List a resource in the first version that has it. Do nothing if the server does not serve the resource."""
-    plural, _, group = resource.partition(".")
-    for base in _list_versions(api, group):
-        try:
-            api.get(f"{base}/{plural}", query)
-        except NotFoundError:
-            continue
-        return
-
-
-def _list_versions(api: KubeApi, group: str) -> list[str]:
+def list_versions(api: KubeApi, group: str) -> list[str]:
+    """Return the path of each version in which the server offers an API group."""
     if not group:
         return ["/api/v1"]
     try:
         return [f"/apis/{version['groupVersion']}" for version in api.get(f"/apis/{group}")["versions"]]
     except NotFoundError:
         return []
+
+
+def _list_resource(api: KubeApi, resource: str, query: dict[str, str]) -> None:
+    """List a resource in the first version that has it. Do nothing if the server does not serve the resource."""
+    plural, _, group = resource.partition(".")
+    for base in list_versions(api, group):
+        try:
+            api.get(f"{base}/{plural}", query)
+        except NotFoundError:
+            continue
+        return

@@ -1,8 +1,8 @@
 """Decide which parts of Kubernetes work after a restore. No I/O.
 
 Restored Nodes look Ready and restored Leases look held, whatever became of their machines. So only a Lease that was
-renewed after the restore counts. API servers, controllers and kubelets all renew one. The users' workloads are judged
-by the endpoints of their Services.
+renewed after the restore counts. API servers, controllers and kubelets all renew one. Services are judged by their
+endpoints, and `_workloads` judges the workloads.
 
 A controller with a long Lease normally runs through the outage: cert-manager gives up only after 40 s without a renewal
 (its internal/apis/config/shared/v1alpha1/defaults.go). If it does exit, its successor waits for the restored Lease to
@@ -13,12 +13,18 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
+from etcdmanager.operations.recovery.kubernetes._leases import (
+    API_SERVER_LEASES,
+    CONTROLLER_MANAGER,
+    CORE_CONTROLLERS,
+    list_active,
+    list_renewed,
+)
 from etcdmanager.operations.recovery.kubernetes.model import Concern
-from etcdmanager.stored.backups.restoring.revision_bump import BUMP
 from etcdmanager.stored.control.hold import _MAX_HOLD_SECONDS, ClientHold, is_election
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
@@ -28,10 +34,6 @@ _WEBHOOKS = (Kind.MUTATING_WEBHOOKS, Kind.VALIDATING_WEBHOOKS)
 #: The kinds that `assess` reads.
 ASSESSED_KINDS = (Kind.NODE, Kind.LEASE, Kind.ENDPOINTS, *_WEBHOOKS)
 _NODE_LEASES = "kube-node-lease/"
-_API_SERVER_LEASES = ("kube-system/apiserver-", "kube-system/kube-apiserver-")
-_CORE_CONTROLLERS = frozenset({"kube-system/kube-controller-manager", "kube-system/kube-scheduler"})
-#: A Lease is abandoned if it is this much older than the last one written. Kubelets renew theirs every 10 s.
-_ABANDONED_SECONDS = 60
 #: A holder of the form HOST_UUID is one process. Other holders, such as a pod's name, can outlast a restart.
 _PROCESS_IDENTITY = re.compile(r".+_[0-9a-f-]{36}")
 _RESTART = "restart them now: delete the pod, or for a static pod, run `kill $(pidof PROGRAM)` on its node"
@@ -108,6 +110,22 @@ _MESSAGES = {
         "Services that have only pods of a version from after the backup",
         "wait for the rollback, and find out what blocks it if it does not end: kubectl rollout status -n NAMESPACE",
     ),
+    "workloads-unavailable": (
+        "Workloads that were available in the backup and have too few ready pods",
+        "find out why their pods are missing or not ready, and delete those that are broken: kubectl get pods -A",
+    ),
+    "workloads-outdated": (
+        "Workloads whose ready pods are all of a version from after the backup",
+        "find out what blocks the rollback, or delete the later pods: kubectl rollout status -n NAMESPACE KIND/NAME",
+    ),
+    "workloads-rolling-back": (
+        "Available workloads whose rollback to the backup's version is still in progress",
+        "none is needed unless the strategy is OnDelete; to follow it: kubectl rollout status -n NAMESPACE KIND/NAME",
+    ),
+    "objects-deleted-again": (
+        "Objects that the restore brought back, and that have been deleted again",
+        "stop whatever deletes them, such as an operator or a GitOps tool, and then run `etcd-manager undelete`",
+    ),
     "webhooks-down": (
         "Admission webhooks that reject the requests they match, because their Service has no ready endpoints",
         "repair the Service's pods, or delete the webhook configuration if it blocks them or is obsolete",
@@ -139,7 +157,8 @@ class Baseline:
     replaced: Inventory
     #: The first reading after the restore.
     first: Inventory
-    #: Every higher revision was written after the restore. 0 if revisions do not show that.
+    #: Every higher revision was written after the restore, and after the objects that it kept. 0 if revisions do not
+    #: show that.
     revision: int
     #: True if the restore kept the latest Nodes, Pods and endpoints.
     keeps_latest: bool = False
@@ -160,18 +179,22 @@ class Assessment:
     is_recovering: bool
     #: The nodes that do not report. After an exact restore, this includes those whose Node has been deleted since.
     absent_nodes: frozenset[str]
+    #: The Nodes that exist and do not report, including those that the restore brought back.
+    silent_nodes: frozenset[str]
+    #: True if the controller manager has had a leader since the restore, or does not elect one.
+    has_controller_manager: bool
 
 
 def assess(now: Inventory, baseline: Baseline) -> Assessment:
     """Compare the cluster with the baseline."""
-    renewed = _list_renewed(now, baseline)
-    was_active = _list_active(baseline.replaced)
-    servers = {name for name in renewed | was_active if name.startswith(_API_SERVER_LEASES)}
-    expected = (_list_active(baseline.backup) or was_active) | _CORE_CONTROLLERS
+    renewed = list_renewed(now, backup=baseline.backup, first=baseline.first, revision=baseline.revision)
+    was_active = list_active(baseline.replaced)
+    servers = {name for name in renewed | was_active if name.startswith(API_SERVER_LEASES)}
+    expected = (list_active(baseline.backup) or was_active) | CORE_CONTROLLERS
     controllers = {name for name in (expected | renewed) & now[Kind.LEASE].keys() if is_election(name)} - {
         _ROLLOUT_LEASE
     }
-    slow = {name for name in controllers - _CORE_CONTROLLERS if _is_long(now[Kind.LEASE][name])}
+    slow = {name for name in controllers - CORE_CONTROLLERS if _is_long(now[Kind.LEASE][name])}
     unchanged = {name for name in controllers & renewed if _has_earlier_holder(name, now, baseline)}
     continued = slow & unchanged
     waiting = slow - renewed
@@ -226,6 +249,8 @@ def assess(now: Inventory, baseline: Baseline) -> Assessment:
         is_recovering=not renewed
         or bool((servers | controllers) - renewed or awaited_nodes - ready or served - serving or outdated),
         absent_nodes=frozenset({*nodes, *rewound_nodes} - reporting),
+        silent_nodes=frozenset(now[Kind.NODE].keys() - reporting),
+        has_controller_manager=bool(renewed) and CONTROLLER_MANAGER not in controllers - renewed,
     )
 
 
@@ -257,37 +282,13 @@ def find_longer_leases(hold: ClientHold | None) -> tuple[Concern, ...]:
     return describe_problems({"leases-too-long": map(str, hold.longer_leases if hold else ())})
 
 
-def describe_problems(found: dict[str, Iterable[str]]) -> tuple[Concern, ...]:
+def describe_problems(found: Mapping[str, Iterable[str]]) -> tuple[Concern, ...]:
     """Return a concern for each ID that has objects."""
     return tuple(
         Concern(id=name, summary=_MESSAGES[name][0], objects=objects, fix=_MESSAGES[name][1])
         for name, names in found.items()
         if (objects := tuple(sorted(names)))
     )
-
-
-def _list_renewed(now: Inventory, baseline: Baseline) -> set[str]:
-    first = baseline.first[Kind.LEASE]
-    restored = baseline.backup[Kind.LEASE]
-    # If the backup has no Leases, they may be in another etcd cluster, which has its own revisions.
-    revision = baseline.revision if restored else 0
-    renewed = set()
-    for name, lease in now[Kind.LEASE].items():
-        earlier = (restored if 0 < revision < lease.revision else first).get(name)
-        if lease.holder and (earlier is None or earlier.active_at != lease.active_at):
-            renewed.add(name)
-    return renewed
-
-
-def _list_active(inventory: Inventory) -> set[str]:
-    """Return the Leases that were renewed recently, and since any earlier restore."""
-    held = [lease for lease in inventory[Kind.LEASE].values() if lease.holder and lease.active_at]
-    revision, latest = max(((lease.revision, lease.active_at) for lease in held), default=(0, 0))
-    return {
-        lease.name
-        for lease in held
-        if lease.active_at >= latest - _ABANDONED_SECONDS and lease.revision > revision - BUMP // 2
-    }
 
 
 def _is_long(lease: Summary) -> bool:
@@ -300,7 +301,11 @@ def _describe_lease(lease: Summary) -> str:
 
 def _has_earlier_holder(name: str, now: Inventory, baseline: Baseline) -> bool:
     holder = now[Kind.LEASE][name].holder
-    earlier = (inventory[Kind.LEASE].get(name) for inventory in (baseline.backup, baseline.replaced))
+    earlier = [inventory[Kind.LEASE].get(name) for inventory in (baseline.backup, baseline.replaced)]
+    # A kept Lease can have a holder that took over after the plan was made.
+    first = baseline.first[Kind.LEASE].get(name)
+    if first and baseline.backup[Kind.LEASE] and first.revision <= baseline.revision:
+        earlier.append(first)
     return any(lease and lease.holder == holder for lease in earlier)
 
 

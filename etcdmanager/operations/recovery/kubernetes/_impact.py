@@ -7,17 +7,21 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, Summary
+from etcdmanager.operations.recovery.kubernetes._inventory import ADDRESS_KINDS, Inventory, Kind, Summary
+from etcdmanager.operations.recovery.kubernetes._leases import find_last_renewal
 from etcdmanager.operations.recovery.kubernetes.model import Concern
 from etcdmanager.stored.control.hold import ControllerLease, plan_hold
 
-_FINISHED = frozenset({"Complete", "Failed"})
 #: The attacher then attaches the disk again. Unlike a deletion, this never detaches a disk that is in use. Source:
 #: kubernetes-csi/external-attacher, syncAttach in pkg/controller/csi_handler.go.
 _REATTACH = """kubectl patch volumeattachment NAME --subresource status -p '{"status":{"attached":false}}'"""
-#: Karpenter's garbage collector lists instances by this tag. Scaling Karpenter down does not help, because the restore
-#: rewinds that too. Source: aws/karpenter-provider-aws, List in pkg/providers/instance/instance.go.
-_UNTAG = "aws ec2 delete-tags --tags Key=karpenter.sh/nodepool --resources ID"
+#: Karpenter's garbage collector lists instances by these tags, up to 0.31 by the second one. Scaling Karpenter down
+#: does not help, because the restore rewinds that too. Source: aws/karpenter-provider-aws, List in
+#: pkg/providers/instance/instance.go.
+_UNTAG = "aws ec2 delete-tags --tags Key=karpenter.sh/nodepool Key=karpenter.sh/provisioner-name --resources ID"
+_RENEW_ADDRESSES = (
+    "restart the pods of Calico or Cilium, and delete pods that share an address: kubectl get pods -A -o wide"
+)
 #: The summary and the fix for each ID.
 _MESSAGES = {
     "volumes-at-risk": (
@@ -25,7 +29,7 @@ _MESSAGES = {
         "snapshot these disks first, or choose a backup from before their claims were deleted",
     ),
     "machines-terminated": (
-        "MACHINES WILL BE TERMINATED without a drain: Karpenter launched them since, and their NodeClaims are lost",
+        "MACHINES WILL BE TERMINATED without a drain: Karpenter launched them since, and its records of them are lost",
         f"before the restore, hide each from Karpenter, and later drain and terminate it yourself: {_UNTAG}",
     ),
     "attachments-stale": (
@@ -38,6 +42,10 @@ _MESSAGES = {
             "before the restore, scale their StatefulSets to 0 and wait until the pods are gone; "
             f"after it, for each VolumeAttachment of their disks: {_REATTACH}"
         ),
+    ),
+    "pod-addresses-rewound": (
+        "PODS MAY GET ADDRESSES THAT ARE IN USE: Calico's or Cilium's address records changed since, and are rewound",
+        f"after the restore, {_RENEW_ADDRESSES}",
     ),
     "services-interrupted": (
         "Services whose ready pods have all changed since are interrupted until the backup's pods are ready",
@@ -60,7 +68,7 @@ _MESSAGES = {
         "recreate the volumes and their claims to keep the data, or delete the disks",
     ),
     "load-balancers-created": (
-        "LoadBalancer Services created since are lost, and their load balancers are orphaned",
+        "Services, Ingresses or Gateways created since are lost, and their load balancers are orphaned",
         "delete the load balancers in the cloud",
     ),
     "other-cluster": (
@@ -80,7 +88,7 @@ _MESSAGES = {
         "once the restore has stopped the pod on that node, detach the disk: aws ec2 detach-volume --volume-id ID",
     ),
     "load-balancers-deleted": (
-        "LoadBalancer Services deleted since come back with new load balancers",
+        "Services, Ingresses or Gateways deleted since come back with new load balancers",
         "update the DNS records that have the old addresses",
     ),
     "jobs-repeat": (
@@ -103,6 +111,7 @@ _MESSAGES_IF_KEPT = {
 _LATE_FIXES = {
     "machines-terminated": f"at once, hide each from Karpenter, and later drain and terminate it yourself: {_UNTAG}",
     "pods-duplicated": "check the data on their volumes once the later copies have stopped",
+    "pod-addresses-rewound": _RENEW_ADDRESSES,
     "volumes-created": _MESSAGES["volumes-created"][1],
     "volumes-moved": _MESSAGES["volumes-moved"][1],
     "jobs-repeat": "if a second run is unsafe, at once: kubectl delete job -n NAMESPACE NAME",
@@ -177,6 +186,7 @@ def _compare_records(backup: Inventory, current: Inventory) -> Iterator[tuple[st
     yield "volumes-at-risk", (_label(one.name, one.disk) for one in find_rescued_volumes(backup, current))
     yield "machines-terminated", _find_unclaimed_machines(backup, current)
     yield from _compare_pods(backup, current)
+    yield "pod-addresses-rewound", _find_changed_addresses(backup, current)
     yield "nodes-created", current[Kind.NODE].keys() - backup[Kind.NODE].keys()
     if backup.cluster_uid == current.cluster_uid:
         yield "nodes-deleted", backup[Kind.NODE].keys() - current[Kind.NODE].keys()
@@ -186,9 +196,10 @@ def _compare_records(backup: Inventory, current: Inventory) -> Iterator[tuple[st
     volumes = backup[Kind.VOLUME]
     moved = (one for one in _subtract_attachments(current, backup) if one.volume in volumes)
     yield "volumes-moved", (_label(one.volume, volumes[one.volume].disk, f"on {one.node}") for one in moved)
-    unfinished = {job.uid for job in current[Kind.JOB].values() if not job.conditions & _FINISHED}
-    active = (job for job in backup[Kind.JOB].values() if not job.conditions & {*_FINISHED, "Suspended"})
-    yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
+    if Kind.JOB in current.objects:
+        unfinished = {job.uid for job in current[Kind.JOB].values()}
+        active = (job for job in backup[Kind.JOB].values() if "Suspended" not in job.conditions)
+        yield "jobs-repeat", (job.name for job in active if job.uid not in unfinished)
     then = backup[Kind.CRON_JOB]
     now = current[Kind.CRON_JOB]
     yield "cron-jobs-repeat", (name for name in then.keys() & now.keys() if now[name].active_at > then[name].active_at)
@@ -205,11 +216,22 @@ def _compare_pods(backup: Inventory, current: Inventory) -> Iterator[tuple[str, 
 
 
 def _find_unclaimed_machines(backup: Inventory, current: Inventory) -> Iterator[str]:
-    """Yield the instances that have no NodeClaim in the backup, or one from before their launch."""
-    for name, claim in current[Kind.NODE_CLAIM].items():
-        old = backup[Kind.NODE_CLAIM].get(name)
-        if old is None or (old.body is not None and old.provider_id != claim.provider_id):
-            yield _label(claim.provider_id.rpartition("/")[2] or "instance unknown", f"NodeClaim {name}")
+    """Yield the instances that have no NodeClaim or Machine in the backup, or one from before their launch."""
+    for kind, title in ((Kind.NODE_CLAIM, "NodeClaim"), (Kind.MACHINE, "Machine")):
+        for name, new in current[kind].items():
+            old = backup[kind].get(name)
+            if old is None or (not old.is_opaque and not new.is_opaque and old.provider_id != new.provider_id):
+                yield _label(new.provider_id.rpartition("/")[2] or "instance unknown", f"{title} {name}")
+
+
+def _find_changed_addresses(backup: Inventory, current: Inventory) -> set[str]:
+    """Return the address records that were created, changed or deleted since the backup."""
+    kinds = current.objects.keys() & ADDRESS_KINDS
+    then, now = (
+        {(f"{kind.noun}/{one.name}", one.revision) for kind in kinds for one in side[kind].values()}
+        for side in (backup, current)
+    )
+    return {name for name, _ in then ^ now}
 
 
 def _subtract_attachments(these: Inventory, those: Inventory) -> list[Summary]:
@@ -223,8 +245,7 @@ def _find_longer_leases(inventory: Inventory) -> tuple[ControllerLease, ...]:
         ControllerLease(name=one.name, holder=one.holder, duration_seconds=one.lease_seconds, renewed_at=one.active_at)
         for one in held
     )
-    _, last_write = max(((one.revision, one.active_at) for one in held), default=(0, 0))
-    hold = plan_hold(leases, datetime.fromtimestamp(last_write, UTC))
+    hold = plan_hold(leases, datetime.fromtimestamp(find_last_renewal(inventory), UTC))
     return hold.longer_leases if hold else ()
 
 
@@ -246,7 +267,21 @@ def _subtract_load_balancers(these: Inventory, those: Inventory) -> list[str]:
         {one.uid: one for one in inventory[Kind.SERVICE].values() if one.service_type == "LoadBalancer"}
         for inventory in (these, those)
     )
-    return [_label(one.name, one.address) for uid, one in ours.items() if uid not in theirs]
+    services = [_label(one.name, one.address) for uid, one in ours.items() if uid not in theirs]
+    return [*services, *_subtract_routes(these, those)]
+
+
+def _subtract_routes(these: Inventory, those: Inventory) -> Iterator[str]:
+    """Yield the Ingresses and Gateways whose load balancer is neither a Service's nor shared with one that stays."""
+    kinds = (Kind.INGRESS, Kind.GATEWAY)
+    others = [one for kind in kinds for one in those[kind].values()]
+    uids = {one.uid for one in others}
+    staying = [one for kind in kinds for one in these[kind].values() if one.uid in uids]
+    shared = {one.address for one in (*others, *staying, *these[Kind.SERVICE].values())}
+    for kind in kinds:
+        for one in these[kind].values():
+            if one.address and one.address not in shared:
+                yield _label(f"{kind.noun}/{one.name}", one.address)
 
 
 def _label(name: str, *details: str) -> str:

@@ -14,9 +14,8 @@ from agents.values.timestamps import format_second
 from etcdmanager.daemon.status.upstream import find_upstream_cluster
 from etcdmanager.object_history.timeline.timeline import Timeline, TimelinePoint
 from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
-from etcdmanager.operations.recovery.kubernetes._edits import find_surviving_edits
 from etcdmanager.operations.recovery.kubernetes._impact import find_changes
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, UnreadableObjectError
+from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, UnreadableObjectError
 from etcdmanager.operations.recovery.kubernetes._keeping import explain_exact_restore, has_kept_objects
 from etcdmanager.operations.recovery.kubernetes._readers import (
     PLAN_KINDS,
@@ -106,8 +105,7 @@ def survey_plan(
     identity = ClusterIdentity(
         uid="" if clone else survey.backup.cluster_uid, revision=report.revision if report else 0
     )
-    survey = _add_current(survey, identity, deadline)
-    return _add_pods(survey, identity, deadline)
+    return _add_current(survey, identity, deadline)
 
 
 def survey_backup(target: Target, name: str, *, scratch: Path) -> KubernetesSurvey:
@@ -211,27 +209,7 @@ def _update_findings(survey: KubernetesSurvey) -> KubernetesSurvey:
         return survey
     keeps_latest = survey.impact.keeps_latest
     changes = find_changes(survey.backup, survey.replaced, keeps_latest=keeps_latest)
-    edits = find_surviving_edits(survey.backup, survey.replaced, datetime.now(UTC)) if keeps_latest else ()
-    return replace(survey, impact=replace(survey.impact, changes=changes, edits=edits))
-
-
-def _add_pods(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> KubernetesSurvey:
-    """Add the edits of Pods if there is time left. Pods are read last, because they are the largest kind."""
-    backup = survey.backup
-    replaced = survey.replaced
-    if backup is None or replaced is None or not survey.impact.keeps_latest:
-        return survey
-    if Kind.POD in backup.objects:
-        if Kind.POD in replaced.objects or not backup[Kind.POD]:
-            return survey
-        if live := Attempt(lambda: survey.live.read((Kind.POD,), identity)).wait(deadline):
-            replaced = replace(replaced, objects={**replaced.objects, **live.objects})
-            return _update_findings(replace(survey, replaced=replaced))
-    not_checked = (
-        *survey.impact.not_checked,
-        "edits of Pods, which only the result names; they are too many or unreadable",
-    )
-    return replace(survey, impact=replace(survey.impact, not_checked=not_checked))
+    return replace(survey, impact=replace(survey.impact, changes=changes))
 
 
 def _explain_failure(survey: KubernetesSurvey, cause: str) -> RestoreImpact:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 
 from agents.errors import AccessError, AgentError, DeadlineError, TransientError
@@ -21,6 +23,7 @@ from etcdmanager.operations.recovery.kubernetes._impact import find_rescued_volu
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind
 from etcdmanager.operations.recovery.kubernetes._keeping import has_kept_objects
 from etcdmanager.operations.recovery.kubernetes._readers import DECRYPTION_TIMEOUT, ClusterIdentity
+from etcdmanager.operations.recovery.kubernetes._workload_watch import WorkloadWatch
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey
 from etcdmanager.stored.control.receipt import RestoreReceipt
@@ -29,8 +32,10 @@ _POLL_SECONDS = 1.0
 #: The time for a node or server that is not known to have worked before the restore. It covers two kubelet heartbeats,
 #: and the 15 s between cert-manager's renewals.
 _GRACE_SECONDS = 20.0
-#: The number of consecutive readings without a problem. Endpoints are stale until the new leaders have started work.
-_CLEAN_READINGS = 6
+#: The time without a problem. Endpoints and statuses are stale until the new leaders have started work.
+_CLEAN_SECONDS = 5.0
+#: The time to look for the objects that the restore brought back, of which there can be tens of thousands.
+_RETURNED_SECONDS = 20.0
 #: The time by which a reading may exceed the deadline.
 _OVERTIME_SECONDS = 5.0
 _UNKNOWN = Inventory(cluster_uid="", objects={})
@@ -40,48 +45,53 @@ def wait_for_kubernetes(survey: KubernetesSurvey, receipt: RestoreReceipt, *, de
     """Poll until the cluster works, nothing more is expected to recover, or the monotonic time `deadline` passes."""
     uid = (survey.backup or _UNKNOWN).cluster_uid
     identity = ClusterIdentity(uid=uid, revision=receipt.revision if receipt.bumped else 0)
-    outcome = _poll(survey, identity, deadline, keeps_latest=has_kept_objects(receipt))
-    return _check_decryption(survey, identity, outcome) if outcome.source else outcome
+    outcome = _poll(survey, receipt, identity, deadline)
+    if not outcome.source:
+        return outcome
+    return _check_returned(survey, identity, _check_decryption(survey, identity, outcome))
 
 
 def _poll(
-    survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float, *, keeps_latest: bool
+    survey: KubernetesSurvey, receipt: RestoreReceipt, identity: ClusterIdentity, deadline: float
 ) -> ClusterOutcome:
     live = survey.live
     backup = survey.backup or _UNKNOWN
     replaced = survey.replaced or _UNKNOWN
     baseline = None
-    clean_readings = 0
+    workloads = WorkloadWatch(live, identity, backup, survey.returned or ())
+    clean_since = math.inf
+    pods_due = 0.0
     grace_ends = time.monotonic() + _GRACE_SECONDS
     while True:
         attempt = Attempt(lambda: live.read(ASSESSED_KINDS, identity, needs_leases=True))
         now = attempt.wait(deadline + _OVERTIME_SECONDS)
-        if now is None and is_decryption_failure(attempt.error):
-            problems = describe_problems({"objects-undecryptable": backup.encrypted or ["unknown"]})
-            return replace(describe_unchecked(str(attempt.error)), problems=problems)
         if now is None:
             is_known = bool(live.source or live.context)
-            is_down = isinstance(attempt.error, TransientError | DeadlineError | TimeoutError)
-            # An API server denies requests until it has loaded the restored roles.
-            may_pass = is_down or (bool(live.source) and isinstance(attempt.error, AccessError))
-            if not may_pass or time.monotonic() >= (deadline if is_known else min(deadline, grace_ends)):
-                silent = [f"context {live.context}"] if is_down and live.context else []
-                problems = describe_problems({"api-servers-silent": silent})
-                return replace(describe_unchecked(str(attempt.error)), problems=problems)
+            if outcome := _give_up(survey, attempt.error, deadline if is_known else min(deadline, grace_ends)):
+                return outcome
         else:
             is_first = baseline is None
             baseline = baseline or Baseline(
-                backup=backup, replaced=replaced, first=now, revision=identity.revision, keeps_latest=keeps_latest
+                backup=backup,
+                replaced=replaced,
+                first=now,
+                revision=_find_last_revision(receipt),
+                keeps_latest=has_kept_objects(receipt),
             )
             found = assess(now, baseline)
             if is_first or not found.has_writes:
                 grace_ends = time.monotonic() + _GRACE_SECONDS
-            clean_readings = 0 if found.problems else clean_readings + 1
+            if found.has_controller_manager:
+                workloads.read_status(found.silent_nodes, deadline + _OVERTIME_SECONDS)
+            clean_since = math.inf if found.problems or workloads.is_recovering else min(clean_since, time.monotonic())
             is_late = time.monotonic() >= grace_ends
-            is_clean = clean_readings >= _CLEAN_READINGS and (is_late or not found.has_unrenewed_leases)
-            is_stuck = found.problems and not found.is_recovering and is_late
-            if is_clean or is_stuck or time.monotonic() >= deadline:
-                return _conclude(survey, identity, found)
+            is_clean = time.monotonic() >= clean_since + _CLEAN_SECONDS and (is_late or not found.has_unrenewed_leases)
+            is_stuck = found.problems and not found.is_recovering and not workloads.is_recovering and is_late
+            if ((is_clean or is_stuck) and time.monotonic() >= pods_due) or time.monotonic() >= deadline:
+                workloads.read_pods(found.silent_nodes, max(deadline, time.monotonic()) + _OVERTIME_SECONDS)
+                if not workloads.is_recovering or time.monotonic() >= deadline:
+                    return _conclude(survey, identity, found, workloads.describe())
+                pods_due = time.monotonic() + _CLEAN_SECONDS
         time.sleep(_POLL_SECONDS)
 
 
@@ -99,8 +109,30 @@ def list_urgent_problems(survey: KubernetesSurvey, receipt: RestoreReceipt | Non
     return at_risk + find_uncovered(receipt, survey.backup)
 
 
-def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assessment) -> ClusterOutcome:
-    problems = found.problems
+def _give_up(survey: KubernetesSurvey, error: Exception, deadline: float) -> ClusterOutcome | None:
+    """Return the outcome after a failed reading, or None if another reading may succeed in time."""
+    live = survey.live
+    if is_decryption_failure(error):
+        problems = describe_problems({"objects-undecryptable": (survey.backup or _UNKNOWN).encrypted or ["unknown"]})
+        return replace(describe_unchecked(str(error)), problems=problems)
+    is_down = isinstance(error, TransientError | DeadlineError | TimeoutError)
+    # An API server denies requests until it has loaded the restored roles.
+    may_pass = is_down or (bool(live.source) and isinstance(error, AccessError))
+    if may_pass and time.monotonic() < deadline:
+        return None
+    silent = [f"context {live.context}"] if is_down and live.context else []
+    return replace(describe_unchecked(str(error)), problems=describe_problems({"api-servers-silent": silent}))
+
+
+def _find_last_revision(receipt: RestoreReceipt) -> int:
+    """Return the revision of the restore's own last write, or 0 if revisions do not show what was written later."""
+    return max(receipt.revision, receipt.kept.revision if receipt.kept else 0) if receipt.bumped else 0
+
+
+def _conclude(
+    survey: KubernetesSurvey, identity: ClusterIdentity, found: Assessment, workloads: ClusterOutcome
+) -> ClusterOutcome:
+    problems = found.problems + workloads.problems
     not_checked = []
     if not found.has_writes:
         not_checked.append("controllers and nodes, which need an API server")
@@ -114,10 +146,31 @@ def _conclude(survey: KubernetesSurvey, identity: ClusterIdentity, found: Assess
         not_checked.append("nodes that joined after the backup; cannot read the replaced data")
     return ClusterOutcome(
         source=survey.live.source,
-        working=found.working,
+        working=found.working + workloads.working,
         problems=problems,
-        not_checked=tuple(not_checked),
-        notes=found.notes,
+        not_checked=(*not_checked, *workloads.not_checked),
+        notes=found.notes + workloads.notes,
+    )
+
+
+def _check_returned(survey: KubernetesSurvey, identity: ClusterIdentity, outcome: ClusterOutcome) -> ClusterOutcome:
+    """Add the objects that the restore brought back, and that are missing or terminating."""
+    keys = survey.returned
+    causes: Sequence[str] = ()
+    deleted: Sequence[str] = ()
+    if keys is None and survey.backup is not None:
+        causes = ["it is unknown which objects came back"]
+    elif keys:
+        attempt = Attempt(lambda: survey.live.find_deleted(keys, identity))
+        if (found := attempt.wait(time.monotonic() + _RETURNED_SECONDS)) is None:
+            causes = [str(attempt.error)]
+        else:
+            causes = [f"cannot list {resource}" for resource in found.unchecked]
+            deleted = found.objects
+    return replace(
+        outcome,
+        problems=describe_problems({"objects-deleted-again": deleted}) + outcome.problems,
+        not_checked=(*outcome.not_checked, *(f"whether restored objects were deleted again; {one}" for one in causes)),
     )
 
 
