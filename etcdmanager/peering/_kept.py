@@ -8,9 +8,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from agents.codec.fields import Int64
+from agents.errors import TransientError
 
 #: The capability of managers that can keep objects in a restore.
 KEEPS_LATEST = "keep/1"
+#: The capability of managers that also keep locks and status, follow `KEEP_STEPS` and can rehearse. 0.6.0 lacks it.
+KEEPS_RECORDS = "keep/2"
 
 #: The steps by which a restore keeps less if the objects do not fit, as phrases for what is still kept. A step is an
 #: index into this tuple. After the last one, the restore is exact.
@@ -18,6 +21,13 @@ KEEP_STEPS = ("everything", "machines, disks, locks, status and the pods of Stat
 
 #: The etcd key that names the only attempt that may write. The leader deletes it before it records the outcome.
 ATTEMPT_KEY = b"/etcd-manager/restore-attempt"
+
+#: The code of the `DeadlineError` of a request to which the member did not respond in time.
+TIMEOUT_CODE = "keep-timeout"
+
+
+class NoResultError(TransientError):
+    """The connection ended before the member reported a result or an error, so its manager may have been killed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

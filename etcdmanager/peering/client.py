@@ -22,11 +22,11 @@ import grpc
 import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 
-from agents.errors import DeadlineError, InvariantError, NotFoundError
+from agents.errors import AgentError, DeadlineError, InvariantError, NotFoundError
 from agents.net.grpc_services import build_stub, translate_channel_closed
 from etcdmanager.peering import messages as m
 from etcdmanager.peering._kept import KeepLatestRequest, KeptObjects
-from etcdmanager.peering.errors import UNIMPLEMENTED, from_rpc_error
+from etcdmanager.peering.errors import UNIMPLEMENTED, _classify_keep_error, from_rpc_error
 from etcdmanager.peering.leases import LeaseRequest, LeaseResponse
 from etcdmanager.peering.proto import manager_pb2
 from etcdmanager.peering.tls import PeerTls, build_channel_credentials, format_server_name
@@ -179,8 +179,17 @@ class PeerClient:
     async def _keep_latest(
         self, request: KeepLatestRequest, header: m.RequestHeader, *, deadline: timedelta
     ) -> KeptObjects:
-        """Have the peer write the latest state of objects into the quarantined, restored data. This is idempotent."""
-        return from_wire(KeptObjects, await self._call_unary("KeepLatest", deadline, request, header=header))
+        """Have the peer write the latest state of objects into the quarantined, restored data. This is idempotent.
+
+        Raises:
+            NoResultError: If the connection ended first.
+            DeadlineError: With `TIMEOUT_CODE`, if the peer did not respond in time.
+        """
+        try:
+            response = await self._call_unary("KeepLatest", deadline, request, header=header)
+        except AgentError as error:
+            raise _classify_keep_error(error) from error.__cause__
+        return from_wire(KeptObjects, response)
 
     async def abort_restore(self, cluster_token: str, header: m.RequestHeader, *, deadline: timedelta) -> None:
         """Have the peer discard the data that it prepared for a restore. The call is idempotent.

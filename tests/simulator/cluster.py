@@ -28,7 +28,7 @@ from etcdmanager.peering import messages as m
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
 from tests.simulator.elections import SimulatedElections
 from tests.simulator.invariants import InvariantChecker
-from tests.simulator.kept_objects import KeepChecker, ReleasedControlStore, RestoredObjects
+from tests.simulator.kept_objects import KeepChecker, KeepLimit, ReleasedControlStore, RestoredObjects
 from tests.simulator.machines import (
     NAME,
     STARTS_IN,
@@ -121,6 +121,7 @@ class SimulatedCluster:
     has_controllers = False
     #: True if the backups have Kubernetes objects, and operators want restores to keep their latest state.
     keeps_latest = False
+    keep_limit = KeepLimit()
 
     def __init__(self, names: str, *, wanted: int, seed: int, go: str = "") -> None:  # noqa: PLR0915 - one per field
         self.loop = VirtualLoop()
@@ -571,6 +572,18 @@ class SimulatedCluster:
             work.cancel()
         if name in self.leaders:
             self.leaders.pop(name)[0].cancel_backup()
+
+    def restart_manager(self, name: str) -> None:
+        """Kill a manager and start it again, as the kernel and systemd do if it runs out of memory."""
+        if name not in self.leaders:
+            return
+        self.fault_at = self.loop.time()
+        self.elections.disturb()
+        self.kill_manager(name)
+        self.machines[name].reset_manager()
+        self.machines[name].quarantine_if_data_replaced()
+        self.start_manager(name)
+        self.record_change()
 
     async def run_for(self, seconds: float, *, hurry: float = 1.0) -> None:
         """Advance the simulation by `seconds`. `hurry` stretches the idle intervals to make it faster."""

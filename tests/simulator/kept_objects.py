@@ -7,16 +7,27 @@ The real `RestoredEtcd` writes and reverts the objects. Only the choice of their
 - Clients get all latest objects of one source or exactly the backup, as the outcome says.
 - The data of a restore that was interrupted while it kept objects is never taken for the latest state.
 - A failure to keep objects never blocks the restore.
+- After a crash or a timeout, no leader tries the same step or a larger one again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from agents.errors import AgentError
 from etcdmanager.etcd.responses import KeyValue
-from etcdmanager.peering._kept import ATTEMPT_KEY, KeptObjects
+from etcdmanager.peering._kept import (
+    ATTEMPT_KEY,
+    KEEP_STEPS,
+    TIMEOUT_CODE,
+    KeepLatestRequest,
+    KeptObjects,
+    NoResultError,
+)
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.restore_command import RestoreRequest
@@ -42,6 +53,15 @@ def _make_nodes(names: str, fill: bytes) -> dict[bytes, bytes]:
 
 BACKUP = _make_nodes("ab", b"b")
 LATEST = {TRASH: _make_nodes("bcd", b"t"), STORE: _make_nodes("bce", b"s")}
+
+
+@dataclass(frozen=True, slots=True)
+class KeepLimit:
+    """The first step that fits, and the reason why the earlier ones do not: "memory", "time", "quota" or "bug"."""
+
+    step: int = 0
+    kind: str = "memory"
+    affects_rehearsal: bool = True
 
 
 @dataclass(slots=True)
@@ -88,6 +108,31 @@ class KeepChecker:
         self.fenced_at: dict[str, float] = {}
         #: True once any clock has been stepped. A new leader may then misjudge the hold by the size of the step.
         self.has_clock_steps = False
+        #: Every request that a leader has sent, with the member that it was sent to.
+        self.requests: list[tuple[str, KeepLatestRequest]] = []
+        #: The last step that ended in a crash or a timeout, by cluster token.
+        self._lost_steps: dict[str, int] = {}
+
+    @contextmanager
+    def watch_attempt(self, leader: str, member: str, request: KeepLatestRequest) -> Iterator[None]:
+        """Check the step of a request, and note if the member or the leader dies before the response."""
+        token = request.cluster_token
+        self.requests.append((member, request))
+        if leader == self._world.holder and not self._lost_steps.get(token, -1) < request.step < len(KEEP_STEPS):
+            self._world.invariants.record_violation(f"a step was tried again after a crash: step {request.step}")
+        try:
+            yield
+        except (AgentError, asyncio.CancelledError) as error:
+            if isinstance(error, NoResultError | asyncio.CancelledError) or error.code == TIMEOUT_CODE:
+                claim = self._world.invariants.find_claim(token)
+                if claim is not None and (claim.keeping is not None or not self._world.elections.released):
+                    self._lost_steps[token] = max(request.step, self._lost_steps.get(token, -1))
+            raise
+
+    def note_claim(self, claim: RestoreClaim) -> None:
+        """Forget the crashes if a leader of an earlier release has dropped their record from the claim."""
+        if claim.keeping is None and self._world.elections.released:
+            self._lost_steps.pop(claim.token, None)
 
     def check_opening(self, machine: SimulatedMachine) -> None:
         """Check the data and the time when a restored member first listens on the clients' port."""
@@ -138,6 +183,8 @@ class KeepChecker:
             self._check_outcome(etcd.objects, receipt.kept or KeptObjects())
 
     def _check_outcome(self, objects: RestoredObjects, kept: KeptObjects) -> None:
+        if bool(kept.step) != bool(kept.step_because):
+            self._world.invariants.record_violation(f"the outcome does not explain its step: {kept}")
         if not kept.failure.endswith(PARTIAL) and objects.values != LATEST.get(kept.source, BACKUP):
             found = ", ".join(f"{key.decode()}={value[:1].decode()}" for key, value in sorted(objects.values.items()))
             self._world.invariants.record_violation(
@@ -167,7 +214,7 @@ class ReleasedControlStore(CachingControlStore):
 
 
 def _strip_claim(stored: VersionedDocument[RestoreClaim] | None) -> VersionedDocument[RestoreClaim] | None:
-    return stored and replace(stored, document=replace(stored.document, keeps_latest=False, kept=None))
+    return stored and replace(stored, document=replace(stored.document, keeps_latest=False, keeping=None, kept=None))
 
 
 def _strip_request(request: RestoreRequest | None) -> RestoreRequest | None:

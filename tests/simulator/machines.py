@@ -22,6 +22,7 @@ from agents.errors import (
     BusyError,
     ConflictError,
     DeadlineError,
+    InvariantError,
     NotFoundError,
     RefusedError,
     TransientError,
@@ -37,7 +38,15 @@ from etcdmanager.etcd.quorum import quorum_size
 from etcdmanager.etcd.responses import HashKV, KeyValue, Member, MemberList, MemberStatus, RaisedAlarm, RangePage
 from etcdmanager.peering import messages as m
 from etcdmanager.peering._health import STALLED_AFTER
-from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering._kept import (
+    ATTEMPT_KEY,
+    KEEPS_LATEST,
+    KEEPS_RECORDS,
+    TIMEOUT_CODE,
+    KeepLatestRequest,
+    KeptObjects,
+    NoResultError,
+)
 from etcdmanager.peering._probe import _ABSENT_KEY
 from etcdmanager.peering._progress import ReadProgress
 from etcdmanager.peering.errors import UNIMPLEMENTED
@@ -353,7 +362,7 @@ class SimulatedMachine:
         return m.MemberDescription(
             peer_id=self.id,
             info=self.build_member_info(),
-            capabilities=(m.CAPABILITY, m.WORK),
+            capabilities=(m.CAPABILITY, m.WORK, *(() if self.is_released else (KEEPS_LATEST, KEEPS_RECORDS))),
             disk=m.DiskReport(
                 has_state=bool(disk.token),
                 data_tokens=(disk.token,) if disk.token else (),
@@ -591,6 +600,8 @@ class SimulatedMachine:
         if self.is_released:
             raise NotFoundError("method not found", code=UNIMPLEMENTED)
         self._authorize(header, caller, "keep_latest")
+        if request.is_rehearsal:
+            return await self._rehearse(request)
         if self.etcd is None or not self.disk.quarantined or self.disk.token != request.cluster_token:
             raise TransientError("etcd does not run the restored data in quarantine", code="etcd-not-running")
         client = SimulatedEtcdClient(self.world, self.id, self.id, quarantined=True)
@@ -598,6 +609,7 @@ class SimulatedMachine:
         etcd = RestoredEtcd(cast("EtcdClient", writer), request.restored_revision)
         await etcd.read_backup()
         source = await self._read_latest_state(request)
+        fitting = await self._find_fitting_step(request)
         batches = itertools.count()
 
         def before_batch() -> None:
@@ -606,7 +618,32 @@ class SimulatedMachine:
                 raise RefusedError("the latest objects cannot be written", code="refused-for-good")
 
         revision = await etcd.write(LATEST[source], quota_bytes=0, before_batch=before_batch)
-        return KeptObjects(source=source, revision=revision)
+        return replace(fitting, source=source, revision=revision)
+
+    async def _rehearse(self, request: KeepLatestRequest) -> KeptObjects:
+        prepared = self.disk.prepared
+        if prepared is None or not prepared.is_ready or prepared.token != request.cluster_token or self.etcd is None:
+            raise TransientError("etcd does not run beside the prepared data", code="etcd-not-running")
+        await asyncio.sleep(self.world.restore_takes / 4)
+        return await self._find_fitting_step(request)
+
+    async def _find_fitting_step(self, request: KeepLatestRequest) -> KeptObjects:
+        """Return the step that fits, or fail in the way in which the objects exceed the world's limit."""
+        limit = self.world.keep_limit
+        if request.step >= limit.step or (request.is_rehearsal and not limit.affects_rehearsal):
+            return KeptObjects(step=request.step)
+        match limit.kind:
+            case "quota":
+                return KeptObjects(step=limit.step, step_because="the objects exceed etcd's quota")
+            case "bug":
+                raise InvariantError("an object has an unexpected shape")
+            case "time":
+                await asyncio.sleep(15 * 60)
+                return KeptObjects(step=request.step)
+            case _:
+                self.world.loop.call_soon(self.world.restart_manager, self.id)
+                await asyncio.sleep(1)
+                raise TransientError(f"{self.id} exited during the request", code="peer-unreachable")
 
     async def _read_latest_state(self, request: KeepLatestRequest) -> str:
         """Return the source of the latest state, after the time that reading it takes."""
@@ -748,7 +785,16 @@ class SimulatedPeerClient:
     async def _keep_latest(
         self, request: KeepLatestRequest, header: m.RequestHeader, *, deadline: timedelta
     ) -> KeptObjects:
-        return await self._send_request(lambda one: one.keep_latest(request, header, self._me), deadline)
+        """Send the request, and classify its errors as `PeerClient` does."""
+        with self._world.keeping.watch_attempt(self._me, self.id, request):
+            try:
+                return await self._send_request(lambda one: one.keep_latest(request, header, self._me), deadline)
+            except (DeadlineError, TransientError) as error:
+                if error.code == "deadline":
+                    raise DeadlineError(str(error), code=TIMEOUT_CODE) from error
+                if error.code == "peer-unreachable":
+                    raise NoResultError(str(error)) from error
+                raise
 
     async def defragment(self, header: m.RequestHeader, *, deadline: timedelta) -> None:
         await self._send_request(lambda one: one.defragment(header, self._me), deadline)

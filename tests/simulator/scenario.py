@@ -18,7 +18,7 @@ backup for each restore. One in four recovered clusters is observed for twenty m
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from random import Random
@@ -26,6 +26,7 @@ from random import Random
 from etcdmanager.daemon.leader.actions import Notice, Rest, Wait
 from etcdmanager.etcd.quorum import quorum_size
 from tests.simulator.cluster import SimulatedCluster, add_old_backups, make_empty_cluster, make_running_cluster
+from tests.simulator.kept_objects import KeepLimit
 from tests.simulator.machines import MachineDisk, SimulatedMachine
 from tests.simulator.operators import OPERATOR_COMMANDS, run_operator_command
 
@@ -78,6 +79,7 @@ class FaultScenario:
     released: str = ""
     #: True if restores keep the latest state of objects.
     keeps_latest: bool = False
+    keep_limit: KeepLimit = field(default_factory=KeepLimit)
 
     def __str__(self) -> str:
         head = (
@@ -90,6 +92,7 @@ class FaultScenario:
         head += f"; the store is {self.store}" if self.store else ""
         head += f"; released managers: {self.released}" if self.released else ""
         head += "; restores keep objects" if self.keeps_latest else ""
+        head += f" with {self.keep_limit}" if self.keep_limit.step else ""
         return "\n".join([f"seed {self.seed}: {head}", *(f"  {event}" for event in self.events)])
 
 
@@ -293,7 +296,8 @@ def generate_scenario(seed: int) -> FaultScenario:
         store=lasting.choice(("unconditional", "immutable")) if election < 0.15 and not go else "",
         released=lasting.choice(machines) if election > 0.9 else "",
     )
-    return _add_disk_fault(_vary_keeping(story, Random(f"keeping {seed}")), Random(f"disk {seed}"))
+    story = _limit_keeping(_vary_keeping(story, Random(f"keeping {seed}")), Random(f"limit {seed}"))
+    return _add_disk_fault(story, Random(f"disk {seed}"))
 
 
 def _add_disk_fault(story: FaultScenario, random: Random) -> FaultScenario:
@@ -327,13 +331,22 @@ def _vary_keeping(story: FaultScenario, random: Random) -> FaultScenario:
 
     events = [ScenarioEvent(0.0, what, choose_machine()) for what in random.choice(_BEFORE_KEEPING)]
     events.append(ScenarioEvent(0.0, "discard"))
-    # The leader's fourth action passes the point of no return, and its sixth keeps the objects.
-    for begun in (random.randint(4, 8), random.randint(1, 4)):
+    # The leader's third action rehearses, its fifth passes the point of no return, and its seventh keeps objects.
+    for begun in (random.randint(3, 9), random.randint(1, 4)):
         what = random.choice(_DURING_KEEPING)
         # A released manager cannot lead on the other stores.
         if what != "downgrade" or not story.store:
             events.append(ScenarioEvent(20.0, what, choose_machine(), begun))
     return replace(story, keeps_latest=True, events=(*events, *story.events[:3]))
+
+
+def _limit_keeping(story: FaultScenario, random: Random) -> FaultScenario:
+    """Make the objects too many for the first steps in half of the scenarios that keep them."""
+    if not story.keeps_latest or random.random() < 0.5:
+        return story
+    kind = random.choice(("memory", "memory", "memory", "time", "quota", "bug"))
+    step = random.randint(1, 2 if kind == "quota" else 3)
+    return replace(story, keep_limit=KeepLimit(step, kind, affects_rehearsal=random.random() < 0.5))
 
 
 def _vary_slow_store(event: ScenarioEvent, random: Random) -> ScenarioEvent:
@@ -361,6 +374,7 @@ def run_scenario(story: FaultScenario) -> ScenarioOutcome:
     world.is_busy = story.is_busy
     world.has_controllers = story.seed % 3 == 2
     world.keeps_latest = story.keeps_latest
+    world.keep_limit = story.keep_limit
     world.elections.bucket.kind = story.store
     for letter in story.released:
         world.elections.released.add(f"etcd-{letter}")

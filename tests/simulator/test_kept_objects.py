@@ -8,7 +8,7 @@ import pytest
 
 from etcdmanager.peering._kept import ATTEMPT_KEY
 from tests.simulator.cluster import make_running_cluster
-from tests.simulator.kept_objects import BACKUP, LATEST, PARTIAL, STORE, TRASH
+from tests.simulator.kept_objects import BACKUP, LATEST, PARTIAL, STORE, TRASH, KeepLimit
 from tests.simulator.scenario import LEADER, ScenarioEvent, apply_event, describe_problems
 
 
@@ -33,6 +33,8 @@ class Restore:
     def has_reached(self, step):
         claim = self.claim
         objects = self.objects
+        if step == "rehearsing":
+            return bool(self.attempts)
         if claim is None or objects is None:
             return claim is not None and claim.committing_at is not None and step == "committing"
         has_failed = any(loop.news.view and loop.news.view.troubles for loop, _ in self.world.leaders.values())
@@ -45,6 +47,11 @@ class Restore:
             "holding": claim.kept is not None,
             "opened": objects.is_opened,
         }[step]
+
+    @property
+    def attempts(self):
+        """The steps that the leaders have requested, with an "r" before those of rehearsals."""
+        return " ".join(f"{'r' * one.is_rehearsal}{one.step}" for _, one in self.world.keeping.requests)
 
     def apply(self, what, whom=LEADER):
         apply_event(self.world, ScenarioEvent(0, what, whom))
@@ -245,3 +252,146 @@ def test_receipt_admits_partial_data_if_an_earlier_release_led_in_between():
 
     assert restore.play(at="keeping", then=downgrade_and_upgrade).kept.failure.endswith(PARTIAL)
     assert ATTEMPT_KEY not in restore.objects.current
+
+
+CRASH = "an attempt ended without a result, probably because a manager ran out of memory"
+
+
+def _restore_with_limit(limit, machines="abc"):
+    restore = Restore(machines)
+    restore.world.keep_limit = limit
+    return restore, restore.play(at="rehearsing", then=lambda: None).kept
+
+
+@pytest.mark.parametrize("machines", ["a", "abc"])
+@pytest.mark.parametrize(
+    ("limit", "attempts"),
+    [
+        (KeepLimit(1), "r0 r1 1"),
+        (KeepLimit(2), "r0 r1 r2 2"),
+        (KeepLimit(1, affects_rehearsal=False), "r0 0 1"),
+        (KeepLimit(2, affects_rehearsal=False), "r0 0 1 2"),
+    ],
+)
+def test_attempt_that_kills_the_manager_leads_to_the_next_step(limit, attempts, machines):
+    restore, kept = _restore_with_limit(limit, machines)
+
+    assert restore.attempts == attempts
+    assert (kept.source, kept.step, kept.step_because) == (TRASH, limit.step, CRASH)
+
+
+@pytest.mark.parametrize("machines", ["a", "abc"])
+@pytest.mark.parametrize(("affects_rehearsal", "attempts"), [(True, "r0 r1 r2"), (False, "r0 0 1 2")])
+def test_restore_is_exact_if_every_step_kills_the_manager(affects_rehearsal, attempts, machines):
+    restore, kept = _restore_with_limit(KeepLimit(3, affects_rehearsal=affects_rehearsal), machines)
+
+    assert restore.attempts == attempts
+    assert kept.failure == f"not even machines and disks could be kept: {CRASH}"
+    assert restore.objects.values == BACKUP
+
+
+@pytest.mark.parametrize(
+    ("limit", "attempts", "because"),
+    [
+        (KeepLimit(1, "time"), "r0 r1 1", "the comparison with the old cluster timed out"),
+        (KeepLimit(1, "time", affects_rehearsal=False), "r0 0 2", "an attempt timed out while clients waited"),
+        (KeepLimit(2, "quota"), "r0 2", "the objects exceed etcd's quota"),
+        (KeepLimit(1, "bug"), "r0 0 1", "an attempt failed unexpectedly (an object has an unexpected shape)"),
+    ],
+)
+def test_outcome_explains_its_step(limit, attempts, because):
+    restore, kept = _restore_with_limit(limit)
+
+    assert restore.attempts == attempts
+    assert (kept.step, kept.step_because) == (int(attempts[-1]), because)
+
+
+@pytest.mark.parametrize(("at", "attempts"), [("rehearsing", "r0 r1 1"), ("keeping", "r0 0 1")])
+@pytest.mark.parametrize("victim", ["leader", "member"])
+def test_crash_counts_whether_the_leader_or_another_member_dies(victim, at, attempts):
+    restore = Restore()
+    world = restore.world
+    world.etcds["token-1"].raft_leader = "etcd-c"
+
+    def kill():
+        assert world.keeping.requests[-1][0] == "etcd-c" != world.holder
+        restore.apply("kill", LEADER if victim == "leader" else "etcd-c")
+
+    kept = restore.play(at=at, then=kill).kept
+
+    assert restore.attempts == attempts
+    assert (kept.step, kept.step_because) == (1, CRASH)
+
+
+def test_reported_error_costs_no_step_even_if_the_leader_changes():
+    restore = Restore()
+    world = restore.world
+
+    async def fail_an_attempt_and_kill_the_leader():
+        world.machines[world.keeping.requests[-1][0]].restart_etcd()
+        await restore.run_until(lambda: world.leaders[world.holder][0].news.view.troubles)
+        restore.apply("kill")
+
+    assert restore.play(at="keeping", then=fail_an_attempt_and_kill_the_leader).kept.step == 0
+    assert restore.attempts == "r0 0 0"
+
+
+def test_outcome_that_the_store_rejects_once_costs_no_step():
+    restore = Restore()
+
+    async def fill_the_store():
+        restore.world.store_trouble = "full"
+        await restore.world.run_for(2)
+        restore.apply("store-well")
+
+    assert restore.play(at="keeping", then=fill_the_store).kept.step == 0
+    assert restore.attempts == "r0 0 0"
+
+
+def test_partial_data_is_admitted_if_reverting_keeps_killing_the_leader():
+    restore = Restore("a")
+
+    async def kill_each_revert():
+        for count in range(1, 5):
+            await restore.run_until(lambda count=count: restore.claim.keeping.interrupted_reverts == count)
+            restore.apply("kill")
+
+    assert restore.play("keep-impossible", at="keeping", then=kill_each_revert).kept.failure.endswith(PARTIAL)
+
+
+def test_clients_are_served_and_progress_is_reported_during_a_rehearsal():
+    restore = Restore()
+    world = restore.world
+    world.keep_limit = KeepLimit(1, "time")
+
+    async def watch():
+        await world.run_for(62)
+        progress = world.control.read_progress(restore.claim.command)
+        assert world.list_serving_clusters() == [world.etcds["token-1"]]
+        assert progress.phase == "prepare"
+        assert [one.step for one in progress.members.values()] == ["compare with the running cluster (60s)"]
+
+    assert restore.play(at="rehearsing", then=watch).kept.step == 1
+
+
+def test_rehearsals_continue_during_a_pause():
+    restore = Restore()
+    restore.world.keep_limit = KeepLimit(2)
+
+    assert restore.play(at="rehearsing", then=lambda: restore.apply("pause")).kept.step == 2
+    assert restore.attempts == "r0 r1 r2 2"
+
+
+def test_restore_is_not_rehearsed_if_the_old_cluster_has_no_quorum():
+    restore = Restore()
+    world = restore.world
+    for name in ("etcd-b", "etcd-c"):
+        world.machines[name].ends = True
+
+    def repair():
+        for machine in world.machines.values():
+            machine.ends = False
+        world.record_change()
+
+    assert restore.play(at="committing", then=repair).kept.step == 0
+    assert restore.attempts == "0"

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import assert_never
 
-from agents.errors import RefusedError, TransientError, VerificationError
+from agents.errors import AgentError, RefusedError, TransientError, VerificationError
 from agents.values.versions import Version
 from etcdmanager.config.spec import ClusterSpec, EtcdNode
 from etcdmanager.daemon.election.lock_record import TTL, LockRecord
@@ -20,6 +20,7 @@ from etcdmanager.daemon.leader import actions as a
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
 from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.daemon.leader.decide import LeaderDecision, decide_next_action
+from etcdmanager.daemon.leader.rules._keep_steps import after_failed_attempt
 from etcdmanager.daemon.leader.state.backup_stats import BackupStats, LatestBackups
 from etcdmanager.daemon.leader.state.health import build_health_record
 from etcdmanager.daemon.leader.state.maintenance import HashComparison, MaintenanceState, MemberHash
@@ -558,7 +559,11 @@ class ClusterModel:
         if isinstance(action, KeepLatest):
             kept = KeptObjects(source="the trash")
             yield lambda: write("partly kept")
-            self._reach_peer(action.peers[action.failures % len(action.peers)], action)
+            try:
+                self._reach_peer(action.peers[action.failures % len(action.peers)], action)
+            except AgentError as error:
+                self._update_claim(claim, replace(claim, keeping=after_failed_attempt(action.progress, error)))
+                raise
             yield lambda: write("kept")
         else:
             kept = KeptObjects(failure=action.reason)

@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from etcdmanager.stored.control._keep_progress import KeepProgress
 from etcdmanager.stored.control.claim import RestoreClaim
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RehearseKeeping:
+    """Have `peer` compare the prepared backup with the serving cluster, and record the step that fits."""
+
+    claim: RestoreClaim
+    progress: KeepProgress
+    peer: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -12,6 +22,7 @@ class KeepLatest:
     """Have one of `peers` write the latest state of the objects that record the outside world, and record that."""
 
     claim: RestoreClaim
+    progress: KeepProgress
     peers: tuple[str, ...]
     #: The number of earlier attempts that failed, so that another peer is tried.
     failures: int = 0
@@ -22,6 +33,7 @@ class RestoreExactly:
     """Give up keeping objects, and record the reason."""
 
     claim: RestoreClaim
+    progress: KeepProgress
     reason: str
     #: The peer whose etcd the leader uses.
     peer: str

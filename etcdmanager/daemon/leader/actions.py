@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from etcdmanager.config.spec import ClusterSpec
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RehearseKeeping, RestoreExactly
 from etcdmanager.daemon.leader._stall_actions import MoveRaftLeaderAway
 from etcdmanager.etcd.responses import RaisedAlarm
 from etcdmanager.stored.control.backup_request import REASON_PRE_RESTORE, REASON_REQUEST, BackupRequest
@@ -485,6 +485,7 @@ RestoreStep = (
     | TakeOverClaim
     | PrepareRestore
     | NoteReplaced
+    | RehearseKeeping
     | Fence
     | PassPointOfNoReturn
     | HoldClients

@@ -105,6 +105,7 @@ RESTORING_RULES: tuple[Callable[[Restoring], RuleResult], ...] = (
     restore_abort.abort_different_preparations,
     restore_abort.abort_newer_data,
     restore.note_replaced,
+    _restore_keep.rehearse_keeping,
     restore.fence_old_cluster,
     restore.pass_point_of_no_return,
     restore.hold_clients,

@@ -21,7 +21,7 @@ from etcdmanager.daemon.member.step import check_unexplained_data
 from etcdmanager.daemon.member.storage.disk import DiskContents
 from etcdmanager.etcd.binaries import EtcdBinaries
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KEEPS_LATEST
+from etcdmanager.peering._kept import KEEPS_LATEST, KEEPS_RECORDS
 from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering._probe import ProgressMonitor
 from etcdmanager.peering.work import RunningWork, WorkKind
@@ -100,7 +100,7 @@ class MemberDescriber:
             peer_id=member.setup.peer_id,
             info=self._build_info(observation.view.stored.state, disk_empty=empty),
             manager_version=get_project_version(),
-            capabilities=(m.CAPABILITY, m.WORK, KEEPS_LATEST),
+            capabilities=(m.CAPABILITY, m.WORK, KEEPS_LATEST, KEEPS_RECORDS),
             disk=disk,
             process=process,
             etcd=etcd,

@@ -13,6 +13,7 @@ from datetime import datetime
 
 from agents.codec.fields import Int64
 from etcdmanager.peering._kept import KeptObjects
+from etcdmanager.stored.control._keep_progress import KeepProgress
 from etcdmanager.stored.control.hold import ClientHold
 from etcdmanager.stored.control.protojson import make_parse_and_render
 from etcdmanager.stored.control.receipt import RestoreFailure
@@ -55,6 +56,8 @@ class RestoreClaim:
     verified_at: datetime | None = None
     revision: Int64 = 0
     keys: int = 0
+    #: The state of the attempts to keep objects, or None before the first. A leader of 0.6.0 drops it.
+    keeping: KeepProgress | None = None
     #: The outcome of keeping objects. No member is opened to clients before it is recorded.
     kept: KeptObjects | None = None
     #: The failure, if the restore was aborted. `_failed.json` repeats it for commands that watch the restore.

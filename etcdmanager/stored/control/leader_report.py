@@ -29,6 +29,8 @@ class LeaderReport:
     cluster_id: Int64 = 0
     #: True if the leader and all of this project's managers that respond can keep objects in a restore.
     can_keep_latest: bool = False
+    #: True if all of those managers also keep locks and status, which 0.6.0 does not.
+    can_keep_records: bool = False
 
 
 parse_leader_report, render_leader_report = make_parse_and_render(LeaderReport)

@@ -44,6 +44,7 @@ from etcdmanager.stored.control import (
     restore_command,
     unhealthy,
 )
+from etcdmanager.stored.control._keep_progress import KeepProgress
 
 NOW = datetime(2026, 8, 22, 2, 47, 30, 123456, tzinfo=UTC)
 LATER = datetime(2026, 8, 22, 2, 48, tzinfo=UTC)
@@ -275,6 +276,14 @@ DOCUMENTS: dict[str, DocumentCase] = {
         READ_CLAIM,
     ),
     "claim.kept": make_document_case(replace(BARE_CLAIM, keeps_latest=True, kept=KEPT), claim.render_claim, READ_CLAIM),
+    "claim.keeping": make_document_case(
+        replace(
+            BARE_CLAIM,
+            keeping=KeepProgress(step=1, reasons=("why",), is_rehearsed=True, rehearsed_on="a", interrupted_reverts=2),
+        ),
+        claim.render_claim,
+        READ_CLAIM,
+    ),
     "claim.kept-nothing": make_document_case(
         replace(BARE_CLAIM, keeps_latest=True, kept=KeptObjects()), claim.render_claim, READ_CLAIM
     ),

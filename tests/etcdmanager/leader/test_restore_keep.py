@@ -8,7 +8,7 @@ import pytest
 
 from agents.errors import DeadlineError, TransientError
 from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
-from etcdmanager.daemon.leader.rules._restore_keep import TIMEOUT_CODE
+from etcdmanager.peering._kept import TIMEOUT_CODE
 from tests.simulator.world import ClusterModel, queue_restore, running_world
 
 
@@ -40,9 +40,9 @@ def test_objects_are_kept_wherever_the_leader_dies(effect: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "attempts"), [(TransientError("no"), 4), (DeadlineError("no", code=TIMEOUT_CODE), 1)]
+    ("error", "attempts"), [(TransientError("no"), 4), (DeadlineError("no", code=TIMEOUT_CODE), 2)]
 )
-def test_restore_is_exact_after_a_timeout_or_repeated_failures(error: Exception, attempts: int) -> None:
+def test_restore_is_exact_after_two_timeouts_or_repeated_failures(error: Exception, attempts: int) -> None:
     world = running_world()
     tried = []
 
@@ -53,7 +53,7 @@ def test_restore_is_exact_after_a_timeout_or_repeated_failures(error: Exception,
         return error
 
     world.refuse = refuse
-    assert _finish_restore(world) == "no"
+    assert _finish_restore(world).endswith("no" if attempts == 4 else "timed out while clients waited")
     assert len(tried) == attempts
     assert _read_served_content(world) == ["backed up"]
 

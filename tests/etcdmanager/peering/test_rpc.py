@@ -7,14 +7,14 @@ import gc
 import socket
 import ssl
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from agents.clock import Clock, SystemClock
-from agents.errors import AccessError, AgentError, DeadlineError, RefusedError, TransientError
+from agents.errors import AccessError, AgentError, DeadlineError, InvariantError, RefusedError, TransientError
 from agents.host.local import LocalHost
 from agents.pki.issue import CertificateRequest, CertificateUsage
 from agents.pki.keypair import generate_ec_key
@@ -28,7 +28,7 @@ from etcdmanager.daemon.member.tls.certificates import (
     load_ca,
 )
 from etcdmanager.peering import messages as m
-from etcdmanager.peering._kept import KeepLatestRequest, KeptCount, KeptObjects
+from etcdmanager.peering._kept import TIMEOUT_CODE, KeepLatestRequest, KeptCount, KeptObjects, NoResultError
 from etcdmanager.peering.client import CompletedRpc, PeerClient
 from etcdmanager.peering.discovery import FileDiscovery, StaticDiscovery, parse_peer_file, render_peer_file
 from etcdmanager.peering.gossip import FAST_TIMERS, TRANSITION_TIMERS, UPSTREAM_TIMERS, Gossip
@@ -251,6 +251,43 @@ def test_quarantined_commit_and_keeping_reach_their_handlers(place: PeerNetwork)
         assert ("keep first in epoch 1", "a") in member.calls
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("fault", "kind", "code"),
+    [
+        (TransientError("no"), TransientError, "transient"),
+        (DeadlineError("no"), DeadlineError, "deadline"),
+        (MemoryError(), InvariantError, "invariant"),
+        ("hangs", DeadlineError, TIMEOUT_CODE),
+        ("exits", NoResultError, "connection-closed"),
+    ],
+)
+def test_keeping_distinguishes_reported_errors_from_a_missing_result(place, fault, kind, code):
+    started = asyncio.Event()
+
+    class FailingMember(FakeMember):
+        async def _keep_latest(self, *_, **__):
+            started.set()
+            if isinstance(fault, Exception):
+                raise fault
+            await asyncio.Event().wait()
+
+    async def scenario():
+        request = KeepLatestRequest(cluster_token="T", storage="s", restored_revision=1, backup_revision=1)
+        deadline = timedelta(milliseconds=200) if fault == "hangs" else RPC_DEADLINE
+        async with AsyncExitStack() as server:
+            await server.enter_async_context(place.run_manager(place.make_gossip("b"), FailingMember()))
+            async with place.connect("a", "b") as peer:
+                call = asyncio.create_task(peer._keep_latest(request, HEADER, deadline=deadline))
+                if fault == "exits":
+                    await started.wait()
+                    await server.aclose()
+                return (await asyncio.gather(call, return_exceptions=True))[0]
+
+    error = asyncio.run(scenario())
+
+    assert (type(error), error.code) == (kind, code)
 
 
 def test_wakeup_on_follower_is_relayed_to_leader(place: PeerNetwork, tmp_path: Path) -> None:

@@ -197,3 +197,15 @@ def test_leader_report_shows_quorum_of_serving_members_during_a_restore() -> Non
     report = build_leader_report(replace(state, news=replace(state.news, view=view)))
     assert report.has_quorum
     assert report.healthy == build_leader_report(state).healthy
+
+
+def test_leader_report_can_keep_records_only_if_every_manager_can():
+    state = leading(datetime.now(UTC))
+
+    def report(*, first_can):
+        peers = (replace(p, can_keep_records=first_can or i > 0) for i, p in enumerate(state.cluster.peers))
+        view = replace(state.cluster, peers=tuple(peers))
+        return build_leader_report(replace(state, news=replace(state.news, view=view)))
+
+    assert report(first_can=True).can_keep_records
+    assert not report(first_can=False).can_keep_records

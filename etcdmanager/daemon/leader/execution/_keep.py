@@ -1,4 +1,4 @@
-"""Choose the member that keeps the latest objects in a restore, and take back a failed attempt.
+"""Have a member rehearse or keep the latest objects in a restore, and take back a failed attempt.
 
 A member can outlive the request of a leader that timed out or died. etcd therefore accepts only the writes of the
 attempt that `ATTEMPT_KEY` names, and that key is deleted before the outcome is recorded.
@@ -14,13 +14,14 @@ from contextlib import contextmanager
 from datetime import timedelta
 
 from agents.errors import AgentError, DeadlineError, TransientError
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, RestoreExactly
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, RehearseKeeping, RestoreExactly
 from etcdmanager.daemon.leader.execution.member_calls import SHORT_TIMEOUT, ActionContext, MemberCalls
-from etcdmanager.daemon.leader.rules._restore_keep import TIMEOUT_CODE, UNRECORDED_CODE
+from etcdmanager.daemon.leader.rules._restore_keep import REHEARSAL_TIMEOUT, UNRECORDED_CODE
 from etcdmanager.etcd.client import EtcdClient
-from etcdmanager.peering._kept import ATTEMPT_KEY, KeepLatestRequest, KeptObjects
+from etcdmanager.peering._kept import ATTEMPT_KEY, TIMEOUT_CODE, KeepLatestRequest, KeptObjects
 from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
+from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.replaced_data import ReplacedData
 
 log = logging.getLogger(__name__)
@@ -29,6 +30,26 @@ log = logging.getLogger(__name__)
 _LOCAL_TIMEOUT = timedelta(minutes=2)
 #: The time for an attempt that downloads a backup and its deltas. The cluster had no quorum anyway.
 _STORE_TIMEOUT = timedelta(minutes=10)
+
+
+async def request_rehearsal(
+    calls: MemberCalls, order: ActionContext, action: RehearseKeeping, *, storage: str
+) -> KeptObjects:
+    """Have a member compare its prepared data with the old cluster, and return the outcome that it expects."""
+    claim = action.claim
+    prepared = order.get_peer(action.peer).prepared
+    revision = prepared.revision if prepared is not None else 0
+    request = KeepLatestRequest(
+        cluster_token=claim.token,
+        storage=storage,
+        restored_revision=revision,
+        backup_revision=_remove_bump(revision, claim),
+        step=action.progress.step,
+        is_rehearsal=True,
+    )
+    order.authority.require_valid()
+    connection = calls.get_connection(action.peer)
+    return await connection._keep_latest(request, order.authority.header, deadline=REHEARSAL_TIMEOUT)  # noqa: SLF001
 
 
 async def request_keeping(
@@ -40,19 +61,19 @@ async def request_keeping(
     peers = action.peers
     if replaced is not None:
         copies, _ = await calls._rank_copies(replaced, action.peers)  # noqa: SLF001
-        complete = copies.whole
-        peers = (*copies.whole, *copies.lesser)
+        complete = tuple(sorted(copies.whole, key=lambda peer: peer != action.progress.rehearsed_on))
+        peers = (*complete, *copies.lesser)
     peer = peers[action.failures % len(peers)]
     client = calls.get_etcd_client(order.get_peer(peer))
-    bump = claim.bump or BUMP
     request = KeepLatestRequest(
         cluster_token=claim.token,
         storage=storage,
         restored_revision=claim.revision,
-        backup_revision=claim.revision - bump if claim.revision >= bump else claim.revision,
+        backup_revision=_remove_bump(claim.revision, claim),
         replaced_token=replaced.token if replaced is not None else "",
         is_copy_complete=peer in complete,
         attempt=await _start_attempt(client, order),
+        step=action.progress.step,
     )
     timeout = _LOCAL_TIMEOUT if request.is_copy_complete else _STORE_TIMEOUT
     try:
@@ -96,6 +117,11 @@ def mark_store_errors() -> Iterator[None]:
     except AgentError as error:
         message = f"cannot record the progress of keeping objects: {error}"
         raise TransientError(message, code=UNRECORDED_CODE, hint=error.hint) from error
+
+
+def _remove_bump(revision: int, claim: RestoreClaim) -> int:
+    bump = claim.bump or BUMP
+    return revision - bump if revision >= bump else revision
 
 
 async def _start_attempt(client: EtcdClient, order: ActionContext) -> str:

@@ -29,9 +29,14 @@ from agents.errors import (
 from agents.stores._concurrent import RequestBatch
 from agents.values._counts import count_of
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RestoreExactly
+from etcdmanager.daemon.leader._keep_actions import KeepLatest, OpenRestored, RehearseKeeping, RestoreExactly
 from etcdmanager.daemon.leader.dependencies import LeaderDependencies
-from etcdmanager.daemon.leader.execution._keep import mark_store_errors, request_keeping, revert_keeping
+from etcdmanager.daemon.leader.execution._keep import (
+    mark_store_errors,
+    request_keeping,
+    request_rehearsal,
+    revert_keeping,
+)
 from etcdmanager.daemon.leader.execution._leases import read_leases
 from etcdmanager.daemon.leader.execution.member_calls import (
     SHORT_TIMEOUT,
@@ -40,6 +45,7 @@ from etcdmanager.daemon.leader.execution.member_calls import (
     complete_backup_requests,
 )
 from etcdmanager.daemon.leader.reporting.restore_progress import RestoreProgressReporter
+from etcdmanager.daemon.leader.rules import _keep_steps as steps
 from etcdmanager.etcd.client import EtcdClient
 from etcdmanager.etcd.hashes import fetch_comparable_hashes
 from etcdmanager.etcd.inherited_alarms import disarm_inherited_alarms, verify_writable
@@ -47,6 +53,7 @@ from etcdmanager.peering import messages as m
 from etcdmanager.stored.backups.formats.manifest import BackupManifest
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP, compute_revision_bump
 from etcdmanager.stored.backups.stalls import timeout_on_stall
+from etcdmanager.stored.control._keep_progress import KeepProgress
 from etcdmanager.stored.control.backup_request import REASON_PRE_RESTORE, BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
 from etcdmanager.stored.control.hold import plan_hold
@@ -100,6 +107,8 @@ class RestoreExecutor:
                 await self._prepare_members(order, action)
             case a.NoteReplaced(claim=claim, replaces=replaces):
                 await self._update_claim(order, claim, replace(claim, replaces=replaces))
+            case RehearseKeeping():
+                await self._rehearse_keeping(order, action)
             case a.Fence(claim=claim, peers=peers):
                 async with self._report_phase_concurrently("fence", claim):
                     await self._calls.run_on_peers(
@@ -115,8 +124,10 @@ class RestoreExecutor:
             case a.VerifyRestored():
                 with _add_supersede_hint():
                     await self._verify_restored_cluster(order, action)
-            case KeepLatest() | RestoreExactly():
+            case KeepLatest():
                 await self._keep_latest(order, action)
+            case RestoreExactly():
+                await self._restore_exactly(order, action)
             case OpenRestored():
                 await self._open_restored(order, action)
             case a.FinishRestore():
@@ -287,26 +298,94 @@ class RestoreExecutor:
                 lambda p: self._calls.switch_to_restored_data(order, p, claim.token, quarantined=claim.keeps_latest),
             )
 
-    async def _keep_latest(self, order: ActionContext, action: KeepLatest | RestoreExactly) -> None:
-        """Keep or revert the objects, and record the outcome.
+    async def _rehearse_keeping(self, order: ActionContext, action: RehearseKeeping) -> None:
+        """Rehearse, and record the step that fits. No failure is raised, because none may hold up the restore."""
+        progress = action.progress
+        report = self._get_progress_report(action.claim)
+        try:
+            version = await self._begin_attempt(order, action, if_interrupted=steps.after_crash(progress))
+        except TransientError as error:
+            log.warning("skipping the rehearsal of keeping objects: %s", error)
+            order.memory.keep_progress[action.claim.token] = replace(progress, is_rehearsed=True)
+            return
+        try:
+            async with report._show_rehearsal(action.peer, self._now):  # noqa: SLF001
+                kept = await request_rehearsal(self._calls, order, action, storage=self._dependencies.backups.url)
+        except AgentError as error:
+            log.warning("failed to rehearse keeping objects on %s: %s", action.peer, error)
+            progress = steps.after_failed_rehearsal(progress, error)
+        else:
+            log.info("peer %s rehearsed keeping objects, and step %d fits", action.peer, kept.step)
+            progress = replace(steps.after_result(progress, kept), is_rehearsed=True, rehearsed_on=action.peer)
+        await self._end_attempt_without_outcome(order, action.claim, progress, version)
 
-        The claim has no outcome while the data changes. The first write also fails if an earlier write of the outcome
-        took effect although its response was lost.
-        """
-        claim = replace(action.claim, kept=None)
+    async def _keep_latest(self, order: ActionContext, action: KeepLatest) -> None:
+        """Keep the objects, and record the outcome or the step for the next attempt."""
+        claim = action.claim
+        progress = action.progress
+        storage = self._dependencies.backups.url
         async with self._report_phase_concurrently("keep", claim):
             with mark_store_errors():
-                version = await self._update_claim(order, action.claim, claim)
                 replaced = await asyncio.to_thread(self._find_data_with_latest_state, order, claim)
-            if isinstance(action, KeepLatest):
-                storage = self._dependencies.backups.url
+            version = await self._begin_attempt(order, action, if_interrupted=steps.after_crash(progress))
+            try:
                 kept = await request_keeping(self._calls, order, action, storage=storage, replaced=replaced)
-            else:
+            except AgentError as error:
+                progress = steps.after_failed_attempt(progress, error)
+                await self._end_attempt_without_outcome(order, claim, progress, version)
+                raise
+            claim = replace(claim, kept=steps.explain_step(progress, kept))
+            await self._end_attempt(order, claim, steps.after_result(progress, kept), version)
+
+    async def _restore_exactly(self, order: ActionContext, action: RestoreExactly) -> None:
+        """Revert the objects, and record the outcome."""
+        claim = action.claim
+        progress = action.progress
+        interrupted = replace(progress, interrupted_reverts=progress.interrupted_reverts + 1)
+        async with self._report_phase_concurrently("keep", claim):
+            version = await self._begin_attempt(order, action, if_interrupted=interrupted)
+            try:
                 kept = await revert_keeping(self._calls, order, action)
-                claim = replace(claim, hold=None) if action.is_open else claim
-            order.authority.require_valid()
-            with mark_store_errors():
-                await asyncio.to_thread(self._dependencies.control.update_claim, replace(claim, kept=kept), version)
+            except AgentError:
+                await self._end_attempt_without_outcome(order, claim, progress, version)
+                raise
+            claim = replace(claim, kept=kept, hold=None if action.is_open else claim.hold)
+            await self._end_attempt(order, claim, progress, version)
+
+    async def _begin_attempt(
+        self,
+        order: ActionContext,
+        action: RehearseKeeping | KeepLatest | RestoreExactly,
+        *,
+        if_interrupted: KeepProgress,
+    ) -> str:
+        """Store the progress from which the next leader continues if this one dies, and return the claim's version.
+
+        The claim has no outcome while the data changes. The write also fails if an earlier write of the outcome took
+        effect although its response was lost.
+        """
+        claim = action.claim
+        order.memory.keep_progress[claim.token] = action.progress
+        with mark_store_errors():
+            return await self._update_claim(order, claim, replace(claim, kept=None, keeping=if_interrupted))
+
+    async def _end_attempt(
+        self, order: ActionContext, claim: RestoreClaim, progress: KeepProgress, version: str
+    ) -> None:
+        """Replace the claim that `_begin_attempt` stored as `version`."""
+        order.memory.keep_progress[claim.token] = progress
+        order.authority.require_valid()
+        with mark_store_errors():
+            await asyncio.to_thread(self._dependencies.control.update_claim, replace(claim, keeping=progress), version)
+
+    async def _end_attempt_without_outcome(
+        self, order: ActionContext, claim: RestoreClaim, progress: KeepProgress, version: str
+    ) -> None:
+        """Record the progress if possible. Only a later leader needs it, and that leader otherwise keeps less."""
+        try:
+            await self._end_attempt(order, replace(claim, kept=None), progress, version)
+        except TransientError as error:
+            log.warning("failed to record the end of an attempt to keep objects: %s", error)
 
     def _find_data_with_latest_state(self, order: ActionContext, claim: RestoreClaim) -> ReplacedData | None:
         """Return the replaced data, or None if it is that of a restore that was abandoned while it kept objects."""

@@ -6,7 +6,10 @@ The file is informational. No decision depends on it, and a failed or slow write
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from datetime import datetime, timedelta
 from types import MappingProxyType
 
@@ -21,6 +24,8 @@ log = logging.getLogger(__name__)
 
 #: Seconds between two writes. The progress bar that an operator sees updates once a second.
 WRITE_INTERVAL_SECONDS = 1.0
+#: Seconds between two writes during a rehearsal, which has only its duration to report.
+_REHEARSAL_INTERVAL_SECONDS = 5
 
 #: Position of the start of each phase on the progress bar, from 0 to 1. Preparing takes by far the longest.
 _PHASE_START_FRACTIONS = MappingProxyType(
@@ -101,6 +106,24 @@ class RestoreProgressReporter:
             self._update_fraction()
             await self._write_progress(datetime.now().astimezone(), "")
             await asyncio.sleep(WRITE_INTERVAL_SECONDS)
+
+    @asynccontextmanager
+    async def _show_rehearsal(self, peer_id: str, now: Callable[[], datetime]) -> AsyncIterator[None]:
+        """Publish the duration of a rehearsal as the member's step, so that the command counts it as progress."""
+
+        async def write_durations() -> None:
+            if self._phase != "prepare":
+                await self.enter_phase("prepare", now())
+            for seconds in itertools.count(0, _REHEARSAL_INTERVAL_SECONDS):
+                self._members = {peer_id: MemberProgress(step=f"compare with the running cluster ({seconds}s)")}
+                await asyncio.gather(self._write_progress(now(), ""), asyncio.sleep(_REHEARSAL_INTERVAL_SECONDS))
+
+        writer = asyncio.create_task(write_durations())
+        try:
+            yield
+        finally:
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
 
     def _update_fraction(self) -> None:
         """Advance the progress bar within the current phase, according to the slowest member."""

@@ -10,7 +10,8 @@
                                                                                 │
     receipt, and a request to back the replaced data up ◀──finish── verified ◀──verify── swapped, serving ◀──commit all
 
-A restore that keeps objects (`_restore_keep`) swaps at once but in quarantine, and holds the clients after that:
+A restore that keeps objects (`_restore_keep`) rehearses that before the fence. It swaps at once but in quarantine, and
+holds the clients after that:
 
     point of no return ──commit all──▶ swapped ──verify──▶ verified ──keep──▶ kept ──hold, open all──▶ serving ──finish
 
@@ -37,6 +38,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from etcdmanager.daemon.leader import actions as a
+from etcdmanager.daemon.leader.rules._restore_keep import will_keep_objects
 from etcdmanager.daemon.leader.rules.restore_claim import format_restore_command
 from etcdmanager.daemon.leader.rules.restore_peers import (
     _waits_for_stragglers,
@@ -135,11 +137,10 @@ def pass_point_of_no_return(view: Restoring) -> a.RuleResult:
         return None
     # Controllers can still be running although their Leases were deleted or could not be read.
     has_controllers = any(p.prepared is not None and p.prepared.has_controllers for p in view.target_peers)
-    can_keep_latest = all(p.prepared is not None and p.prepared.can_keep_latest for p in view.target_peers)
     return a.PassPointOfNoReturn(
         claim=view.claim,
         hold=view.claim.hold or (ASSUMED_HOLD if has_controllers else None),
-        keeps_latest=view.queued.keep_latest and can_keep_latest,
+        keeps_latest=will_keep_objects(view),
     )
 
 

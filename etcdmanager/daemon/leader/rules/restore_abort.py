@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 from etcdmanager.daemon.leader import actions as a
-from etcdmanager.daemon.leader.rules._restore_keep import must_precede_successor
+from etcdmanager.daemon.leader.rules._restore_keep import bound_rehearsal_time, must_precede_successor
 from etcdmanager.daemon.leader.rules.restore_peers import (
     find_old_cluster_peers,
     has_served,
@@ -23,7 +23,7 @@ from etcdmanager.daemon.leader.state.view import DataDirState, ObservedPeer, Res
 from etcdmanager.stored.control.claim import RestoreClaim
 
 #: Maximum time for which a restore waits for a member that does not respond or stays open to clients. The time that the
-#: members spent preparing is added. Preparing itself has no deadline, and fails only if it stalls.
+#: members spent preparing and rehearsing is added. Preparing itself has no deadline, and fails only if it stalls.
 PREPARE_DEADLINE = timedelta(minutes=10)
 
 #: Names of the rules whose actions can fail before the point of no return.
@@ -91,7 +91,8 @@ def abort_hopeless(view: Restoring) -> a.RuleResult:
         return _build_abort_action(view, claim, "S1-damaged-state", f"{damaged[0].id}: {damaged[0].problem}")
     is_blocked = view.missing_members or any(p.quarantined and p.exposed for p in find_old_cluster_peers(view, claim))
     preparing_ms = max((p.prepared.duration_ms for p in view.target_peers if p.prepared is not None), default=0)
-    if is_blocked and view.seen.now - claim.claimed_at > PREPARE_DEADLINE + timedelta(milliseconds=preparing_ms):
+    working_time = timedelta(milliseconds=preparing_ms) + bound_rehearsal_time(claim)
+    if is_blocked and view.seen.now - claim.claimed_at > PREPARE_DEADLINE + working_time:
         return _build_abort_action(
             view,
             claim,

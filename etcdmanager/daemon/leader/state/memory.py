@@ -17,6 +17,7 @@ from etcdmanager.daemon.leader.state.health import compute_inherited_downtime, c
 from etcdmanager.daemon.leader.state.maintenance import _MAX_DEFRAGMENT_BACKOFF, MaintenanceState, shift_time
 from etcdmanager.daemon.leader.state.running_backup import RunningBackup
 from etcdmanager.daemon.leader.state.view import AbsentPeer, ClusterView, ObservedBackup, RepeatedFailure
+from etcdmanager.stored.control._keep_progress import KeepProgress
 from etcdmanager.stored.control.unhealthy import UnhealthyMembers
 
 #: Errors for which a retry with the same input fails in the same way.
@@ -109,6 +110,9 @@ class LeaderMemory:
     backups_seen: datetime | None = None
     #: The local time at which each restore passed its point of no return, by cluster token.
     held_since: dict[str, datetime] = field(default_factory=dict)
+    #: The state of this leader's attempts to keep objects, by cluster token. It takes precedence over the claim, which
+    #: shows a crash if the store has failed since an attempt began.
+    keep_progress: dict[str, KeepProgress] = field(default_factory=dict)
     #: State used by the version change and maintenance rules.
     maintenance: MaintenanceState = field(default_factory=MaintenanceState)
 

@@ -40,7 +40,7 @@ from etcdmanager.daemon.leader.state.view import (
 )
 from etcdmanager.etcd.log_line import find_exit_reason
 from etcdmanager.etcd.responses import Alarm, Member
-from etcdmanager.peering._kept import KEEPS_LATEST
+from etcdmanager.peering._kept import KEEPS_LATEST, KEEPS_RECORDS
 from etcdmanager.peering._probe import ProgressMonitor
 from etcdmanager.peering.live import to_live_status
 from etcdmanager.peering.messages import WORK, EtcdCluster, EtcdState, MemberDescription, MemberInfo, RestorePhase
@@ -203,7 +203,12 @@ class ClusterObserver:
             if members is None
             else maintenance.drop_removed_members([m.id for m in members], corrupt=corrupt)
         )
-        return replace(view, maintenance=memory.maintenance, held_for=memory.measure_hold(view, self._dependencies.me))
+        return replace(
+            view,
+            maintenance=memory.maintenance,
+            held_for=memory.measure_hold(view, self._dependencies.me),
+            keep_progress=tuple(sorted(memory.keep_progress.items())),
+        )
 
     async def _read_peers_and_store(
         self, read_store: Callable[[], ControlState], memory: LeaderMemory, now: datetime
@@ -467,6 +472,7 @@ def peer_from_description(described: MemberDescription) -> ObservedPeer:
         work=described.work if WORK in described.capabilities else None,
         unresponsive_for=process.unresponsive_for,
         can_keep_latest=KEEPS_LATEST in described.capabilities,
+        can_keep_records=KEEPS_RECORDS in described.capabilities,
     )
 
 

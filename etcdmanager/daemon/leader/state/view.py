@@ -32,6 +32,7 @@ from etcdmanager.peering._latency import RecentLatency
 from etcdmanager.peering.messages import LiveStatus, PreparedRestore
 from etcdmanager.peering.work import RunningWork
 from etcdmanager.stored.backups.formats.restorable import DataVersion
+from etcdmanager.stored.control._keep_progress import KeepProgress
 from etcdmanager.stored.control.backup_name import IMPORTED_SUFFIX, WRONG_CLOCK_REPORT_PERIOD
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.claim import RestoreClaim
@@ -101,6 +102,8 @@ class ObservedPeer:
     work: tuple[RunningWork, ...] | None = None
     #: False for a manager that cannot keep objects in a restore: upstream's, or one of 0.5.0 or earlier.
     can_keep_latest: bool = False
+    #: False for those managers and for one of 0.6.0, which keeps no locks or status and cannot rehearse.
+    can_keep_records: bool = False
     #: If `etcd` is None because a running etcd has stopped responding, the time since its last progress.
     unresponsive_for: timedelta = timedelta()
     #: The recent latency of the peer's disk. It is only reported, and no rule depends on it.
@@ -301,6 +304,8 @@ class ClusterView:
     pause: LeaderPause | None = None
     #: The time since the running restore passed its point of no return, or zero if no restore has passed it.
     held_for: timedelta = timedelta()
+    #: Pairs of a restore's cluster token and the state of this leader's own attempts to keep objects.
+    keep_progress: tuple[tuple[str, KeepProgress], ...] = ()
 
     def get_probe(self, member_id: int) -> MemberProbe | None:
         """Return the result of probing a member directly, or None if it was not probed."""
