@@ -36,7 +36,7 @@ def find_deleted_in_etcd(
     """Read one range for each resource. An object that cannot be decrypted counts as intact if it exists."""
     deleted: list[str] = []
     for objects in _group_by_resource(keys):
-        prefix = os.path.commonprefix(list(objects))  # noqa: RUF071 - keys are not paths
+        prefix = os.path.commonprefix(list(objects)) or b""  # noqa: RUF071 - keys are not paths
         stored = (one for one in read_prefix(prefix) if one.key in objects)
         deleted += _describe(objects, {one.key: _is_terminating(one, cipher) for one in stored})
     return DeletedAgain(objects=tuple(deleted))
