@@ -30,9 +30,6 @@ from agents.stores.local import LocalStore
 from agents.values.backup_layout import META, SNAPSHOT
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.merge import apply_table
-from etcdmanager.stored.backups._facts.objects import KubeObject, parse_document
-from etcdmanager.stored.backups._facts.states import State
 from etcdmanager.stored.backups.formats.bolt import read_contents
 from etcdmanager.stored.backups.storage.retention import RetentionPolicy
 from etcdmanager.stored.backups.storage.store import BackupStore
@@ -51,6 +48,7 @@ from nodeup.resources.content import LiteralContent
 from nodeup.resources.file import Directory, File
 from nodeup.resources.image import ImageArchive
 from protokube.renewal.requests import select_requests_to_sign
+from tests.etcdmanager.backups.facts.documents import apply_to_values, encode_document
 from tests.fakes.leader import make_upstream_meta
 from tests.support.snapshot import bolt_database, manifest, snapshot
 
@@ -194,19 +192,19 @@ def prepare_renewal_selection(size: int, room: Path) -> Callable[[], object]:
 def prepare_kept_objects(size: int, _room: Path) -> Callable[[], object]:
     """Return a workload that applies a restore's table to a cluster in which every machine and pod was replaced."""
 
-    def build_state(generation: str) -> State:
-        state: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    def build_state(generation: str) -> list[tuple[bytes, bytes]]:
+        state = []
         for number in range(size):
             name = f"{generation}-{number}"
             owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": name, "controller": True}
             metadata = {"name": name, "uid": name, "ownerReferences": [owner]}
-            for kind in (Kind.NODE, Kind.NODE_CLAIM, Kind.POD, Kind.VOLUME, Kind.CLAIM, Kind.JOB, Kind.ENDPOINTS):
-                state[kind][name] = parse_document(kind, {"metadata": metadata})
+            kinds = (Kind.NODE, Kind.NODE_CLAIM, Kind.POD, Kind.VOLUME, Kind.CLAIM, Kind.JOB, Kind.ENDPOINTS)
+            state += [encode_document(kind, {"metadata": metadata}) for kind in kinds]
         return state
 
     backup = build_state("old")
     latest = build_state("new")
-    return lambda: apply_table(backup, latest, {kind: {} for kind in Kind}, now=NOW)
+    return lambda: apply_to_values(backup, latest)
 
 
 WORKLOADS: dict[str, WorkloadFactory] = {

@@ -64,6 +64,11 @@ class KeepLimit:
     affects_rehearsal: bool = True
 
 
+def list_writes(source: str) -> dict:
+    """Return the differences between the latest state in a source and the backup."""
+    return dict.fromkeys(BACKUP) | {key: (lambda value=value: value) for key, value in LATEST[source].items()}
+
+
 @dataclass(slots=True)
 class RestoredObjects:
     """The keys of a restored etcd that keeping reads and writes, and what has happened to them."""

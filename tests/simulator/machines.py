@@ -56,7 +56,7 @@ from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from etcdmanager.stored.backups.formats.manifest import BackupManifest, VerificationRecord
 from etcdmanager.stored.backups.formats.meta import BackupMeta
 from etcdmanager.stored.control.backup_name import BackupName
-from tests.simulator.kept_objects import BATCH_TAKES, LATEST, STORE, TRASH, RestoredObjects, make_key_value
+from tests.simulator.kept_objects import BATCH_TAKES, STORE, TRASH, RestoredObjects, list_writes, make_key_value
 from tests.simulator.simulated_store import CachingBackupStore
 from tests.simulator.virtual_time import START, VirtualClock
 
@@ -607,7 +607,7 @@ class SimulatedMachine:
         client = SimulatedEtcdClient(self.world, self.id, self.id, quarantined=True)
         writer = client._with_guard(ATTEMPT_KEY, request.attempt.encode())
         etcd = RestoredEtcd(cast("EtcdClient", writer), request.restored_revision)
-        await etcd.read_backup()
+        await etcd.open_backup()
         source = await self._read_latest_state(request)
         fitting = await self._find_fitting_step(request)
         batches = itertools.count()
@@ -617,7 +617,7 @@ class SimulatedMachine:
             if self.fails_keeping and next(batches) == 2:
                 raise RefusedError("the latest objects cannot be written", code="refused-for-good")
 
-        revision = await etcd.write(LATEST[source], quota_bytes=0, before_batch=before_batch)
+        revision = await etcd.write(list_writes(source), before_batch=before_batch)
         return replace(fitting, source=source, revision=revision)
 
     async def _rehearse(self, request: KeepLatestRequest) -> KeptObjects:

@@ -17,7 +17,7 @@ from agents.codec.encode import encode_attributes
 from agents.values.names import format_names
 from etcdmanager.operations.recovery.kubernetes._health import find_longer_leases
 from etcdmanager.operations.recovery.kubernetes._impact import find_repairs
-from etcdmanager.operations.recovery.kubernetes._keeping import add_kept_objects
+from etcdmanager.operations.recovery.kubernetes._keeping import add_kept_objects, count_survivors, list_decisions
 from etcdmanager.operations.recovery.kubernetes.model import ClusterOutcome, Concern, RestoreImpact
 from etcdmanager.operations.recovery.kubernetes.survey import KubernetesSurvey, _apply_outcome, complete_survey
 from etcdmanager.operations.recovery.kubernetes.wait import (
@@ -42,11 +42,8 @@ _OUTAGE = "The Kubernetes API will be cut off from etcd for up to 30 s, so that 
 _FORCED = (
     "Pods created since the backup are force-deleted: the restored pods start while those are still shutting down."
 )
-_KEPT = (
-    "Kept in their latest state: Nodes, NodeClaims, disk attachments, retained volumes, controllers' Pods and their "
-    "addresses, and Jobs' progress."
-)
-#: The number of edits that text output lists.
+_KEPT = "machines, disks, working pods, locks, autoscaled replicas and the status of objects"
+#: The number of edits, or of the objects in a decision, that text output lists.
 _MAX_EDITS = 20
 _UNELECTED = "Controllers without leader election are not covered: restart their pods if they keep state in memory."
 _MANUAL_CHECK = "To check: each Lease in use must get a new renewTime in `kubectl get leases -A -o yaml`."
@@ -85,7 +82,7 @@ def format_impact(impact: RestoreImpact) -> list[str]:
     """Return the lines that say what a restore loses and what it keeps."""
     return [
         *_format_comparison(impact),
-        _KEPT if impact.keeps_latest else f"The restore is exact, because {impact.exact_because}.",
+        *(_format_plan(impact) if impact.keeps_latest else [f"The restore is exact, because {impact.exact_because}."]),
         *_format_edits("These edits since the backup are NOT undone, unless you add --exact:", impact.edits),
     ]
 
@@ -221,14 +218,29 @@ def _format_comparison(impact: RestoreImpact) -> list[str]:
     return [title, *_format_findings(impact.changes, impact.not_checked)]
 
 
+def _format_plan(impact: RestoreImpact) -> list[str]:
+    kept = _KEPT if impact.survivors is None else _format_counts(impact.survivors) or "nothing that differs"
+    return [f"Kept in their latest state: {kept}.", *_format_findings(impact.decisions, (), limit=_MAX_EDITS)]
+
+
 def _format_kept(kept: KeptObjects, planned: RestoreImpact) -> list[str]:
-    counts = ", ".join(f"{one.noun} ({one.count})" for one in kept.counts)
+    counts = _format_counts(count_survivors(kept))
     summary = f", from {kept.source}: {counts}" if counts else ": none differed from the backup"
     edits = [edit for edit in kept.edits if edit not in planned.edits]
+    known = {(one.id, name) for one in planned.decisions for name in one.objects}
+    decisions = (
+        replace(one, objects=tuple(name for name in one.objects if (one.id, name) not in known))
+        for one in list_decisions(kept)
+    )
     return [
         f"Objects kept in their latest state{summary}.",
+        *_format_findings([one for one in decisions if one.objects], (), limit=_MAX_EDITS),
         *_format_edits("These edits, which the plan did not name, were NOT undone; only --exact undoes them:", edits),
     ]
+
+
+def _format_counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{noun} ({count})" for noun, count in counts.items())
 
 
 def _format_edits(title: str, edits: Sequence[str]) -> list[str]:
@@ -255,9 +267,11 @@ def _format_outcome(outcome: ClusterOutcome) -> list[str]:
     ]
 
 
-def _format_findings(concerns: Sequence[Concern], not_checked: Sequence[str]) -> list[str]:
+def _format_findings(concerns: Sequence[Concern], not_checked: Sequence[str], *, limit: int = 5) -> list[str]:
     lines = []
     for concern in concerns:
-        names = f": {format_names(concern.objects)}" if concern.objects else ""
-        lines += [f"  {concern.summary}{names}", f"    fix: {concern.fix}"]
+        names = f": {format_names(concern.objects, limit=limit)}" if concern.objects else ""
+        lines.append(f"  {concern.summary}{names}")
+        if concern.fix:
+            lines.append(f"    fix: {concern.fix}")
     return lines + [f"  Not checked: {text}" for text in not_checked]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import time
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -16,26 +16,22 @@ from agents.errors import AgentError, DeadlineError
 from agents.host.os_errors import translate_os_errors
 from agents.values.timestamps import format_second
 from etcdmanager.object_history.timeline.timeline import GapKind, HistoryGap, KeyState, TimedChange, Timeline
-from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.merge import Values
+from etcdmanager.stored.backups._facts.comparison import History
+from etcdmanager.stored.backups._facts.sources import FileSource, Source
 from etcdmanager.stored.backups.formats._key_versions import iter_key_versions
 from etcdmanager.stored.backups.formats.bolt import read_metadata
 from etcdmanager.stored.backups.formats.data_directory import DataDirectory
-from etcdmanager.stored.backups.formats.keyspace import StoredValue, open_keyspace
+from etcdmanager.stored.backups.formats.keyspace import Keyspace, open_keyspace
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
 from etcdmanager.stored.backups.storage._corruption import retry_without_corrupt_backups
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 log = logging.getLogger(__name__)
 
-SYSTEM_NAMESPACE = Kind.NAMESPACE.get_key("kube-system")
 #: The longest search of the deltas for deleted objects. Clients are cut off for at least 18 s anyway.
 HISTORY_SECONDS = 15.0
 #: An object is written a few times during its deletion, and only the version before those writes is needed.
 _FINAL_VERSIONS = 16
-
-#: The last values of deleted keys, oldest first. A key has none if it was deleted as the backup has it.
-History = Mapping[bytes, Sequence[bytes]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,28 +43,38 @@ class LatestState:
     revision: int
     #: False for the data of an earlier restore that no client has written to. Its objects are as old as its backup.
     has_served: bool
-    #: The namespace kube-system, which identifies the cluster, or None if the data has none.
-    system_namespace: StoredValue | None
-    values: Values
+    values: Source
 
 
-def read_replaced_data(data_dir: Path, *, member: str) -> LatestState:
-    """Read the database of a stopped member, which had time to commit its writes (`step.extend_stop_grace`)."""
-    with _open_database(data_dir) as (file, size_bytes), open_keyspace(file, size_bytes=size_bytes) as state:
-        return _copy_state(state, f"the replaced data of {member}")
+@contextmanager
+def open_data_directory(data_dir: Path) -> Iterator[Keyspace]:
+    """Open the database in a data directory that no etcd uses."""
+    with _open_database(data_dir) as (file, size_bytes), open_keyspace(file, size_bytes=size_bytes) as keyspace:
+        yield keyspace
 
 
-def read_recorded_state(backups: BackupStore, *, scratch: Path, now: datetime) -> LatestState:
-    """Read the newest intact full backup with its deltas."""
+def measure_database(data_dir: Path) -> int:
+    """Return the size of the database in a data directory, without the space that etcd has preallocated."""
+    with _open_database(data_dir) as (_, size_bytes):
+        return size_bytes
+
+
+def open_replaced_data(files: ExitStack, data_dir: Path, *, member: str) -> LatestState:
+    """Open the database of a stopped member, which had time to commit its writes (`step.extend_stop_grace`)."""
+    return _describe_state(files.enter_context(open_data_directory(data_dir)), f"the replaced data of {member}")
+
+
+def open_recorded_state(files: ExitStack, backups: BackupStore, *, scratch: Path, now: datetime) -> LatestState:
+    """Open the newest intact full backup with its deltas."""
     timeline = Timeline(backups)
 
-    def read() -> LatestState:
+    def open_newest() -> LatestState:
         point = timeline.resolve("latest", now=now)
         gap = f" ({point.gap})" if point.gap else ""
-        with timeline.open_state(point, scratch=scratch) as state:
-            return _copy_state(state, f"the state recorded at {format_second(point.time)}{gap}")
+        state = files.enter_context(timeline.open_state(point, scratch=scratch))
+        return _describe_state(state, f"the state recorded at {format_second(point.time)}{gap}")
 
-    return retry_without_corrupt_backups(read)
+    return retry_without_corrupt_backups(open_newest)
 
 
 def read_replaced_history(data_dir: Path, keys: Collection[bytes], *, after: int) -> History:
@@ -127,15 +133,14 @@ def _collect_until_deleted(versions: Iterable[tuple[bytes, bytes | None]], keys:
     return history
 
 
-def _copy_state(state: KeyState, source: str) -> LatestState:
+def _describe_state(state: KeyState, source: str) -> LatestState:
     last_write = max(map(state.mod_revision, state.keys()), default=0)
     has_served = state.revision - last_write < BUMP // 2
     return LatestState(
         source=source,
         revision=state.revision if has_served else last_write,
         has_served=has_served,
-        system_namespace=state.get(SYSTEM_NAMESPACE) if SYSTEM_NAMESPACE in state else None,
-        values={kind: {key: state.get(key).value for key in state.keys(kind.prefix)} for kind in Kind},
+        values=FileSource(state),
     )
 
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from agents.errors import (
     AccessError,
@@ -52,6 +53,9 @@ from etcdmanager.stored.control.backup_request import REASON_REQUEST, REASON_UPS
 from etcdmanager.stored.control.backup_store import open_backup_store
 from etcdmanager.stored.replication.spool import UploadFailures
 
+if TYPE_CHECKING:
+    from etcdmanager.daemon.member.operations._keep_latest import Groundwork
+
 log = logging.getLogger(__name__)
 
 #: Time without progress after which preparing a restore fails. It covers the final sync of a large database to a slow
@@ -81,6 +85,8 @@ class MemberJobs:
         self._scratch = Path(setup.host.local_path(setup.layout.scratch))
         self._taker = BackupTaker(scratch=self._scratch, clock=setup.clock, by=setup.peer_id, tell=setup.tell)
         self._defragmenting: asyncio.Task[None] | None = None
+        #: The work of the last rehearsal, by the cluster token of its restore.
+        self._groundwork: dict[str, Groundwork] = {}
         #: Recent failures to upload requested backups. The local backup spool uses them to detect a store outage.
         self.uploads = UploadFailures()
 
@@ -348,41 +354,56 @@ class MemberJobs:
         return self._member.last_archived
 
     async def _keep_latest(self, request: KeepLatestRequest, require_authority: Callable[[], None]) -> KeptObjects:
-        """Write the latest state of the objects that record the outside world into the restored etcd.
+        """Write the facts of the replaced data into the restored etcd, or rehearse that while the old etcd serves.
 
         Raises:
-            TransientError: If the local etcd does not run the restored data in quarantine.
+            TransientError: If the local etcd does not run the data that the request needs.
         """
         # These modules take 2 MiB, and only a restore needs them.
-        from etcdmanager.daemon.member.operations._keep_latest import KeepLatestJob
+        from etcdmanager.daemon.member.operations._keep_latest import Groundwork, KeepLatestJob
         from etcdmanager.object_history.apiserver._at_rest_keys import find_encryption_configs
         from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
-        from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 
         setup = self._member.setup
+        address = await self._require_etcd_for(request)
+        groundwork = self._groundwork.pop(request.cluster_token, None) or Groundwork()
+        self._groundwork.clear()
+        async with self._etcd.connection(address) as client:
+            job = KeepLatestJob(
+                request=request,
+                client=client._with_guard(ATTEMPT_KEY, request.attempt.encode()) if request.attempt else client,  # noqa: SLF001
+                backups=await self._open_backup_store(request.storage),
+                cipher=AtRestCipher(partial(find_encryption_configs, _kops_config_base_from_url(request.storage))),
+                groundwork=groundwork,
+                scratch=self._scratch,
+                quota_bytes=effective_quota_bytes(setup.config.etcd_environment),
+                now=setup.clock.now(),
+            )
+            if request.is_rehearsal:
+                kept = await job.rehearse(
+                    Path(setup.host.local_path(setup.layout.incoming_path(request.cluster_token)))
+                )
+                self._groundwork[request.cluster_token] = groundwork
+                return kept
+            find_replaced = partial(self._find_replaced_data, request.replaced_token)
+            replaced = (
+                await asyncio.to_thread(none_on_error, NotFoundError, find_replaced) if request.replaced_token else None
+            )
+            return await job.keep(replaced, member=setup.peer_id, before_batch=require_authority)
+
+    async def _require_etcd_for(self, request: KeepLatestRequest) -> LocalEtcdAddress:
         address = await self._address()
+        if request.is_rehearsal:
+            intent = await self._read_journal()
+            is_prepared = intent is not None and intent.phase is m.RestorePhase.PREPARED
+            if address is None or intent is None or not is_prepared or intent.token != request.cluster_token:
+                raise TransientError("etcd is not running, or the restore is not prepared", code="etcd-not-running")
+            return address
         state = (await self._member.read_state()).state
         is_quarantined = state is not None and state.quarantined
         if address is None or not is_quarantined or not await self._is_current_cluster(request.cluster_token):
             raise TransientError("etcd does not run the restored data in quarantine", code="etcd-not-running")
-        replaced = partial(self._find_replaced_data, request.replaced_token)
-        async with self._etcd.connection(address) as client:
-            writer = client._with_guard(ATTEMPT_KEY, request.attempt.encode()) if request.attempt else client  # noqa: SLF001
-            job = KeepLatestJob(
-                request=request,
-                etcd=RestoredEtcd(writer, request.restored_revision),
-                backups=await self._open_backup_store(request.storage),
-                cipher=AtRestCipher(partial(find_encryption_configs, _kops_config_base_from_url(request.storage))),
-                member=setup.peer_id,
-                replaced_data=await asyncio.to_thread(none_on_error, NotFoundError, replaced)
-                if request.replaced_token
-                else None,
-                scratch=self._scratch,
-                quota_bytes=effective_quota_bytes(setup.config.etcd_environment),
-                now=setup.clock.now(),
-                require_authority=require_authority,
-            )
-            return await job.run()
+        return address
 
     async def abort_restore(self, token: str, *, deadline: timedelta) -> None:
         """Discard the data that was prepared for the restore with cluster token `token`, if there is any.
@@ -390,6 +411,7 @@ class MemberJobs:
         Raises:
             RefusedError: If the member has already started to switch to that data.
         """
+        self._groundwork.pop(token, None)
         async with self._member.desire:
             intent = await self._read_journal()
             if intent is None or intent.token != token:

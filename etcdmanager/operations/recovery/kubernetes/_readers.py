@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from agents.errors import AccessError, AgentError, DeadlineError, NotFoundError, RefusedError
 from agents.kube.options import list_unattended_logins
@@ -19,6 +19,7 @@ from etcdmanager.object_history.objects.names import REGISTRY, parse_object_key
 from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
 from etcdmanager.operations.backup_queries.key_selection import KeySelection
 from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
+from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
 from etcdmanager.operations.recovery.kubernetes._decryption import list_undecryptable
 from etcdmanager.operations.recovery.kubernetes._inventory import (
     ADDRESS_KINDS,
@@ -38,13 +39,18 @@ from etcdmanager.operations.target.target import Target
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups._facts.objects import Cipher
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted
-from etcdmanager.stored.backups.formats.keyspace import StoredValue, open_keyspace
+from etcdmanager.stored.backups.formats.keyspace import StoredValue
 from etcdmanager.stored.backups.restoring.revision_bump import BUMP
 from etcdmanager.stored.backups.storage.store import BackupStore
 
 if TYPE_CHECKING:
     from agents.kube.api import KubeApi
 
+#: The longest time for which a plan waits for a small backup, or for a cluster that does not respond.
+PLAN_SECONDS = 5.0
+#: A larger backup gets more time, up to a limit.
+_SLOWEST_BYTES_PER_SECOND = 10 << 20
+_MAX_DOWNLOAD_SECONDS = 60.0
 #: The kinds of the running cluster that the plan of an exact restore compares.
 PLAN_KINDS: tuple[Kind, ...] = tuple(kind for kind in Kind if kind not in {Kind.POD, *WORKLOAD_KINDS})
 #: The same for a restore that keeps objects. The others can be numerous, and matter only if it turns out exact.
@@ -75,19 +81,29 @@ def make_cipher(target: Target | None) -> Cipher:
     return AtRestCipher(lambda: find_encryption_configs(target.kops_config_base if target else ""))
 
 
+def allow_for_download(target: Target, backup: str) -> float:
+    """Return the monotonic time by which a full backup should have been downloaded and read."""
+    started = time.monotonic()
+    manifest = Attempt(lambda: target.backups.read_manifest(backup)).wait(started + PLAN_SECONDS)
+    size_bytes = manifest.db_size_bytes if manifest else 0
+    return started + PLAN_SECONDS + min(size_bytes / _SLOWEST_BYTES_PER_SECOND, _MAX_DOWNLOAD_SECONDS)
+
+
+def open_recorded(
+    target: Target, point: TimelinePoint, *, scratch: Path, deadline: float
+) -> AbstractContextManager[KeyState]:
+    """Open a backup or a point in the object history. The download stops at the monotonic time `deadline`."""
+    return Timeline(_ExpiringBackups(target.backups, deadline)).open_state(point, scratch=scratch)
+
+
 def read_recorded(target: Target, point: TimelinePoint, *, scratch: Path, deadline: float) -> Inventory:
-    """Read a backup or a point in the object history. The download stops at the monotonic time `deadline`."""
-    with Timeline(_ExpiringBackups(target.backups, deadline)).open_state(point, scratch=scratch) as state:
-        return _read_state(state, make_cipher(target))
+    """Read what `open_recorded` opens."""
+    with open_recorded(target, point, scratch=scratch, deadline=deadline) as state:
+        return read_state(state, make_cipher(target))
 
 
-def read_database(file: IO[bytes], size_bytes: int, cipher: Cipher) -> Inventory:
-    """Read an unpacked backup, and close its file."""
-    with file, open_keyspace(file, size_bytes=size_bytes) as state:
-        return _read_state(state, cipher)
-
-
-def _read_state(state: KeyState, cipher: Cipher) -> Inventory:
+def read_state(state: KeyState, cipher: Cipher) -> Inventory:
+    """Read an open backup or a recorded state."""
     if _SYSTEM_NAMESPACE not in state:
         return Inventory(cluster_uid="", objects={})
     keys = _group_by_directory(state)

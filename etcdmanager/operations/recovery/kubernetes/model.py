@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -30,6 +31,10 @@ class RestoreImpact:
     exact_because: str = ""
     #: The users' edits since the backup that the restore does not undo, one line for each object.
     edits: tuple[str, ...] = ()
+    #: The number of objects that stay as they are or keep their latest facts, by kind. None if that is unknown.
+    survivors: Mapping[str, int] | None = None
+    #: The decisions about locks, pods and other records that the operator should know.
+    decisions: tuple[Concern, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,9 +1,11 @@
-"""Read a backup and the data that it replaces, within a few seconds. No function raises an error."""
+"""Read a backup and the data that it replaces, within a limited time. No function raises an error."""
 
 from __future__ import annotations
 
 import os
 import time
+import weakref
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,29 +14,35 @@ from typing import IO
 from agents.stores.kops_state import ClusterState
 from agents.values.timestamps import format_second
 from etcdmanager.daemon.status.upstream import find_upstream_cluster
-from etcdmanager.object_history.timeline.timeline import Timeline, TimelinePoint
+from etcdmanager.object_history.timeline.timeline import KeyState, Timeline, TimelinePoint
 from etcdmanager.operations.recovery.kubernetes._attempt import Attempt
 from etcdmanager.operations.recovery.kubernetes._impact import find_changes
-from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, UnreadableObjectError
-from etcdmanager.operations.recovery.kubernetes._keeping import explain_exact_restore, has_kept_objects
+from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, UnreadableObjectError
+from etcdmanager.operations.recovery.kubernetes._keeping import add_prediction, explain_exact_restore, has_kept_objects
+from etcdmanager.operations.recovery.kubernetes._preview import Previewer
 from etcdmanager.operations.recovery.kubernetes._readers import (
+    KEEPING_PLAN_KINDS,
     PLAN_KINDS,
+    PLAN_SECONDS,
     ClusterIdentity,
     LiveReader,
+    allow_for_download,
     make_cipher,
-    read_database,
+    open_recorded,
     read_local_etcd,
     read_recorded,
+    read_state,
 )
 from etcdmanager.operations.recovery.kubernetes.model import RestoreImpact
 from etcdmanager.operations.recovery.point_in_time import PointInTimePlan
 from etcdmanager.operations.recovery.restore_plan import RestorePlan
 from etcdmanager.operations.target.target import Target
+from etcdmanager.stored.backups.formats.keyspace import open_keyspace
 from etcdmanager.stored.backups.verifying.verify import VerifiedBackup
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
-#: The longest time by which the comparison delays a restore.
-_PLAN_SECONDS = 5.0
+#: The longest time by which the rules for kept objects delay a restore, once both sides have responded.
+_PREVIEW_SECONDS = 60.0
 #: The object history is read too if the running cluster has not responded after this long.
 _LIVE_HEAD_START_SECONDS = 1.0
 #: A larger backup is downloaded only if there is another sign of Kubernetes, so that a plain etcd loses no time.
@@ -63,15 +71,27 @@ class UnpackedBackup:
 
     #: None if no Kubernetes data was unpacked.
     attempt: Attempt[Inventory] | None = None
+    #: The open database, once `attempt` has succeeded.
+    _state: KeyState | None = None
 
     def __init__(self, target: Target | None = None) -> None:
         self._cipher = make_cipher(target)
+        self._files = ExitStack()
+        self._close = weakref.finalize(self, self._files.close)
 
     def inspect(self, file: IO[bytes], verified: VerifiedBackup) -> None:
         """Start to read the database. The caller may close `file`."""
         if verified.survey is not None and verified.survey.kubernetes_prefixes:
-            copy = os.fdopen(os.dup(file.fileno()), "rb")
-            self.attempt = Attempt(lambda: read_database(copy, verified.snapshot.db_size_bytes, self._cipher))
+            copy = self._files.enter_context(os.fdopen(os.dup(file.fileno()), "rb"))
+            self._start(open_keyspace(copy, size_bytes=verified.snapshot.db_size_bytes))
+
+    def _start(self, opening: AbstractContextManager[KeyState]) -> Attempt[Inventory]:
+        def read() -> Inventory:
+            self._state = self._files.enter_context(opening)
+            return read_state(self._state, self._cipher)
+
+        self.attempt = Attempt(read)
+        return self.attempt
 
 
 def survey_plan(
@@ -84,7 +104,7 @@ def survey_plan(
     exact: bool = True,
 ) -> KubernetesSurvey:
     """Compare the data that a plan restores with the running cluster, or else with its last recorded state."""
-    deadline = time.monotonic() + _PLAN_SECONDS
+    deadline = time.monotonic() + PLAN_SECONDS
     reason = _explain_exact(target, plan, deadline, clone=clone, exact=exact)
     impact = RestoreImpact(keeps_latest=not reason, exact_because=reason)
     survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target), impact=impact)
@@ -97,32 +117,48 @@ def survey_plan(
             if "/registry" not in contents.kubernetes_prefixes:
                 return survey
             survey = replace(survey, is_kubernetes=True)
-    survey = _add_backup(survey, point, deadline, unpacked.attempt if unpacked else None)
-    if not survey.is_kubernetes or survey.backup is None:
-        return survey
     report = plan.judgement.found.live
-    # The UID in a clone's backup is that of the source cluster.
-    identity = ClusterIdentity(
-        uid="" if clone else survey.backup.cluster_uid, revision=report.revision if report else 0
-    )
-    return _add_current(survey, identity, deadline)
+    unpacked = unpacked or UnpackedBackup(target)
+    try:
+        survey = _add_backup(survey, point, unpacked)
+        if not survey.is_kubernetes or survey.backup is None:
+            return survey
+        # The UID in a clone's backup is that of the source cluster.
+        uid = "" if clone else survey.backup.cluster_uid
+        survey = _add_current(survey, ClusterIdentity(uid=uid, revision=report.revision if report else 0))
+        return _add_preview(survey, unpacked, can_keep_records=report is None or report.can_keep_records)
+    finally:
+        unpacked._close()  # noqa: SLF001
 
 
 def survey_backup(target: Target, name: str, *, scratch: Path) -> KubernetesSurvey:
-    """Read a backup without comparing it."""
-    survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target))
-    survey = _add_backup(survey, _locate_backup(name), time.monotonic() + _PLAN_SECONDS)
-    return replace(survey, impact=RestoreImpact())
+    """Read a backup that is the cluster's latest state, without comparing it."""
+    survey = KubernetesSurvey(target=target, scratch=scratch, live=LiveReader(target), returned=())
+    return replace(_add_backup(survey, _locate_backup(name), UnpackedBackup(target)), impact=RestoreImpact())
 
 
 def complete_survey(survey: KubernetesSurvey, backup: str, pre_restore: str, *, deadline: float) -> KubernetesSurvey:
     """After a restore, read what the plan could not. `pre_restore` is the backup of the replaced data, or ""."""
     if survey.backup is None:
         survey = replace(survey, backup=_start_reading(survey, _locate_backup(backup), deadline).wait(deadline))
-    if pre_restore and (survey.replaced is None or survey.impact.not_checked):
+    if not pre_restore:
+        return survey
+    # The plan of a restore that keeps objects does not read the kinds that only an exact one needs.
+    is_incomplete = survey.replaced is None or not (survey.impact.keeps_latest or Kind.JOB in survey.replaced.objects)
+    if is_incomplete or survey.impact.not_checked:
         replaced = _start_reading(survey, _locate_backup(pre_restore), deadline).wait(deadline)
-        return _compare(survey, replaced, "the replaced data") if replaced else survey
+        survey = _compare(survey, replaced, "the replaced data") if replaced else survey
+    if survey.returned is None:
+        returned = Attempt(lambda: _list_returned(survey, backup, pre_restore, deadline)).wait(deadline)
+        return replace(survey, returned=returned)
     return survey
+
+
+def _list_returned(survey: KubernetesSurvey, backup: str, pre_restore: str, deadline: float) -> tuple[bytes, ...]:
+    target = survey.target
+    with open_recorded(target, _locate_backup(backup), scratch=survey.scratch, deadline=deadline) as state:
+        previewer = Previewer(target=target, backup=state, scratch=survey.scratch, keeps_latest=False)
+        return previewer.compare_with(_locate_backup(pre_restore)).returned
 
 
 def _apply_outcome(survey: KubernetesSurvey, receipt: RestoreReceipt | None) -> KubernetesSurvey:
@@ -148,10 +184,9 @@ def _explain_exact(
     return "a manager runs 0.5.0 or earlier" if report is not None and not report.can_keep_latest else ""
 
 
-def _add_backup(
-    survey: KubernetesSurvey, point: TimelinePoint, deadline: float, attempt: Attempt[Inventory] | None = None
-) -> KubernetesSurvey:
+def _add_backup(survey: KubernetesSurvey, point: TimelinePoint, unpacked: UnpackedBackup) -> KubernetesSurvey:
     target = survey.target
+    deadline = time.monotonic() + PLAN_SECONDS
     if target.etcd != "main":
         return replace(survey, is_kubernetes=False)
     if not survey.is_kubernetes:
@@ -160,7 +195,10 @@ def _add_backup(
             if not Attempt(lambda: _has_sign_of_kubernetes(target)).wait(deadline):
                 return survey
             survey = replace(survey, is_kubernetes=True)
-    attempt = attempt or _start_reading(survey, point, deadline)
+    deadline = allow_for_download(target, point.backup)
+    attempt = unpacked.attempt or unpacked._start(  # noqa: SLF001
+        open_recorded(target, point, scratch=survey.scratch, deadline=deadline)
+    )
     if (backup := attempt.wait(deadline)) is None:
         is_kubernetes = survey.is_kubernetes or isinstance(attempt.error, UnreadableObjectError)
         return replace(
@@ -177,22 +215,43 @@ def _has_sign_of_kubernetes(target: Target) -> bool:
     return bool(read_local_etcd(target, (), make_cipher(target)).cluster_uid)
 
 
-def _add_current(survey: KubernetesSurvey, identity: ClusterIdentity, deadline: float) -> KubernetesSurvey:
+def _add_current(survey: KubernetesSurvey, identity: ClusterIdentity) -> KubernetesSurvey:
+    deadline = time.monotonic() + PLAN_SECONDS
+    history_deadline = deadline
+    kinds = KEEPING_PLAN_KINDS if survey.impact.keeps_latest else PLAN_KINDS
+
     def read_history() -> KubernetesSurvey:
+        nonlocal history_deadline
         point = Timeline(survey.target.backups).resolve("latest", now=datetime.now(UTC))
-        recorded = read_recorded(survey.target, point, scratch=survey.scratch, deadline=deadline)
+        history_deadline = allow_for_download(survey.target, point.backup)
+        recorded = read_recorded(survey.target, point, scratch=survey.scratch, deadline=history_deadline)
         return _compare(survey, recorded, f"the state recorded at {format_second(point.time)}")
 
-    live = Attempt(lambda: _compare(survey, survey.live.read(PLAN_KINDS, identity), "the running cluster"))
+    live = Attempt(lambda: _compare(survey, survey.live.read(kinds, identity), "the running cluster"))
     if found := live.wait(min(deadline, time.monotonic() + _LIVE_HEAD_START_SECONDS)):
         return found
     history = Attempt(read_history)
     if found := live.wait(deadline):
         return found
     cause = f"cannot read the running cluster: {live.error}"
-    if found := history.wait(deadline):
+    if found := history.wait(deadline) or history.wait(history_deadline):
         return replace(found, impact=replace(found.impact, not_checked=(f"later changes; {cause}",)))
     return replace(survey, impact=_explain_failure(survey, f"{cause}; cannot read its history: {history.error}"))
+
+
+def _add_preview(survey: KubernetesSurvey, unpacked: UnpackedBackup, *, can_keep_records: bool) -> KubernetesSurvey:
+    state = unpacked._state  # noqa: SLF001
+    if state is None or survey.replaced is None:
+        return survey
+    impact = survey.impact
+    previewer = Previewer(target=survey.target, backup=state, scratch=survey.scratch, keeps_latest=impact.keeps_latest)
+    attempt = Attempt(previewer.compare_with_cluster)
+    if (preview := attempt.wait(time.monotonic() + _PREVIEW_SECONDS)) is None:
+        unknown = [f"the objects and edits that survive; {attempt.error}"] if impact.keeps_latest else []
+        return replace(survey, impact=replace(impact, not_checked=(*impact.not_checked, *unknown)))
+    if preview.kept is not None:
+        impact = add_prediction(impact, preview.kept, can_keep_records=can_keep_records)
+    return _update_findings(replace(survey, impact=impact, returned=preview.returned))
 
 
 def _compare(survey: KubernetesSurvey, replaced: Inventory, source: str) -> KubernetesSurvey:

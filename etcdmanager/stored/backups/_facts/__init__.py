@@ -1,4 +1,5 @@
-"""Decide which Kubernetes objects a restore keeps in their latest state, because they record the outside world.
+"""Decide what a restore writes on top of a backup, so that it has the effect of applying the backup's declarations.
 
-Start with `table`, which has one row for each such kind. docs/design/decisions/0016-keep-the-facts.md has the reasons.
+Start with `merge`. `declarations` has the conventions that hold for every kind, and `table` has one row for each kind
+that records machines, disks or pods. docs/design/decisions/0016-keep-the-facts.md has the reasons.
 """

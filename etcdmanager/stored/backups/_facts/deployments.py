@@ -1,35 +1,97 @@
-"""The rule for ReplicaSets, which record the version that the running pods of a Deployment have. No I/O."""
+"""The rules for the workloads that other controllers create, such as the ReplicaSets of a Deployment. No I/O."""
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from etcdmanager.stored.backups._facts.controllers import is_controller
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.owners import adopt, find_controller
 from etcdmanager.stored.backups._facts.states import States
+
+_REVISION = "deployment.kubernetes.io/revision"
+
+
+def keep_serving_workloads(states: States, kind: Kind) -> Objects:
+    """Add the newer workloads that serve for an operator's object. The operator decides when to remove them.
+
+    Such a workload may have replaced one of the backup, or may be the instance that has become a database's primary.
+    """
+    workloads = dict(states.result[kind])
+    for name, new in states.select_latest(kind).items():
+        if name in workloads or new.is_terminating or find_controller(states, new) is None:
+            continue
+        if new.body.status.readyReplicas and not _runs_controller(states, new):
+            workloads[name] = new
+            states.findings["workloads-kept"].add(str(new))
+    return workloads
 
 
 def keep_serving_replica_sets(states: States, kind: Kind) -> Objects:
-    """Rewind ReplicaSets, except those of a Deployment whose later version is serving.
+    """Keep the ReplicaSets of each controller that has ready pods, and rewind all others.
 
-    Its controller then rolls back with the Deployment's strategy. With rewound ReplicaSets, all later pods would stop
+    The controller then scales or rolls back with its own strategy. With rewound ReplicaSets, the later pods would stop
     at once, before any earlier one is ready.
     """
-    backup = states.backup[kind]
-    latest = states.select_latest(kind)
+    earlier = _group_by_controller(states, states.backup[kind].values())
+    replica_sets = dict(states.result[kind])
+    latest = _group_by_controller(states, (adopt(states, one) for one in states.select_latest(kind).values()))
+    for controller, later in latest.items():
+        if later == earlier[controller] or not _continues_gradually(states, controller, later):
+            continue
+        for old in earlier[controller]:
+            replica_sets.pop(old.name, None)
+        for one in later:
+            if one.body.status.readyReplicas or not is_later_version(states, controller, one):
+                replica_sets[one.name] = _limit_replicas(controller, one)
+    return replica_sets
+
+
+def is_later_version(states: States, controller: KubeObject, replica_set: KubeObject) -> bool:
+    """Return True if a ReplicaSet has pods of a version that its controller did not run in the backup."""
+    if not replica_set.body.spec.replicas:
+        return False
+    # The name ends with a hash of the template.
+    old = states.backup[Kind.REPLICA_SET].get(replica_set.name)
+    if old is None:
+        return controller.name in states.backup[controller.kind]
+    if old.body.spec.replicas:
+        return False
+    revision = old.body.metadata.annotations.get(_REVISION)
+    return revision is None or revision != controller.body.metadata.annotations.get(_REVISION)
+
+
+def _group_by_controller(states: States, replica_sets: Iterable[KubeObject]) -> dict[KubeObject, list[KubeObject]]:
+    groups = defaultdict(list)
+    for one in replica_sets:
+        if controller := find_controller(states, one):
+            groups[controller].append(one)
+    return groups
+
+
+def _continues_gradually(states: States, controller: KubeObject, replica_sets: Sequence[KubeObject]) -> bool:
+    if any(one.is_terminating for one in replica_sets):
+        return False
+    later = [one for one in replica_sets if is_later_version(states, controller, one)]
     # A paused Deployment would never roll back.
-    active = {one.uid for one in states.backup[Kind.DEPLOYMENT].values() if not one.body.spec.paused}
-    serving = {_get_owner(one) for one in latest.values() if _serves_later_version(one, backup.get(one.name))}
-    being_deleted = {_get_owner(one) for one in latest.values() if one.is_terminating}
-    rolling_back = (active & serving) - being_deleted - {""}
-    return {
-        **{name: old for name, old in backup.items() if _get_owner(old) not in rolling_back},
-        **{name: new for name, new in latest.items() if _get_owner(new) in rolling_back},
-    }
+    if later and controller.kind is Kind.DEPLOYMENT and controller.body.spec.paused:
+        return False
+    if any(_runs_controller(states, one) for one in later):
+        return False
+    return any(one.body.status.readyReplicas for one in replica_sets)
 
 
-def _serves_later_version(new: KubeObject, old: KubeObject | None) -> bool:
-    is_wanted_by_backup = old is not None and old.uid == new.uid and old.body.spec.replicas > 0
-    return new.body.status.readyReplicas > 0 and not is_wanted_by_backup
+def _runs_controller(states: States, workload: KubeObject) -> bool:
+    return is_controller(states, workload.namespace, workload.body.spec.template.spec)
 
 
-def _get_owner(replica_set: KubeObject) -> str:
-    return str(replica_set.controller.uid) if replica_set.controller else ""
+def _limit_replicas(controller: KubeObject, replica_set: KubeObject) -> KubeObject:
+    """Keep a ReplicaSet from creating thousands of pods before its Deployment scales it down."""
+    if controller.kind is not Kind.DEPLOYMENT or replica_set.body.spec.replicas <= controller.body.spec.replicas:
+        return replica_set
+    body = replica_set.copy_body()
+    body.spec.replicas = controller.body.spec.replicas
+    body.metadata.generation += 1
+    return replica_set.with_body(body)

@@ -1,90 +1,120 @@
-"""Name the users' edits of kept objects, which a restore does not undo. No I/O."""
+"""Name the edits of kept objects that a restore does not undo. No I/O."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
+from etcdmanager.stored.backups._facts.fields import Change, list_changes
 from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import find_controller, get_ordinal, get_revision
-from etcdmanager.stored.backups._facts.states import State
+from etcdmanager.stored.backups._facts.objects import KubeObject
+from etcdmanager.stored.backups._facts.owners import find_controller, get_ordinal
+from etcdmanager.stored.backups._facts.states import States
 from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
 
-#: The kinds that users edit, with their names for kubectl.
-EDITED_KINDS = {Kind.NODE: "node", Kind.NODE_CLAIM: "nodeclaim", Kind.VOLUME: "pv", Kind.JOB: "job", Kind.POD: "pod"}
-#: Labels, annotations and taints that the components of a kops cluster maintain.
-_AUTOMATIC = re.compile(
-    r"""(node(\.alpha|\.cloudprovider)?|volumes|csi\.volume|alpha|topology|failure-domain\.beta)\.kubernetes\.io/
-        (?!exclude-from-external-load-balancers|out-of-service).*
-    | (node-agents\.kops\.k8s\.io|(.*\.)?(cilium\.io|projectcalico\.org|csi\.aws\.com|karpenter\.k8s\.aws))/.*
-    | karpenter\.sh/(?!do-not-disrupt).* | kubernetes\.io/config\..*
-    | kubectl\.kubernetes\.io/last-applied-configuration
-    | (batch\.kubernetes\.io/)?(controller-uid|job-name) | (ToBeDeletedBy|DeletionCandidateOf)ClusterAutoscaler""",
-    re.VERBOSE,
+#: The kept kinds that people edit, with their names for kubectl.
+_EDITED_KINDS = {
+    Kind.NODE: "node",
+    Kind.NODE_CLAIM: "nodeclaim",
+    Kind.MACHINE: "machine",
+    Kind.VOLUME: "pv",
+    Kind.JOB: "job",
+    Kind.POD: "pod",
+}
+#: The field managers of a kops cluster's components start with these words. They maintain their fields by themselves.
+_COMPONENTS = (
+    *("kubelet", "kube-controller-manager", "kube-scheduler", "kops-controller", "node-agents", "karpenter"),
+    *("cloud-controller-manager", "aws-cloud-controller-manager", "cluster-autoscaler", "cilium", "calico", "flannel"),
 )
+#: The taints of a Node are one field with one writer, so only its key shows who has added a taint.
+_AUTOMATIC_TAINTS = (
+    *("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/", "node-agents.kops.k8s.io/", "karpenter.sh/"),
+    *("node.cilium.io/", "ebs.csi.aws.com/", "ToBeDeletedByClusterAutoscaler", "DeletionCandidateOfClusterAutoscaler"),
+)
+_MANUAL_TAINT = "node.kubernetes.io/out-of-service"
+#: These annotations repeat what another field says.
+_COPIES = frozenset({"kubectl.kubernetes.io/last-applied-configuration", SUSPENDED_ANNOTATION})
 
 
-def find_edits(kind: Kind, backup: Objects, kept: Objects) -> Iterator[str]:
-    """Yield a line such as "node/a: taint gpu=true:NoSchedule added" for each object that a user has changed."""
-    for name in sorted(backup.keys() & kept.keys()):
-        old = backup[name]
-        new = kept[name]
-        # A Pod or Job that has been replaced was not edited. A Node that has registered again may have lost its labels.
-        is_replaced = kind in {Kind.POD, Kind.JOB} and old.uid != new.uid
-        if old is new or old.is_opaque or new.is_opaque or is_replaced:
-            continue
-        if changes := _compare(_list_settings(kind, old), _list_settings(kind, new)):
-            yield f"{EDITED_KINDS[kind]}/{name}: {', '.join(changes)}"
+def find_edits(states: States) -> Iterator[str]:
+    """Yield a line such as "node/a: taint gpu:NoSchedule added" for each object with an edit that survives."""
+    for kind, noun in _EDITED_KINDS.items():
+        backup = states.backup[kind]
+        later = (one for one in states.iter_later(kind, states.result[kind]) if one.name in backup)
+        for new in sorted(later, key=lambda one: one.name):
+            if changes := _describe_changes(backup[new.name], new):
+                yield f"{noun}/{new.name}: {', '.join(changes)}"
+    for pod in states.iter_later(Kind.POD, states.result[Kind.POD]):
+        if pod.pod.revision and not pod.is_terminating and _is_never_updated(states, pod):
+            yield f"pod/{pod.name}: revision changed, until you delete the pod"
 
 
-def find_pods_awaiting_deletion(backup: State, result: State) -> Iterator[str]:
-    """Yield a line for each pod of a later revision that its controller does not replace."""
-    known = {get_revision(pod) for pod in backup[Kind.POD].values()}
-    for name, pod in sorted(result[Kind.POD].items()):
-        if get_revision(pod) not in known and not pod.is_terminating and _is_exempt_from_updates(backup, pod):
-            yield f"pod/{name}: revision changed, until you delete the pod"
-
-
-def _is_exempt_from_updates(backup: State, pod: KubeObject) -> bool:
-    owner = find_controller(backup, pod)
-    if owner is None or pod.controller.kind not in {"StatefulSet", "DaemonSet"}:
-        return False
-    strategy = owner.body.spec.updateStrategy
-    if pod.controller.kind == "StatefulSet" and get_ordinal(pod, owner) < strategy.rollingUpdate.partition:
-        return True
-    return bool(strategy.type == "OnDelete")
-
-
-def _compare(old: dict[str, object], new: dict[str, object]) -> list[str]:
+def _describe_changes(old: KubeObject, new: KubeObject) -> list[str]:
     """Describe the changes without their values, because an annotation can hold a secret."""
+    if old.is_opaque or new.is_opaque:
+        return []
+    if new.kind is Kind.POD and (
+        new.is_terminating or (old.pod.marks, old.pod.images) == (new.pod.marks, new.pod.images)
+    ):
+        return []
+    then = _list_settings(old, is_replaced=old.uid != new.uid)
+    now = _list_settings(new, is_replaced=old.uid != new.uid)
+    for change in () if new.kind is Kind.VOLUME else filter(_is_edit, list_changes(old, new)):
+        name = f"{change.path[1].removesuffix('s')} {change.path[2]}"
+        then[name] = change.old
+        now[name] = change.new
+    names = sorted(then.keys() | now.keys())
     return [
-        *(f"{name} added" for name in sorted(new.keys() - old.keys())),
-        *(f"{name} removed" for name in sorted(old.keys() - new.keys())),
-        *(f"{name} changed" for name in sorted(old.keys() & new.keys()) if old[name] != new[name]),
+        *(f"{name} added" for name in names if then.get(name) is None and now.get(name) is not None),
+        *(f"{name} removed" for name in names if then.get(name) is not None and now.get(name) is None),
+        *(
+            f"{name} changed"
+            for name in names
+            if None not in (then.get(name), now.get(name)) and then[name] != now[name]
+        ),
     ]
 
 
-def _list_settings(kind: Kind, one: KubeObject) -> dict[str, object]:
-    metadata = one.body.metadata
-    spec = one.body.spec
-    if kind is Kind.VOLUME:
-        is_retained = spec.persistentVolumeReclaimPolicy == "Retain"
-        return {"policy Retain": True} if is_retained and RETAINED_ANNOTATION not in metadata.annotations else {}
-    entries = [("label", key, value) for key, value in metadata.labels.items()]
-    entries += [("annotation", key, value) for key, value in metadata.annotations.items()]
-    if kind is Kind.NODE:
-        entries += [("taint", f"{taint.key}:{taint.effect}", taint.value) for taint in spec.taints]
-    settings: dict[str, object] = {
-        f"{noun} {key}": value for noun, key, value in entries if not _AUTOMATIC.fullmatch(key.partition(":")[0])
-    }
-    if kind is Kind.NODE and spec.unschedulable:
-        settings["cordon"] = True
-    if kind is Kind.POD:
-        settings |= {f"image of {container.name}": container.image for container in spec.containers}
-    if kind is Kind.JOB:
+def _is_edit(change: Change) -> bool:
+    """Return True for a label or an annotation that no component has written."""
+    if change.path[0] != "metadata" or change.path[2] in _COPIES:
+        return False
+    # kubelet sets its labels only when it starts, so a removed label stays away whoever wrote it.
+    is_removed_label = change.new is None and change.path[1] == "labels" and change.writer.name == "kubelet"
+    is_automatic = change.writer.subresource == "status" or change.writer.name.startswith(_COMPONENTS)
+    return is_removed_label or not is_automatic
+
+
+def _list_settings(one: KubeObject, *, is_replaced: bool) -> dict[str, object]:
+    """Return the fields of the spec that can be edited. A value is None if it is not set."""
+    body = one.body
+    if one.kind is Kind.VOLUME:
+        is_retained = body.spec.persistentVolumeReclaimPolicy == "Retain"
+        return {"policy Retain": (is_retained and RETAINED_ANNOTATION not in body.metadata.annotations) or None}
+    if one.kind is Kind.NODE:
+        taints = (t for t in body.spec.taints if t.key == _MANUAL_TAINT or not t.key.startswith(_AUTOMATIC_TAINTS))
+        return {"cordon": body.spec.unschedulable or None, **{f"taint {t.key}:{t.effect}": t.value for t in taints}}
+    if one.kind is Kind.POD and not is_replaced:
+        return {f"image of {container.name}": container.image for container in body.spec.containers}
+    if one.kind is Kind.JOB:
         fields = ("parallelism", "activeDeadlineSeconds", "ttlSecondsAfterFinished")
-        settings |= {field: getattr(spec, field) for field in fields}
-        settings["suspend"] = spec.suspend and SUSPENDED_ANNOTATION not in metadata.annotations
-    return settings
+        return {
+            **{field: getattr(body.spec, field) for field in fields},
+            "suspend": body.spec.suspend and SUSPENDED_ANNOTATION not in body.metadata.annotations,
+            "failure": one.has_condition("Failed", "FailureTarget") or None,
+        }
+    return {}
+
+
+def _is_never_updated(states: States, pod: KubeObject) -> bool:
+    """Return True for a pod of a later revision that its controller does not replace."""
+    owner = find_controller(states, pod)
+    if owner is None or owner.kind not in {Kind.STATEFUL_SET, Kind.DAEMON_SET}:
+        return False
+    if str(owner) not in states.findings["later-versions"]:
+        return False
+    strategy = owner.body.spec.updateStrategy
+    if owner.kind is Kind.DAEMON_SET:
+        return bool(strategy.type == "OnDelete") and states.is_newer(pod)
+    is_later = pod.pod.revision not in {owner.body.status.currentRevision, owner.body.status.updateRevision}
+    return is_later and (strategy.type == "OnDelete" or get_ordinal(pod, owner) < strategy.rollingUpdate.partition)

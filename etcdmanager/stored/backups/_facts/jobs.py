@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from etcdmanager.stored.backups._facts.fields import read_part
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.owners import find_controller
 from etcdmanager.stored.backups._facts.states import States
 
 #: Marks a Job that a restore brought back suspended, because it may have done its work before it was deleted.
@@ -11,15 +13,12 @@ SUSPENDED_ANNOTATION = "node-agents.kops.k8s.io/suspended-by-restore"
 
 
 def keep_jobs(states: States, kind: Kind) -> Objects:
-    """Use the latest version of every Job of the backup, and keep newer Jobs that have finished or were scheduled.
-
-    A finished Job stays, because the next deploy would otherwise create and run it again.
-    """
+    """Use the latest version of every Job of the backup, and keep the newer Jobs that are still wanted."""
     latest = states.select_latest(kind)
-    jobs = {name: job for name, job in latest.items() if is_finished(job) or _has_cron_job(states, job)}
+    jobs = {job.name: job for job in states.iter_later(kind, latest) if _is_still_wanted(states, job)}
     for name, old in states.backup[kind].items():
         new = latest.get(name)
-        if new is not None and _continues(new, old) and not _has_failed_with_its_namespace(states, new):
+        if new is old or (new and _continues(new, old) and not _has_failed_with_its_namespace(states, new)):
             jobs[name] = new
         elif job := _undelete(states, old):
             jobs[name] = job
@@ -30,22 +29,41 @@ def keep_schedule_status(states: States, kind: Kind) -> Objects:
     """Rewind CronJobs, but keep their status, from which the controller knows the times that have been run."""
     cron_jobs = dict(states.backup[kind])
     for name, old in cron_jobs.items():
+        if states.latest[kind].get(name) is old:
+            continue
+        body = old.copy_body()
         last = states.find_last_version(kind, old)
         if last is None:
             # The CronJob was deleted at an unknown time, and may have run until then.
-            cron_jobs[name] = old.edit()
-            cron_jobs[name].body.status.lastScheduleTime.FromSeconds(int(states.now.timestamp()))
+            body.status.lastScheduleTime.FromSeconds(int(states.now.timestamp()))
+            cron_jobs[name] = old.with_body(body)
             continue
         newest = max(old, last, states.latest[kind].get(name, old), key=_get_schedule_time)
         if newest is not old:
-            cron_jobs[name] = old.edit()
-            cron_jobs[name].body.status.CopyFrom(newest.body.status)
+            body.status.CopyFrom(newest.body.status)
+            cron_jobs[name] = old.with_body(body)
     return cron_jobs
 
 
 def is_finished(job: KubeObject) -> bool:
     """Return True if a Job starts no more pods."""
     return job.has_condition("Complete", "Failed", "SuccessCriteriaMet", "FailureTarget")
+
+
+def _is_still_wanted(states: States, job: KubeObject) -> bool:
+    """Return True if a newer Job has done its work, or runs for a controller that the restore leaves as it is.
+
+    Without a Job that has succeeded, the next deploy would run it again. One that has failed would block that deploy.
+    """
+    if job.controller is None:
+        return job.has_condition("Complete", "SuccessCriteriaMet")
+    controller = find_controller(states, job)
+    if controller is None or is_finished(job):
+        return controller is not None
+    latest = states.latest[controller.kind].get(controller.name)
+    if latest is None or controller.kind is not Kind.CRON_JOB:
+        return latest is not None and read_part(latest, "spec") == read_part(controller, "spec")
+    return bool(latest.body.spec.jobTemplate == controller.body.spec.jobTemplate)
 
 
 def _continues(new: KubeObject, old: KubeObject) -> bool:
@@ -76,22 +94,22 @@ def _has_failed_with_its_namespace(states: States, job: KubeObject) -> bool:
 def _suspend(old: KubeObject) -> KubeObject:
     if old.body.spec.suspend:
         return old
-    job = old.edit()
-    job.body.spec.suspend = True
-    job.body.metadata.annotations[SUSPENDED_ANNOTATION] = "true"
-    return job
+    body = old.copy_body()
+    body.spec.suspend = True
+    body.metadata.annotations[SUSPENDED_ANNOTATION] = "true"
+    return old.with_body(body)
 
 
 def _restart_deadline(old: KubeObject) -> KubeObject:
     """Clear the start time, so that activeDeadlineSeconds does not count the time for which the Job was deleted."""
-    job = old.edit()
-    job.body.status.ClearField("startTime")
-    return job
+    body = old.copy_body()
+    body.status.ClearField("startTime")
+    return old.with_body(body)
 
 
 def _has_cron_job(states: States, job: KubeObject) -> bool:
-    owner = job.controller
-    return owner is not None and states.has_result(Kind.CRON_JOB, f"{job.namespace}/{owner.name}", owner.uid)
+    controller = find_controller(states, job)
+    return controller is not None and controller.kind is Kind.CRON_JOB
 
 
 def _get_schedule_time(cron_job: KubeObject) -> int:

@@ -1,155 +1,140 @@
-"""Apply the table to a backup and the latest state. No I/O."""
+"""Decide what to write on top of a backup, in the largest step that fits into etcd."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import chain, islice
 
-from etcdmanager.peering._kept import KeptCount, KeptObjects
-from etcdmanager.stored.backups._facts.edits import EDITED_KINDS, find_edits, find_pods_awaiting_deletion
-from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION, is_finished
+from agents.errors import RefusedError
+from etcdmanager.peering._kept import KEEP_STEPS, KeptCount, KeptFinding, KeptObjects
+from etcdmanager.stored.backups._facts.comparison import History, add_history, compare, list_history_keys
+from etcdmanager.stored.backups._facts.declarations import apply_declarations
+from etcdmanager.stored.backups._facts.dependencies import remove_lost_dependencies
+from etcdmanager.stored.backups._facts.edits import find_edits
+from etcdmanager.stored.backups._facts.jobs import SUSPENDED_ANNOTATION
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.objects import (
-    Cipher,
-    KubeObject,
-    Objects,
-    decode_object,
-    encode_object,
-    make_opaque,
-)
-from etcdmanager.stored.backups._facts.states import State, States
-from etcdmanager.stored.backups._facts.table import KEPT_KINDS, TABLE, Row
+from etcdmanager.stored.backups._facts.objects import KubeObject, Side
+from etcdmanager.stored.backups._facts.states import States
+from etcdmanager.stored.backups._facts.table import DECLARED_KINDS, KEPT_KINDS, TABLE, Row
 from etcdmanager.stored.backups._facts.volumes import RETAINED_ANNOTATION
 
-#: Values in etcd by key, for each kind.
-Values = Mapping[Kind, Mapping[bytes, bytes]]
+#: The keys that differ from the backup, each with the function that returns its value, or with None if it is deleted.
+Writes = Mapping[bytes, Callable[[], bytes] | None]
 #: The summary is part of documents that every reconcile pass reads.
 _MAX_NAMES = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Merged:
-    """The outcome of the rules."""
+class Room:
+    """The space in the restored etcd."""
 
-    #: All values of `KEPT_KINDS` after the restore.
-    values: Mapping[bytes, bytes]
+    #: 0 if there is no limit.
+    quota_bytes: int = 0
+    size_bytes: int = 0
+    in_use_bytes: int = 0
+
+    def can_hold(self, size_bytes: int) -> bool:
+        """Return True if values of this size can be added. A value can waste up to half of its pages."""
+        needed_bytes = max(self.size_bytes, self.in_use_bytes + 2 * size_bytes)
+        return not (self.quota_bytes and size_bytes) or needed_bytes <= self.quota_bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Merged:
+    """The outcome of the rules. The sources must stay open until the values have been written."""
+
+    writes: Writes
     summary: KeptObjects
 
 
-def decode_backup(values: Values, cipher: Cipher) -> State:
-    """Decode the backup's values. A corrupt one is restored as it is."""
-    state: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
-    for kind in Kind:
-        for key, value in values.get(kind, {}).items():
-            name = kind.get_name(key)
-            state[kind][name] = _decode(kind, key, value, cipher) or make_opaque(kind, name, value)
-    return state
+def merge(
+    backup: Side,
+    latest: Side,
+    *,
+    read_history: Callable[[set[bytes]], History],
+    room: Room,
+    now: datetime,
+    first_step: int = 0,
+) -> Merged:
+    """Return the writes of the first of `KEEP_STEPS` that fits.
+
+    Raises:
+        RefusedError: If not even the last step fits.
+    """
+    reason = ""
+    for step in range(first_step, len(KEEP_STEPS)):
+        states = compare(backup, latest, step=step, now=now)
+        if keys := list_history_keys(states):
+            states = add_history(states, read_history(keys))
+        apply_rules(states)
+        differences = dict(_iter_differences(states))
+        size_bytes = sum(one.header.size_bytes for one in differences.values() if one)
+        if room.can_hold(size_bytes):
+            writes = {key: one.encode if one else None for key, one in differences.items()}
+            return Merged(writes=writes, summary=replace(_summarize(states), step=step, step_because=reason))
+        reason = f"the latest objects take {size_bytes} bytes, which do not fit into etcd's quota"
+    raise RefusedError(reason, code="S10-quota")
 
 
-def decode_later(values: Values, backup: State, cipher: Cipher) -> State:
-    """Decode later values. A corrupt one may be the reason for the restore, so the backup's version replaces it."""
-    state: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
-    for kind in Kind:
-        for key, value in values.get(kind, {}).items():
-            old = backup[kind].get(kind.get_name(key))
-            is_unchanged = old is not None and old.value == value
-            if one := old if is_unchanged else _decode(kind, key, value, cipher) or old:
-                state[kind][one.name] = one
-    return state
-
-
-def decode_final(history: Mapping[bytes, Sequence[bytes]], backup: State, cipher: Cipher) -> State:
-    """Return each object as it was before its deletion began. `history` has each key's values, oldest first."""
-    state: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
-    for key, values in history.items():
-        kind = next(kind for kind in Kind if key.startswith(kind.prefix))
-        old = backup[kind][kind.get_name(key)]
-        decoded = (decode_object(kind, key, value, cipher) for value in values)
-        versions = [one for one in decoded if one is not None and one.uid == old.uid]
-        if versions:
-            state[kind][old.name] = next((one for one in reversed(versions) if not one.is_terminating), versions[0])
-        elif not values:
-            state[kind][old.name] = old
-    return state
-
-
-def list_history_keys(backup: State, latest: State) -> set[bytes]:
-    """Return the keys of the deleted or recreated objects whose last version can change the outcome."""
-    replaced_claims = (claim for name, claim in backup[Kind.CLAIM].items() if name in latest[Kind.CLAIM])
-    names = {
-        Kind.JOB: {name for name, job in backup[Kind.JOB].items() if not is_finished(job)},
-        Kind.POD: {name for name, pod in backup[Kind.POD].items() if pod.controller is None and not pod.is_opaque},
-        Kind.CRON_JOB: set(backup[Kind.CRON_JOB]),
-        Kind.VOLUME: {claim.body.spec.volumeName for claim in replaced_claims} & backup[Kind.VOLUME].keys(),
-    }
-    return {
-        kind.get_key(name)
-        for kind in names
-        for name in names[kind]
-        if name not in latest[kind] or latest[kind][name].uid != backup[kind][name].uid
-    }
-
-
-def apply_table(backup: State, latest: State, final: State, *, now: datetime) -> State:
-    """Return the objects after the restore. `States` describes the arguments."""
-    result = dict(backup)
-    states = States(backup=backup, latest=latest, final=final, result=result, now=now)
+def apply_rules(states: States) -> None:
+    """Fill `states.result` with the objects after the restore."""
+    for kind in DECLARED_KINDS:
+        states.result[kind] = apply_declarations(states, kind)
     for row in TABLE:
-        rule = row.rule_by_name if row.rule_by_name and _is_opaque(row, backup, latest) else row.rule
+        rule = row.rule_by_name if row.rule_by_name and _is_opaque(row, states) else row.rule
         for kind in row.kinds:
-            result[kind] = rule(states, kind)
-    return result
+            states.result[kind] = rule(states, kind)
+    for kind in KEPT_KINDS:
+        states.result[kind] = remove_lost_dependencies(states, kind)
 
 
-def merge(backup: State, latest: State, final: State, cipher: Cipher, *, now: datetime) -> Merged:
-    """Return the values to store, and a summary of how they differ from the backup."""
-    result = apply_table(backup, latest, final, now=now)
-    values = {
-        kind.get_key(name): encode_object(kind, one, cipher)
-        for kind in KEPT_KINDS
-        for name, one in result[kind].items()
-    }
-    counts = (KeptCount(noun=row.noun, count=_count_changes(row, backup, result)) for row in TABLE)
-    edits = [line for kind in EDITED_KINDS for line in find_edits(kind, backup[kind], result[kind])]
-    summary = KeptObjects(
-        counts=tuple(one for one in counts if one.count),
-        opaque=tuple(row.noun for row in TABLE if row.rule_by_name and _is_opaque(row, backup, latest)),
-        edits=_limit([*edits, *find_pods_awaiting_deletion(backup, result)]),
-        retained=_list_marked(result[Kind.VOLUME], RETAINED_ANNOTATION),
-        suspended=_list_marked(result[Kind.JOB], SUSPENDED_ANNOTATION),
-    )
-    return Merged(values=values, summary=summary)
+def _is_opaque(row: Row, states: States) -> bool:
+    """Return True if a row cannot read its objects. One unchanged object of each kind stands for the others."""
+    for kind in (*row.kinds, *row.reads):
+        backup = states.backup[kind]
+        latest = states.latest[kind]
+        changed = (old for name, old in backup.items() if latest.get(name) is not old)
+        if any(one.is_opaque for one in chain(islice(backup.values(), 1), changed, states.iter_later(kind, latest))):
+            return True
+    return False
 
 
-def keep_nothing(backup: Values) -> Merged:
-    """Return the outcome for a backup that is itself the latest known state."""
-    values = {key: value for kind in KEPT_KINDS for key, value in backup[kind].items()}
-    return Merged(values=values, summary=KeptObjects(source="the backup, because no later state is known"))
+def _iter_differences(states: States) -> Iterator[tuple[bytes, KubeObject | None]]:
+    for kind in Kind:
+        result = states.result[kind]
+        yield from ((old.key, None) for name, old in states.backup[kind].items() if name not in result)
+        yield from ((one.key, one) for one in states.iter_later(kind, result))
 
 
-def _decode(kind: Kind, key: bytes, value: bytes, cipher: Cipher) -> KubeObject | None:
-    # Definitions are large, and only their names matter.
-    if kind is Kind.DEFINITION:
-        return make_opaque(kind, kind.get_name(key), b"")
-    return decode_object(kind, key, value, cipher)
-
-
-def _is_opaque(row: Row, *states: State) -> bool:
-    kinds = (*row.kinds, *row.reads)
-    return any(one.is_opaque for state in states for kind in kinds for one in state[kind].values())
-
-
-def _count_changes(row: Row, backup: State, result: State) -> int:
-    return sum(
-        backup[kind].get(name) is not result[kind].get(name)
-        for kind in row.kinds
-        for name in backup[kind].keys() | result[kind].keys()
+def _summarize(states: States) -> KeptObjects:
+    edits = _limit(find_edits(states))
+    findings = (KeptFinding(id=name, objects=_limit(sorted(found))) for name, found in sorted(states.findings.items()))
+    return KeptObjects(
+        counts=tuple(one for one in _iter_counts(states) if one.count),
+        opaque=tuple(row.noun for row in TABLE if row.rule_by_name and _is_opaque(row, states)),
+        edits=edits,
+        retained=_list_marked(states, Kind.VOLUME, RETAINED_ANNOTATION),
+        suspended=_list_marked(states, Kind.JOB, SUSPENDED_ANNOTATION),
+        findings=tuple(one for one in findings if one.objects),
     )
 
 
-def _list_marked(objects: Objects, annotation: str) -> tuple[str, ...]:
-    edited = (one for one in objects.values() if one.is_edited)
+def _iter_counts(states: States) -> Iterator[KeptCount]:
+    for row in TABLE:
+        removed = sum(name not in states.result[kind] for kind in row.kinds for name in states.backup[kind])
+        written = sum(1 for kind in row.kinds for _ in states.iter_later(kind, states.result[kind]))
+        yield KeptCount(noun=row.noun, count=written + removed, removed=removed)
+    others = (one for kind in Kind if kind not in KEPT_KINDS for one in states.iter_later(kind, states.result[kind]))
+    # An edit does not change the type, and the backup's version has already been read.
+    types = Counter(states.backup[one.kind][one.name].header.type_name for one in others)
+    yield from (KeptCount(noun=f"{name} objects", count=count) for name, count in types.most_common(_MAX_NAMES))
+
+
+def _list_marked(states: States, kind: Kind, annotation: str) -> tuple[str, ...]:
+    edited = (one for one in states.result[kind].values() if one.packed)
     return _limit(sorted(one.name for one in edited if annotation in one.body.metadata.annotations))
 
 

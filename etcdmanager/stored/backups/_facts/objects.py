@@ -1,19 +1,38 @@
-"""Decode, edit and encode the Kubernetes objects that a restore compares. No I/O."""
+"""Decode, edit and encode the Kubernetes objects that a restore compares.
+
+An object is read from its source whenever a rule needs more than its header, so its size does not affect the memory.
+"""
 
 from __future__ import annotations
 
-import copy
 import json
+import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
-from typing import Any, Protocol, Self
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any, Protocol
 
-from etcdmanager.stored.backups._facts.kinds import Kind
+from agents.errors import NotFoundError
+from etcdmanager.stored.backups._facts.headers import (
+    Header,
+    Owner,
+    PodHeader,
+    read_document_header,
+    read_message_header,
+)
+from etcdmanager.stored.backups._facts.kinds import MACHINES, Kind
 from etcdmanager.stored.backups._facts.schema import load_message_classes
+from etcdmanager.stored.backups._facts.sources import Source
 from etcdmanager.stored.backups.contents._cbor import convert_to_json, encode_like, is_cbor
 from etcdmanager.stored.backups.contents.kubernetes_value import is_encrypted, is_protobuf
 
 _PROTOBUF_PREFIX = b"k8s\0"
+#: The number of decoded objects that each side holds, because a rule reads several fields in a row.
+_RECENT_OBJECTS = 16
+
+#: Headers by key and revision.
+HeaderCache = dict[tuple[bytes, int], Header]
 
 
 class Cipher(Protocol):
@@ -26,125 +45,250 @@ class Cipher(Protocol):
         """Encrypt a value with the encryption key of `original`, which `decrypt` can read."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KubeObject:
-    """One version of an object."""
+class Side:
+    """The backup, the latest state or a version from the history."""
 
+    def __init__(self, source: Source, cipher: Cipher, headers: HeaderCache | None = None) -> None:
+        self.source = source
+        self.cipher = cipher
+        self.headers = {} if headers is None else headers
+        self.decode = lru_cache(maxsize=_RECENT_OBJECTS)(_decode)
+
+
+@dataclass(slots=True, eq=False)
+class KubeObject:
+    """One version of an object. Two versions are the same only if they are identical."""
+
+    kind: Kind
     #: NAME or NAMESPACE/NAME.
     name: str
-    #: The fields in `schema`. They are empty if the object is opaque.
-    body: Any
-    #: The value in etcd, before any edit.
-    value: bytes = b""
-    #: True if the value is encrypted or encoded in a way that this project cannot read and write.
-    is_opaque: bool = False
-    is_edited: bool = False
+    side: Side
+    #: The compressed plain value if it differs from the one in the source.
+    packed: bytes = field(default=b"", repr=False)
+    #: True if `packed` must be encrypted like the value in the source.
+    needs_encryption: bool = False
+    _header: Header | None = None
+
+    @property
+    def key(self) -> bytes:
+        """The key in etcd."""
+        return self.kind.get_key(self.name)
+
+    @property
+    def header(self) -> Header:
+        """The facts that stay in memory."""
+        if self._header is None:
+            key = self.key
+            cache = {} if self.packed else self.side.headers
+            version = (key, self.side.source.revisions[key])
+            self._header = cache[version] = cache.get(version) or self.side.decode(self).header
+        return self._header
+
+    @property
+    def body(self) -> Any:
+        """The fields in `schema`, which must not be changed. They are empty if the object is opaque."""
+        return self.side.decode(self).parse_body(self.kind)
+
+    @property
+    def document(self) -> dict[str, Any] | None:
+        """The JSON form of a custom resource, which must not be changed. It is None for any other object."""
+        return self.side.decode(self).document
+
+    @property
+    def api_version(self) -> str:
+        """The group and version in which the object is stored."""
+        return self.side.decode(self).api_version
+
+    @property
+    def writes(self) -> int:
+        """The number of times that the object has been written, including its creation."""
+        return self.side.decode(self).writes
 
     @property
     def uid(self) -> str:
         """The object's UID."""
-        return str(self.body.metadata.uid)
+        return self.header.uid
 
     @property
     def namespace(self) -> str:
         """The object's namespace, or "" if its kind has none."""
-        return self.name.rpartition("/")[0]
+        path = self.name.split("/")
+        if self.kind is Kind.OTHER:
+            del path[: 2 if "." in path[0] else 1]
+        return path[0] if len(path) > 1 else ""
+
+    @property
+    def is_opaque(self) -> bool:
+        """Whether only the name is known."""
+        return self.header.is_opaque
 
     @property
     def is_terminating(self) -> bool:
         """Whether the deletion of the object has begun."""
-        return bool(self.body.metadata.HasField("deletionTimestamp"))
+        return self.header.is_terminating
 
     @property
-    def controller(self) -> Any:
-        """The reference to the owner that manages the object, or None."""
-        return next((owner for owner in self.body.metadata.ownerReferences if owner.controller), None)
+    def controller(self) -> Owner | None:
+        """The owner that manages the object, or None. Some operators do not mark their reference as the controller."""
+        owners = self.header.owners
+        return owners[0] if owners else None
+
+    @property
+    def pod(self) -> PodHeader:
+        """The state and the version of a Pod."""
+        return self.header.pod
+
+    def __str__(self) -> str:
+        """Return a name such as deployment/shop/web."""
+        type_name = self.header.type_name.lower()
+        if not type_name:
+            return f"{self.kind.directory}/{self.name}".removeprefix("/")
+        return "/".join(filter(None, (type_name, self.namespace, self.name.rpartition("/")[2])))
 
     def has_condition(self, *types: str) -> bool:
         """Return True if a condition of one of the types is true."""
         return any(one.type in types and one.status == "True" for one in self.body.status.conditions)
 
-    def edit(self) -> Self:
-        """Return a copy whose `body` may be changed."""
-        return replace(self, body=copy.deepcopy(self.body), is_edited=True)
+    def copy_body(self) -> Any:
+        """Return a copy of `body` to change and to pass to `with_body`."""
+        body = self.body
+        return type(body).FromString(body.SerializeToString())
 
-    def cancel_deletion(self) -> Self:
+    def with_body(self, body: Any) -> KubeObject:
+        """Return a version with these fields, and all those that `schema` lacks. An opaque object cannot change.
+
+        Of a custom resource, only the deletion, the owners and the finalizers can be changed in this way.
+        """
+        decoded = self.side.decode(self)
+        if decoded.header.is_opaque:
+            return self
+        if decoded.document is not None:
+            metadata = _update_metadata(decoded.document["metadata"], body.metadata)
+            return self.with_document({**decoded.document, "metadata": metadata})
+        envelope = load_message_classes()["Envelope"].FromString(decoded.plain.removeprefix(_PROTOBUF_PREFIX))
+        envelope.raw = body.SerializeToString(deterministic=True)
+        return self._with_plain(_PROTOBUF_PREFIX + envelope.SerializeToString())
+
+    def with_document(self, document: Mapping[str, Any]) -> KubeObject:
+        """Return a version of a custom resource with this content."""
+        return self._with_plain(encode_like(document, self.side.decode(self).plain))
+
+    def cancel_deletion(self) -> KubeObject:
         """Return the object as it was before its deletion began."""
         if not self.is_terminating:
             return self
-        one = self.edit()
-        one.body.metadata.ClearField("deletionTimestamp")
-        one.body.metadata.ClearField("deletionGracePeriodSeconds")
-        return one
+        body = self.copy_body()
+        body.metadata.ClearField("deletionTimestamp")
+        body.metadata.ClearField("deletionGracePeriodSeconds")
+        return self.with_body(body)
+
+    def encode(self) -> bytes:
+        """Return the value to store. An edited object keeps its encryption key."""
+        key = self.key
+        if not self.packed:
+            return self.side.source.read(key).value
+        plain = zlib.decompress(self.packed)
+        if self.needs_encryption:
+            return self.side.cipher.encrypt_like(key, plain, self.side.source.read(key).value)
+        return plain
+
+    def _with_plain(self, plain: bytes) -> KubeObject:
+        needs_encryption = self.side.decode(self).is_encrypted
+        return KubeObject(self.kind, self.name, self.side, zlib.compress(plain, 1), needs_encryption)
 
 
-#: Objects by NAME or NAMESPACE/NAME.
+#: Objects by NAME or NAMESPACE/NAME, in the order of their keys unless a rule has chosen them.
 Objects = Mapping[str, KubeObject]
 
 
-def decode_object(kind: Kind, key: bytes, value: bytes, cipher: Cipher) -> KubeObject | None:
-    """Decode a value from etcd, or return None if it is corrupt. Errors of `cipher` propagate."""
+@dataclass(slots=True, kw_only=True)
+class _Decoded:
+    header: Header
+    is_encrypted: bool
+    writes: int
+    plain: bytes = b""
+    api_version: str = ""
+    body: Any = None
+    document: dict[str, Any] | None = None
+
+    def parse_body(self, kind: Kind) -> Any:
+        """Return the body. That of a custom resource is built on demand, because that is slow."""
+        from google.protobuf import json_format
+
+        if self.body is None:
+            self.body = load_message_classes()[kind.message]()
+            with suppress(json_format.ParseError):
+                json_format.ParseDict(self.document or {}, self.body, ignore_unknown_fields=True)
+        return self.body
+
+
+def _decode(one: KubeObject) -> _Decoded:
     from google.protobuf.message import DecodeError
 
-    name = kind.get_name(key)
-    plain = cipher.decrypt(key, value) if is_encrypted(value) else value
+    if one.packed:
+        plain: bytes | None = zlib.decompress(one.packed)
+        decoded = _Decoded(header=Header(), is_encrypted=one.needs_encryption, writes=0)
+        size_bytes = len(plain or b"")
+    else:
+        stored = one.side.source.read(one.key)
+        decoded = _Decoded(header=Header(), is_encrypted=is_encrypted(stored.value), writes=stored.version)
+        plain = _decrypt(one, stored.value) if decoded.is_encrypted else stored.value
+        size_bytes = len(stored.value)
+    is_custom = "." in (one.kind.directory or one.name).partition("/")[0]
     # A built-in object that is stored as JSON or CBOR could be read, but not edited.
-    if plain is None or ((plain.startswith(b"{") or is_cbor(plain)) and not kind.is_custom):
-        return make_opaque(kind, name, value)
+    if plain is None or (not is_custom and (plain.startswith(b"{") or is_cbor(plain))):
+        decoded.header = Header(is_opaque=True, size_bytes=size_bytes)
+        return decoded
+    try:
+        _parse(one.kind, plain, decoded, size_bytes)
+    except (DecodeError, ValueError, RecursionError, AttributeError, KeyError, TypeError):
+        header = Header(is_opaque=True, is_corrupt=True, size_bytes=size_bytes)
+        return _Decoded(header=header, is_encrypted=decoded.is_encrypted, writes=decoded.writes)
+    return decoded
+
+
+def _decrypt(one: KubeObject, value: bytes) -> bytes | None:
+    """Return the plain value, or None if it is opaque.
+
+    A value without its key counts as corrupt, so that it is not kept. The rules for machines and disks would then take
+    the object for deleted, so for these kinds it is an error.
+    """
+    try:
+        return one.side.cipher.decrypt(one.key, value)
+    except NotFoundError:
+        if one.kind.last_step == MACHINES:
+            raise
+        return b""
+
+
+def _parse(kind: Kind, plain: bytes, decoded: _Decoded, size_bytes: int) -> None:
+    decoded.plain = plain
+    if not is_protobuf(plain):
+        decoded.document = document = json.loads(convert_to_json(plain))
+        decoded.header = read_document_header(document, size_bytes=size_bytes)
+        decoded.api_version = document.get("apiVersion", "")
+        return
     classes = load_message_classes()
-    try:
-        if not is_protobuf(plain):
-            return replace(parse_document(kind, json.loads(convert_to_json(plain))), name=name, value=value)
-        envelope = classes["Envelope"].FromString(plain.removeprefix(_PROTOBUF_PREFIX))
-        body = classes[kind.message].FromString(envelope.raw)
-    except (DecodeError, ValueError, RecursionError):
-        return None
-    return KubeObject(name=name, body=body, value=value) if body.HasField("metadata") else None
+    envelope = classes["Envelope"].FromString(plain.removeprefix(_PROTOBUF_PREFIX))
+    decoded.body = body = classes[kind.message].FromString(envelope.raw)
+    if not body.HasField("metadata"):
+        raise ValueError("the value is not a Kubernetes object")
+    decoded.header = read_message_header(envelope.typeMeta.kind, body, is_pod=kind is Kind.POD, size_bytes=size_bytes)
+    decoded.api_version = envelope.typeMeta.apiVersion
 
 
-def make_opaque(kind: Kind, name: str, value: bytes) -> KubeObject:
-    """Return an object of which only the name is known."""
-    return KubeObject(name=name, body=load_message_classes()[kind.message](), value=value, is_opaque=True)
-
-
-def parse_document(kind: Kind, document: object) -> KubeObject:
-    """Read the JSON form of an object. Raise ValueError if it is invalid."""
-    from google.protobuf import json_format
-
-    if not isinstance(document, dict) or "metadata" not in document:
-        raise ValueError("the document is not a Kubernetes object")
-    body = load_message_classes()[kind.message]()
-    try:
-        json_format.ParseDict(document, body, ignore_unknown_fields=True)
-    except json_format.ParseError as error:
-        raise ValueError(str(error)) from error
-    return KubeObject(name=f"{body.metadata.namespace}/{body.metadata.name}".removeprefix("/"), body=body)
-
-
-def encode_object(kind: Kind, one: KubeObject, cipher: Cipher) -> bytes:
-    """Return the value to store. An edited object keeps all fields that `schema` lacks, and its encryption key."""
-    if not one.is_edited:
-        return one.value
-    key = kind.get_key(one.name)
-    decrypted = cipher.decrypt(key, one.value) if is_encrypted(one.value) else None
-    encode = _encode_custom_resource if kind.is_custom else _encode_protobuf
-    plain = encode(one.body, decrypted or one.value)
-    return cipher.encrypt_like(key, plain, one.value) if decrypted else plain
-
-
-def _encode_protobuf(body: Any, original: bytes) -> bytes:
-    envelope = load_message_classes()["Envelope"].FromString(original.removeprefix(_PROTOBUF_PREFIX))
-    envelope.raw = body.SerializeToString(deterministic=True)
-    return _PROTOBUF_PREFIX + bytes(envelope.SerializeToString())
-
-
-def _encode_custom_resource(body: Any, original: bytes) -> bytes:
-    """Apply the only edits of a custom resource: a canceled deletion, and the UIDs of its owners."""
-    document = json.loads(convert_to_json(original))
-    metadata = document["metadata"]
-    if not body.metadata.HasField("deletionTimestamp"):
-        metadata.pop("deletionTimestamp", None)
-        metadata.pop("deletionGracePeriodSeconds", None)
-    for stored, owner in zip(metadata.get("ownerReferences") or (), body.metadata.ownerReferences, strict=True):
-        stored["uid"] = owner.uid
-    return encode_like(document, original)
+def _update_metadata(stored: Mapping[str, Any], edited: Any) -> dict[str, Any]:
+    uids = {(owner.kind, owner.name): owner.uid for owner in edited.ownerReferences}
+    metadata = {
+        **stored,
+        "finalizers": list(edited.finalizers),
+        "ownerReferences": [
+            {**owner, "uid": uids[owner["kind"], owner["name"]]}
+            for owner in stored.get("ownerReferences") or ()
+            if (owner["kind"], owner["name"]) in uids
+        ],
+    }
+    removed = {name for name in ("finalizers", "ownerReferences") if not metadata[name]}
+    if not edited.HasField("deletionTimestamp"):
+        removed |= {"deletionTimestamp", "deletionGracePeriodSeconds"}
+    return {name: value for name, value in metadata.items() if name not in removed}

@@ -1,45 +1,61 @@
-"""The rules for Pods and their devices. No I/O."""
+"""The rules for Pods and their devices. No I/O.
+
+A restore keeps the pods that the applications need to go on serving, and no others. Their controllers then replace
+them as after any deploy, and a StatefulSet waits until the old copy has stopped.
+"""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from enum import Enum, auto
 
+from etcdmanager.stored.backups._facts.controllers import is_controller, may_write
+from etcdmanager.stored.backups._facts.headers import Owner
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
-from etcdmanager.stored.backups._facts.owners import find_stateful_set, follow_pods, get_revision, rewind_owner
-from etcdmanager.stored.backups._facts.states import State, States
+from etcdmanager.stored.backups._facts.owners import (
+    adopt,
+    find_controller,
+    follow_pods,
+    is_custom,
+    is_missing,
+    name_workload,
+)
+from etcdmanager.stored.backups._facts.states import States
+from etcdmanager.stored.backups._facts.versions import PodVersions, Version
 from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_switched_claims
 
-_GENERATION_LABEL = "pod-template-generation"
+#: The API server rejects the tokens of a pod whose deletion lies more than a minute back (Validate in
+#: pkg/serviceaccount/claims.go). The rest is a margin for clock skew. kubelet uses only the grace period.
+_TOKEN_LEEWAY = timedelta(minutes=10)
+#: A Job counts a deleted pod as a failure only if the pod has this finalizer.
+_JOB_FINALIZER = "batch.kubernetes.io/job-tracking"
+
+
+class _Fate(Enum):
+    KEEP = auto()
+    #: The pod is deleted with its grace period, or is left out if it does not run.
+    STOP = auto()
+    #: The pod is stopped, and the API server rejects its token from the start.
+    REVOKE = auto()
 
 
 def keep_pods(states: States, kind: Kind) -> Objects:
-    """Use the latest Pods of controllers, and rewind the others.
-
-    A controller replaces its pods as after any deploy, and a StatefulSet waits until the old copy has stopped. If a
-    pod's controller is not in the backup, the garbage collector deletes that pod with its grace period. A pod that
-    cannot work with the rewound objects is deleted in the same way, because its controller would not notice.
-    """
+    """Use the latest Pods of controllers that still work, and rewind the Pods that have no controller."""
     backup = states.backup[kind]
     latest = states.select_latest(kind)
-    pods = {name: _rewind_pod(states, old, latest.get(name)) for name, old in backup.items() if not old.controller}
-    lost_groups = _list_custom_groups(states.latest) - _list_custom_groups(states.backup)
-    switched_claims = list_switched_claims(states)
-    known_revisions = {get_revision(old) for old in backup.values()}
-    for name, new in latest.items():
-        pod = rewind_owner(states, new)
-        if pod.controller is None:
+    pods = {name: old for name, old in backup.items() if latest.get(name) is old}
+    changed = [old for name, old in backup.items() if name not in pods]
+    pods |= {old.name: _rewind_pod(states, old, latest.get(old.name)) for old in changed if old.controller is None}
+    judge = _Judge(states)
+    for new in states.iter_later(kind, latest):
+        pod = adopt(states, new)
+        old = backup.get(pod.name)
+        if pod.controller is None and (old is None or old.controller is None):
             continue
-        if get_revision(pod) not in known_revisions:
-            pod = _forget_generation(pod)
-        # The garbage collector never deletes an object whose owner has an unknown type.
-        has_unknown_owner = pod.controller.apiVersion.rpartition("/")[0] in lost_groups
-        has_other_disk = not switched_claims.isdisjoint(list_claim_names(pod))
-        must_stop = (
-            has_unknown_owner or has_other_disk or _blocks_rollback(states, pod) or _has_other_account(states, pod)
-        )
-        pods[name] = _start_deletion(pod, states.now) if must_stop and not pod.is_terminating else pod
-    return pods
+        if kept := _apply_fate(pod, judge.decide(pod), states.now):
+            pods[pod.name] = kept
+    return {**pods, **_bring_back_replicas(states, pods, changed)}
 
 
 def keep_device_claims(states: States, kind: Kind) -> Objects:
@@ -49,78 +65,158 @@ def keep_device_claims(states: States, kind: Kind) -> Objects:
 
 def mark_not_ready(old: KubeObject, status: str, now: datetime) -> KubeObject:
     """Return a Pod or Node whose Ready condition has this status until its kubelet reports."""
-    one = old.edit()
-    for condition in one.body.status.conditions:
+    body = old.copy_body()
+    for condition in body.status.conditions:
         if condition.type == "Ready":
             condition.status = status
             condition.reason = "RestoredFromBackup"
             condition.message = "The kubelet has not reported since this object was restored from a backup."
             condition.lastTransitionTime.FromSeconds(int(now.timestamp()))
-    return one
+    return old.with_body(body)
+
+
+class _Judge:
+    """Decides about the pods that have changed since the backup, and records the findings."""
+
+    def __init__(self, states: States) -> None:
+        self._states = states
+        self._versions = PodVersions(states)
+        self._switched_claims = list_switched_claims(states)
+        self._recreated_accounts = {
+            new.name
+            for new in states.iter_later(Kind.SERVICE_ACCOUNT, states.latest[Kind.SERVICE_ACCOUNT])
+            if new.name in states.backup[Kind.SERVICE_ACCOUNT] and states.is_newer(new)
+        }
+        self._fates: dict[tuple[Owner, Version | None], _Fate] = {}
+
+    def decide(self, pod: KubeObject) -> _Fate:
+        states = self._states
+        owner = pod.controller
+        if owner is None:
+            # The pod holds the name of one that a controller will create.
+            return _Fate.STOP
+        is_orphan = is_missing(states, pod.namespace, owner)
+        if pod.pod.is_finished:
+            # Other controllers read the result of their work from the pod.
+            return _Fate.STOP if is_orphan or owner.kind == "ReplicaSet" else _Fate.KEEP
+        if is_orphan and not pod.pod.node:
+            return _Fate.STOP
+        version = None if is_orphan else self._versions.judge(pod)
+        if (owner, version) not in self._fates:
+            self._fates[owner, version] = self._decide_for_version(pod, owner, version)
+        fate = self._fates[owner, version]
+        if fate is _Fate.KEEP and not is_orphan and not pod.is_terminating and self._cannot_work(pod, owner, version):
+            states.findings["pods-replaced"].add(name_workload(states, pod))
+            return _Fate.STOP
+        if fate is _Fate.KEEP and version is Version.ALTERED and not pod.is_terminating:
+            states.findings["pods-altered"].add(name_workload(states, pod))
+        return fate
+
+    def _decide_for_version(self, pod: KubeObject, owner: Owner, version: Version | None) -> _Fate:
+        """Decide for all pods of one version. `version` is None if their controller is missing after the restore."""
+        states = self._states
+        if version is Version.SAME:
+            return _Fate.KEEP
+        stays = version is not None
+        if (is_controller if stays else may_write)(states, pod.namespace, pod.body.spec):
+            states.findings["controllers-stopped"].add(name_workload(states, pod))
+            return _Fate.REVOKE
+        if version is Version.LATER:
+            states.findings["later-versions"].add(name_workload(states, pod))
+        # The garbage collector deletes the other orphans, at the time when their Services stop sending requests.
+        return _Fate.STOP if not stays and is_custom(states, owner) else _Fate.KEEP
+
+    def _cannot_work(self, pod: KubeObject, owner: Owner, version: Version | None) -> bool:
+        """Return True for a pod that is broken or will be. Its controller would not notice, or would wait for ever."""
+        if not self._switched_claims.isdisjoint(list_claim_names(pod)):
+            return True
+        if owner.kind == "Node" or (version is Version.SAME and not self._states.is_newer(pod)):
+            return False
+        if not pod.pod.restarts:
+            # A Job replaces a pod that has not begun its work. Another controller may fail its workflow instead.
+            return owner.kind == "Job" and pod.pod.phase == "Pending"
+        # A token names the UID of its ServiceAccount.
+        accounts = self._recreated_accounts
+        has_invalid_token = bool(accounts) and f"{pod.namespace}/{pod.body.spec.serviceAccountName}" in accounts
+        return has_invalid_token or not pod.pod.is_ready
+
+
+def _apply_fate(pod: KubeObject, fate: _Fate, now: datetime) -> KubeObject | None:
+    if fate is _Fate.KEEP:
+        return pod
+    if pod.pod.is_finished or not pod.pod.node:
+        return None
+    if pod.is_terminating and fate is _Fate.STOP:
+        return pod
+    body = pod.copy_body()
+    # With a grace period of 0, the next deletion would not wait for the kubelet.
+    seconds = max(1, body.spec.terminationGracePeriodSeconds)
+    deadline = now - _TOKEN_LEEWAY if fate is _Fate.REVOKE else now + timedelta(seconds=seconds)
+    body.metadata.deletionGracePeriodSeconds = seconds
+    body.metadata.deletionTimestamp.FromSeconds(int(deadline.timestamp()))
+    if pod.pod.phase == "Pending" and _JOB_FINALIZER in body.metadata.finalizers:
+        body.metadata.finalizers.remove(_JOB_FINALIZER)
+    return pod.with_body(body)
+
+
+def _bring_back_replicas(states: States, pods: Objects, changed: list[KubeObject]) -> Objects:
+    """Return the backup's pods of each ReplicaSet that has no pod left, as an exact restore would.
+
+    A new pod needs the admission webhooks and the scheduler, and these very pods may be the ones that serve them.
+    """
+    deleted = [old for old in changed if old.name not in pods and _is_stateless_replica(old)]
+    # The pods of a ReplicaSet differ only in the last part of their names.
+    abandoned = {old.name.rpartition("-")[0] for old in deleted}
+    for name, pod in pods.items():
+        stem = name.rpartition("-")[0]
+        if stem in abandoned and not pod.is_terminating:
+            abandoned.remove(stem)
+    nodes = _list_usable_nodes(states) if abandoned else set()
+    return {
+        old.name: mark_not_ready(old, "False", states.now)
+        for old in deleted
+        if old.name.rpartition("-")[0] in abandoned and old.pod.node in nodes and _is_wanted(states, old)
+    }
+
+
+def _is_stateless_replica(old: KubeObject) -> bool:
+    is_replica = old.controller is not None and old.controller.kind == "ReplicaSet"
+    return is_replica and old.pod.is_ready and not old.is_terminating and not old.pod.claims
+
+
+def _is_wanted(states: States, old: KubeObject) -> bool:
+    replica_set = find_controller(states, old)
+    return replica_set is not None and replica_set.body.spec.replicas > 0
+
+
+def _list_usable_nodes(states: States) -> set[str]:
+    nodes = states.latest[Kind.NODE].values()
+    return {
+        node.name
+        for node in nodes
+        if not node.is_terminating and not node.body.spec.unschedulable and node.has_condition("Ready")
+    }
 
 
 def _rewind_pod(states: States, old: KubeObject, new: KubeObject | None) -> KubeObject:
     """Return the backup's version of a pod without a controller, with the latest knowledge of where and if it runs."""
-    if new is not None and new.uid == old.uid and not new.is_terminating:
-        return _copy_status(old, new)
+    if new is not None and not new.is_terminating:
+        if new.uid == old.uid:
+            return _copy_status(old, new)
+        # The pod was created again, perhaps on another machine. The backup's would be a second copy.
+        if new.controller is None and new.pod.is_ready and new.pod.containers == old.pod.containers:
+            return new
     last = states.final[Kind.POD].get(old.name)
-    if last is not None and last.body.status.phase in {"Succeeded", "Failed"}:
+    if last is not None and last.pod.is_finished:
         return _copy_status(old, last)
     # The pod does not run, and another pod may have its address.
-    return mark_not_ready(old, "False", states.now) if old.has_condition("Ready") else old
+    return mark_not_ready(old, "False", states.now) if old.pod.is_ready else old
 
 
 def _copy_status(old: KubeObject, new: KubeObject) -> KubeObject:
-    if (old.body.spec.nodeName, old.body.status) == (new.body.spec.nodeName, new.body.status):
+    if (old.pod.node, old.body.status) == (new.pod.node, new.body.status):
         return old
-    pod = old.edit()
-    pod.body.spec.nodeName = new.body.spec.nodeName
-    pod.body.status.CopyFrom(new.body.status)
-    return pod
-
-
-def _forget_generation(later: KubeObject) -> KubeObject:
-    """Remove a later pod's template generation, because a rewound DaemonSet uses that number again.
-
-    The pod would then count as up to date (IsPodUpdated in pkg/controller/daemon/util).
-    """
-    if _GENERATION_LABEL not in later.body.metadata.labels:
-        return later
-    pod = later.edit()
-    del pod.body.metadata.labels[_GENERATION_LABEL]
-    return pod
-
-
-def _blocks_rollback(states: States, pod: KubeObject) -> bool:
-    """Return True for a broken pod of a later revision. Its StatefulSet would wait for it for ever."""
-    stateful_set = find_stateful_set(states, pod)
-    if stateful_set is None or stateful_set.is_opaque or pod.has_condition("Ready"):
-        return False
-    status = stateful_set.body.status
-    return get_revision(pod) not in {status.currentRevision, status.updateRevision}
-
-
-def _has_other_account(states: States, pod: KubeObject) -> bool:
-    """Return True if a pod's token names the UID of a recreated ServiceAccount, so that the API server rejects it."""
-    name = f"{pod.namespace}/{pod.body.spec.serviceAccountName}"
-    old = states.backup[Kind.SERVICE_ACCOUNT].get(name)
-    new = states.latest[Kind.SERVICE_ACCOUNT].get(name)
-    earlier = states.backup[Kind.POD].get(pod.name)
-    is_later_pod = earlier is None or earlier.uid != pod.uid
-    # A Job would count the deletion as a failure.
-    is_replaceable = pod.controller is not None and pod.controller.kind != "Job"
-    return old is not None and new is not None and old.uid != new.uid and is_later_pod and is_replaceable
-
-
-def _start_deletion(old: KubeObject, now: datetime) -> KubeObject:
-    """Return a pod as `kubectl delete` leaves it."""
-    pod = old.edit()
-    # With a grace period of 0, the next deletion would not wait for the kubelet.
-    seconds = max(1, pod.body.spec.terminationGracePeriodSeconds)
-    pod.body.metadata.deletionGracePeriodSeconds = seconds
-    pod.body.metadata.deletionTimestamp.FromSeconds(int((now + timedelta(seconds=seconds)).timestamp()))
-    return pod
-
-
-def _list_custom_groups(state: State) -> set[str]:
-    return {name.partition(".")[2] for name in state[Kind.DEFINITION]}
+    body = old.copy_body()
+    body.spec.nodeName = new.pod.node
+    body.status.CopyFrom(new.body.status)
+    return old.with_body(body)

@@ -1,27 +1,28 @@
-"""Read the backup's objects from a restored etcd that has no clients yet, and replace them."""
+"""Write the kept objects into a restored etcd that has no clients yet, or take them back."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
-from agents.errors import RefusedError
 from etcdmanager.etcd.responses import KeyValue
-from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.table import KEPT_KINDS
+from etcdmanager.stored.backups._facts.sources import EtcdSource, iter_keys
 
 if TYPE_CHECKING:
     from etcdmanager.etcd.client import EtcdClient
+    from etcdmanager.stored.backups._facts.merge import Writes
 
 #: etcd's defaults allow 128 operations and 1.5 MiB in one transaction.
 _MAX_OPERATIONS = 128
 _MAX_BATCH_BYTES = 1 << 20
 _TIMEOUT = timedelta(seconds=30)
 
-#: A key with its new value, or with None if it is deleted.
-_Write = tuple[bytes, KeyValue | None]
+#: The puts and the deleted keys of one transaction.
+_Batch = tuple[list[KeyValue], list[bytes]]
 
 
 class RestoredEtcd:
@@ -30,91 +31,73 @@ class RestoredEtcd:
     def __init__(self, client: EtcdClient, revision: int) -> None:
         self._client = client
         self._revision = revision
-        #: The backup's keys of each kind, once `read_backup` has run.
-        self.backup: dict[Kind, dict[bytes, KeyValue]] = {}
+        self._backup: EtcdSource | None = None
 
-    async def read_backup(self) -> None:
-        """Read the backup's objects."""
-        for kind in Kind:
-            self.backup[kind] = await self._read(kind, self._revision, keys_only=kind is Kind.DEFINITION)
+    async def open_backup(self) -> EtcdSource:
+        """Return the backup's keys."""
+        self._backup = self._backup or await EtcdSource.open(self._client, self._revision)
+        return self._backup
 
-    async def write(self, values: Mapping[bytes, bytes], *, quota_bytes: int, before_batch: Callable[[], None]) -> int:
-        """Make `values` the only keys of the kept kinds, whatever an earlier attempt wrote. Return etcd's revision.
-
-        Raises:
-            RefusedError: If the database would exceed `quota_bytes`, unless that is 0. Nothing is written then.
-        """
-        original = {key: one for kind in KEPT_KINDS for key, one in self.backup[kind].items()}
-        current: dict[bytes, KeyValue] = {}
-        for kind in KEPT_KINDS:
-            current |= await self._read(kind, 0, keys_only=True)
-        writes = list(_plan_writes(original, current, values))
-        if quota_bytes:
-            await self._require_room(sum(map(_measure, writes)), quota_bytes)
-        for batch in _split_into_batches(writes):
-            before_batch()
-            puts = [put for _, put in batch if put is not None]
-            deletes = [key for key, put in batch if put is None]
-            await self._client.write_transaction(puts, deletes, deadline=_TIMEOUT)
+    async def write(self, writes: Writes, *, before_batch: Callable[[], None]) -> int:
+        """Make `writes` the only differences from the backup, whatever was written before. Return the revision."""
+        await self._take_back(await self.open_backup(), writes, before_batch)
+        await self._write_in_batches(writes, before_batch)
         return await self._client.read_revision(deadline=_TIMEOUT)
 
     async def revert(self, *, before_batch: Callable[[], None]) -> None:
-        """Make the kept kinds equal to the backup again."""
-        await self.read_backup()
-        values = {key: one.value for kind in KEPT_KINDS for key, one in self.backup[kind].items()}
-        await self.write(values, quota_bytes=0, before_batch=before_batch)
+        """Make etcd equal to the backup again."""
+        await self.write({}, before_batch=before_batch)
 
-    async def _read(self, kind: Kind, revision: int, *, keys_only: bool) -> dict[bytes, KeyValue]:
-        found: dict[bytes, KeyValue] = {}
-        start = kind.prefix
-        # "0" is the character after "/".
-        end = kind.prefix.removesuffix(b"/") + b"0"
-        while True:
-            page = await self._client.read_page(start, range_end=end, revision=revision, keys_only=keys_only)
-            found |= {one.key: one for one in page.keys}
-            if not page.more:
-                return found
-            start = page.keys[-1].key + b"\0"
+    async def _take_back(self, backup: EtcdSource, writes: Writes, before_batch: Callable[[], None]) -> None:
+        """Take back the writes of earlier attempts that `writes` does not replace."""
+        current = {one.key: one.mod_revision async for one in iter_keys(self._client, 0)}
+        added = dict.fromkeys(key for key in current if key not in backup.revisions and key not in writes)
+        await self._write_in_batches(added, before_batch)
+        # The etcd lease of a key may have expired since the restore, and without it the key would stay for ever.
+        pending = deque(
+            key
+            for key, revision in backup.revisions.items()
+            if current.get(key) != revision and key not in writes and key not in backup.leased
+        )
+        while pending:
+            end = pending[min(len(pending), _MAX_OPERATIONS) - 1] + b"\0"
+            page = await self._client.read_page(
+                pending[0], range_end=end, revision=self._revision, limit=_MAX_OPERATIONS
+            )
+            values = {one.key: one.value for one in page.keys}
+            keys = [pending.popleft()]
+            while pending and pending[0] in values:
+                keys.append(pending.popleft())
+            await self._write_in_batches({key: partial(values.__getitem__, key) for key in keys}, before_batch)
 
-    async def _require_room(self, size_bytes: int, quota_bytes: int) -> None:
-        status = await self._client.status(deadline=_TIMEOUT)
-        # A value can waste up to half of its pages.
-        if size_bytes and max(status.db_size_bytes, status.db_in_use_bytes + 2 * size_bytes) > quota_bytes:
-            raise RefusedError(
-                f"the latest objects take {size_bytes} bytes, which do not fit into etcd's quota", code="S10-quota"
+    async def _write_in_batches(self, writes: Writes, before_batch: Callable[[], None]) -> None:
+        """Read the values of the next batch while etcd applies one, so that only two are in memory."""
+        batches = _iter_batches(writes)
+        batch = await asyncio.to_thread(next, batches, None)
+        while batch is not None:
+            before_batch()
+            _, batch = await asyncio.gather(
+                self._client.write_transaction(*batch, deadline=_TIMEOUT), asyncio.to_thread(next, batches, None)
             )
 
 
-def _plan_writes(
-    original: Mapping[bytes, KeyValue], current: Mapping[bytes, KeyValue], values: Mapping[bytes, bytes]
-) -> Iterator[_Write]:
-    for key in sorted(current.keys() - values.keys()):
-        yield key, None
-    for key, value in sorted(values.items()):
-        old = original.get(key)
-        if old is None:
-            yield key, KeyValue(key=key, value=value, lease_id=0, create_revision=0, mod_revision=0, version=0)
-            continue
-        is_untouched = key in current and current[key].mod_revision == old.mod_revision
-        # The etcd lease of a key may have expired since the restore, and without it the key would stay for ever.
-        if not old.lease_id and not (is_untouched and old.value == value):
-            yield key, replace(old, value=value)
-
-
-def _split_into_batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
-    batch: list[_Write] = []
+def _iter_batches(writes: Writes) -> Iterator[_Batch]:
+    puts: list[KeyValue] = []
+    deletes: list[bytes] = []
     size_bytes = 0
-    for write in writes:
-        if batch and (len(batch) == _MAX_OPERATIONS or size_bytes + _measure(write) > _MAX_BATCH_BYTES):
-            yield batch
-            batch = []
+    for key in sorted(writes):
+        read = writes[key]
+        value = read() if read else b""
+        count = len(puts) + len(deletes)
+        if count == _MAX_OPERATIONS or (count and size_bytes + len(key) + len(value) > _MAX_BATCH_BYTES):
+            yield puts, deletes
+            puts = []
+            deletes = []
             size_bytes = 0
-        batch.append(write)
-        size_bytes += _measure(write)
-    if batch:
-        yield batch
-
-
-def _measure(write: _Write) -> int:
-    key, put = write
-    return len(key) + (len(put.value) if put else 0)
+        size_bytes += len(key) + len(value)
+        if read:
+            puts.append(KeyValue(key=key, value=value, lease_id=0, create_revision=0, mod_revision=0, version=0))
+        else:
+            deletes.append(key)
+    if puts or deletes:
+        yield puts, deletes

@@ -1,4 +1,4 @@
-"""The kinds that record the outside world, each with its rule. A restore rewinds all other kinds. No I/O.
+"""The kinds that record machines, disks and pods, each with its rule. All other kinds are `declarations`. No I/O.
 
 The rules run in order, and a rule may depend on the results of earlier rows. Unless a source names its repository, it
 is a path in kubernetes/kubernetes.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from etcdmanager.stored.backups._facts import deployments, endpoints, jobs, machines, pods, volumes
+from etcdmanager.stored.backups._facts import deployments, endpoints, jobs, leases, machines, pods, volumes
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import Objects
 from etcdmanager.stored.backups._facts.states import (
@@ -17,9 +17,9 @@ from etcdmanager.stored.backups._facts.states import (
     drop_deleted,
     keep_and_refill_namespaces,
     keep_and_undelete,
+    keep_declared,
     keep_latest,
     keep_unless_wiped,
-    rewind,
 )
 
 #: Returns all objects of a kind that exist after the restore.
@@ -44,29 +44,29 @@ class Row:
 
 TABLE = (
     Row(
-        kinds=(Kind.NODE_CLAIM,),
+        kinds=(Kind.NODE_CLAIM, Kind.MACHINE),
         noun="NodeClaims",
         rule=machines.keep_node_claims,
         rule_by_name=keep_and_undelete,
-        reads=(Kind.NODE_POOL,),
+        reads=(Kind.NODE_POOL, Kind.PROVISIONER),
         source="""Karpenter terminates every instance without a NodeClaim, and collects that of a dead machine.
             aws/karpenter-provider-aws and kubernetes-sigs/karpenter: pkg/controllers/nodeclaim/garbagecollection""",
     ),
     Row(
-        kinds=(Kind.NODE_POOL,),
+        kinds=(Kind.NODE_POOL, Kind.PROVISIONER),
         noun="NodePools",
         rule=machines.keep_pools_in_use,
         rule_by_name=keep_and_undelete,
-        reads=(Kind.NODE_CLAIM,),
+        reads=(Kind.NODE_CLAIM, Kind.MACHINE),
         source="""A NodePool owns its NodeClaims.
             kubernetes-sigs/karpenter: pkg/controllers/provisioning/scheduling/nodeclaimtemplate.go""",
     ),
     Row(
-        kinds=(Kind.NODE_CLASS,),
+        kinds=(Kind.NODE_CLASS, Kind.NODE_TEMPLATE),
         noun="EC2NodeClasses",
         rule=machines.keep_classes_in_use,
         rule_by_name=keep_and_undelete,
-        reads=(Kind.NODE_CLAIM,),
+        reads=(Kind.NODE_CLAIM, Kind.MACHINE),
         source="No machine is launched without its class. aws/karpenter-provider-aws: pkg/cloudprovider",
     ),
     Row(
@@ -93,7 +93,7 @@ TABLE = (
         kinds=(Kind.CRON_JOB,),
         noun="CronJobs",
         rule=jobs.keep_schedule_status,
-        rule_by_name=rewind,
+        rule_by_name=keep_declared,
         source="The controller runs the last time that is later than lastScheduleTime. pkg/controller/cronjob",
     ),
     Row(
@@ -104,10 +104,17 @@ TABLE = (
         source="Only the Job's status counts the pods that have finished. pkg/controller/job/job_controller.go",
     ),
     Row(
+        kinds=(Kind.DEPLOYMENT, Kind.STATEFUL_SET),
+        noun="Deployments and StatefulSets",
+        rule=deployments.keep_serving_workloads,
+        rule_by_name=keep_declared,
+        source="The garbage collector stops all pods of a missing owner at once. pkg/controller/garbagecollector",
+    ),
+    Row(
         kinds=(Kind.REPLICA_SET,),
         noun="ReplicaSets",
         rule=deployments.keep_serving_replica_sets,
-        rule_by_name=rewind,
+        rule_by_name=keep_declared,
         reads=(Kind.DEPLOYMENT,),
         source="Only their counts hold a rollout to maxUnavailable. pkg/controller/deployment/rolling.go",
     ),
@@ -123,7 +130,7 @@ TABLE = (
         kinds=(Kind.CLAIM,),
         noun="PersistentVolumeClaims",
         rule=volumes.keep_claims,
-        rule_by_name=rewind,
+        rule_by_name=keep_declared,
         reads=(Kind.VOLUME,),
         source="A volume is released if its claim is missing. pkg/controller/volume/persistentvolume/pv_controller.go",
     ),
@@ -131,18 +138,25 @@ TABLE = (
         kinds=(Kind.VOLUME,),
         noun="PersistentVolumes",
         rule=volumes.keep_volumes,
-        rule_by_name=rewind,
+        rule_by_name=keep_declared,
         reads=(Kind.CLAIM,),
         source="""The attacher cannot detach a disk without its volume, and the provisioner erases a released one.
             kubernetes-csi/external-attacher: csi_handler.go;
             kubernetes-sigs/sig-storage-lib-external-provisioner: controller/controller.go""",
     ),
     Row(
-        kinds=(Kind.ENDPOINT_SLICE, Kind.ENDPOINTS),
+        kinds=(Kind.ENDPOINTS, Kind.ENDPOINT_SLICE),
         noun="endpoints",
         rule=endpoints.keep_endpoints,
         rule_by_name=endpoints.keep_endpoints_by_name,
         source="Only the controller updates them, after its election. kubernetes/endpointslice: reconciler.go",
+    ),
+    Row(
+        kinds=(Kind.LEASE,),
+        noun="Leases",
+        rule=leases.keep_leases,
+        rule_by_name=keep_and_undelete,
+        source="A candidate that finds its own name leads at once. kubernetes/client-go: tools/leaderelection",
     ),
     Row(
         kinds=(Kind.API_SERVER,),
@@ -189,5 +203,11 @@ TABLE = (
             projectcalico/calico: kube-controllers/pkg/controllers/node/ipam.go""",
     ),
 )
-#: The kinds that a restore may write.
 KEPT_KINDS = tuple(kind for row in TABLE for kind in row.kinds)
+#: The kinds that `declarations` applies before the rows run. The status of a Namespace or a definition belongs to its
+#: spec: it marks the deletion, or lists the stored versions.
+DECLARED_KINDS = (
+    *(kind for kind in Kind if kind not in {*KEPT_KINDS, Kind.NAMESPACE, Kind.DEFINITION}),
+    *(Kind.NODE_POOL, Kind.PROVISIONER, Kind.NODE_CLASS, Kind.NODE_TEMPLATE),
+    *(Kind.DEPLOYMENT, Kind.STATEFUL_SET, Kind.REPLICA_SET, Kind.ENDPOINTS),
+)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import (
-    find_stateful_set,
+    find_controller,
     follow_pods,
     get_ordinal,
     is_owned_by_pod,
@@ -24,7 +24,8 @@ RETAINED_ANNOTATION = "node-agents.kops.k8s.io/retained-by-restore"
 def keep_claims(states: States, kind: Kind) -> Objects:
     """Rewind claims, but keep a newer one that a running pod needs, or that replaces one whose disk was erased."""
     claims = dict(follow_pods(states, kind))
-    running = (pod for pod in states.result[Kind.POD].values() if will_keep_running(states, pod))
+    pods = states.iter_later(Kind.POD, states.result[Kind.POD])
+    running = (pod for pod in pods if pod.pod.claims and will_keep_running(states, pod))
     used = {name for pod in running for name in list_claim_names(pod)}
     for name, new in states.select_latest(kind).items():
         is_kept = _supersedes(states, new, claims[name]) if name in claims else name in used
@@ -58,6 +59,8 @@ def list_switched_claims(states: States) -> set[str]:
     switched = set()
     for name, new in states.latest[Kind.CLAIM].items():
         old = backup.get(name)
+        if old is new:
+            continue
         if old is None:
             is_switched = new.body.spec.volumeName in bound
         else:
@@ -69,8 +72,7 @@ def list_switched_claims(states: States) -> set[str]:
 
 def list_claim_names(pod: KubeObject) -> list[str]:
     """Return NAMESPACE/NAME of each claim that a pod mounts, except ephemeral ones."""
-    names = (volume.source.persistentVolumeClaim.claimName for volume in pod.body.spec.volumes)
-    return [f"{pod.namespace}/{name}" for name in names if name]
+    return [f"{pod.namespace}/{name}" for name in pod.pod.claims]
 
 
 def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:
@@ -83,8 +85,9 @@ def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:
 def _list_claims_of_surplus_pods(states: States) -> set[str]:
     """Return the claims that a rewound StatefulSet deletes, because their pods are beyond its replica count."""
     claims: set[str] = set()
-    for pod in states.result[Kind.POD].values():
-        if stateful_set := find_stateful_set(states, pod):
+    for name, pod in states.result[Kind.POD].items():
+        stateful_set = states.result[Kind.STATEFUL_SET].get(name.rpartition("-")[0])
+        if stateful_set is not None and pod.pod.claims and stateful_set is find_controller(states, pod):
             spec = stateful_set.body.spec
             is_wanted = 0 <= get_ordinal(pod, stateful_set) < spec.replicas
             if spec.persistentVolumeClaimRetentionPolicy.whenScaled == "Delete" and not is_wanted:
@@ -96,7 +99,7 @@ def _list_claims_that_regain_owners(states: States) -> set[str]:
     """Return the claims that get back an owner which was removed since, perhaps to save them from its deletion."""
 
     def list_owners(claim: KubeObject) -> set[str]:
-        return {owner.uid for owner in claim.body.metadata.ownerReferences}
+        return {owner.uid for owner in claim.header.owners}
 
     latest = states.latest[Kind.CLAIM]
     return {
@@ -130,8 +133,9 @@ def _merge_versions(states: States, old: KubeObject, new: KubeObject) -> KubeObj
     volume = new if old.is_terminating else old
     is_rescued = not _is_deletable(new) and RETAINED_ANNOTATION not in new.body.metadata.annotations
     if is_rescued and _is_deletable(volume):
-        volume = volume.edit()
-        volume.body.spec.persistentVolumeReclaimPolicy = "Retain"
+        body = volume.copy_body()
+        body.spec.persistentVolumeReclaimPolicy = "Retain"
+        volume = volume.with_body(body)
     return _retain(volume) if _would_be_erased(states, volume) else volume
 
 
@@ -143,10 +147,10 @@ def _would_be_erased(states: States, volume: KubeObject) -> bool:
 def _retain(old: KubeObject) -> KubeObject:
     if not _is_deletable(old):
         return old
-    volume = old.edit()
-    volume.body.spec.persistentVolumeReclaimPolicy = "Retain"
-    volume.body.metadata.annotations[RETAINED_ANNOTATION] = "true"
-    return volume
+    body = old.copy_body()
+    body.spec.persistentVolumeReclaimPolicy = "Retain"
+    body.metadata.annotations[RETAINED_ANNOTATION] = "true"
+    return old.with_body(body)
 
 
 def _has_claim(states: States, volume: KubeObject) -> bool:

@@ -8,12 +8,16 @@ from __future__ import annotations
 import mmap
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import IO
 
 from agents.errors import NotFoundError, VerificationError
 from etcdmanager.stored.backups.formats.bolt import REVISION, BoltReader, open_bolt, read_contents
 from etcdmanager.stored.backups.formats.bolt_leaves import read_key_field
+
+#: Linux maps this much around a page that is read.
+_FAULT_BYTES = 64 << 10
+_MAX_MAPPED_BYTES = 32 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +49,7 @@ class Keyspace:
     def __init__(self, data: mmap.mmap, places: dict[bytes, _ValueLocation], revision: int) -> None:
         self._data = data
         self._locations = places
+        self._mapped_bytes = 0
         #: The revision at which the keys are read.
         self.revision = revision
 
@@ -71,6 +76,11 @@ class Keyspace:
         location = self._locations.get(key)
         if location is None:
             raise NotFoundError(f"{format_key(key)} does not exist at revision {self.revision}", code="key-not-found")
+        self._mapped_bytes += max(location.size, _FAULT_BYTES)
+        if self._mapped_bytes > _MAX_MAPPED_BYTES:
+            # The pages stay in the page cache. Otherwise every value that was read would count as resident memory.
+            self._data.madvise(mmap.MADV_DONTNEED)
+            self._mapped_bytes = 0
         return _decode_key_value(self._data[location.at : location.at + location.size])
 
 
@@ -129,5 +139,11 @@ def _decode_key_value(message: bytes) -> StoredValue:
         stored = KeyValue.FromString(message)
     except DecodeError as error:
         raise VerificationError(f"a stored key is corrupt: {error}", code="bolt-damaged") from error
-    # `StoredValue` uses the same field names as the protobuf message.
-    return StoredValue(**{field.name: getattr(stored, field.name) for field in fields(StoredValue)})
+    return StoredValue(
+        key=stored.key,
+        value=stored.value,
+        create_revision=stored.create_revision,
+        mod_revision=stored.mod_revision,
+        version=stored.version,
+        lease=stored.lease,
+    )

@@ -22,10 +22,10 @@ from etcdmanager.object_history.undelete.summary import _decode_metadata
 from etcdmanager.operations.recovery.kubernetes import _inventory
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.objects import decode_object, encode_object
 from etcdmanager.stored.backups.contents._cbor import CBOR_PREFIX, convert_to_json, encode_like, is_cbor
 from etcdmanager.stored.backups.contents.kubernetes_value import ValueEncoding, describe_value
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
+from tests.etcdmanager.backups.facts.documents import load_object
 
 DATA = Path(__file__).with_name("data")
 WIDGET = (DATA / "widget.cbor").read_bytes()
@@ -69,9 +69,8 @@ def test_edited_object_keeps_its_encoding_and_its_other_fields(value: bytes) -> 
     expected = json.loads(convert_to_json(value))
     del expected["metadata"]["deletionTimestamp"]
     del expected["metadata"]["deletionGracePeriodSeconds"]
-    claim = decode_object(Kind.NODE_CLAIM, Kind.NODE_CLAIM.get_key("a"), value, NO_KEYS)
 
-    edited = encode_object(Kind.NODE_CLAIM, claim.cancel_deletion(), NO_KEYS)
+    edited = load_object(Kind.NODE_CLAIM, value).cancel_deletion().encode()
 
     assert is_cbor(edited) == is_cbor(value)
     assert json.loads(convert_to_json(edited)) == expected
@@ -115,7 +114,7 @@ def test_invalid_value_is_reported_as_corrupt(name: str) -> None:
         convert_to_json(value)
     assert describe_value(value).encoding is ValueEncoding.BINARY
     assert read_metadata(value) is None
-    assert decode_object(Kind.NODE_CLAIM, Kind.NODE_CLAIM.get_key("a"), value, NO_KEYS) is None
+    assert load_object(Kind.NODE_CLAIM, value).header.is_corrupt
 
 
 @given(st.integers(3, len(WIDGET)), st.binary(max_size=12))

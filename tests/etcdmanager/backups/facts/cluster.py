@@ -4,22 +4,46 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import secrets
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from agents.errors import NotFoundError
 from agents.kube.api import PatchType
 from tests.support.recorded_cluster import wait_until
 
+CUSTOM_KINDS = (
+    *(("karpenter.sh", kind, "Cluster") for kind in ("NodeClaim", "NodePool", "Machine", "Provisioner")),
+    *(("karpenter.k8s.aws", kind, "Cluster") for kind in ("EC2NodeClass", "AWSNodeTemplate")),
+    *(("crd.projectcalico.org", kind, "Cluster") for kind in ("IPAMBlock", "IPAMHandle", "BlockAffinity")),
+    *(("cilium.io", kind, "Cluster") for kind in ("CiliumNode", "CiliumIdentity", "CiliumEndpointSlice")),
+    ("cilium.io", "CiliumEndpoint", "Namespaced"),
+    ("workloads.example.com", "Database", "Namespaced"),
+)
+
+
+def _pluralize(kind):
+    return re.sub("s$", "se", re.sub("y$", "ie", kind.lower())) + "s"
+
+
 PATHS = {
+    **{
+        kind.lower(): f"/apis/{group}/v1/{'namespaces/{}/' * (scope == 'Namespaced')}{_pluralize(kind)}"
+        for group, kind, scope in CUSTOM_KINDS
+    },
+    "csinode": "/apis/storage.k8s.io/v1/csinodes",
+    "resourceslice": "/apis/resource.k8s.io/v1/resourceslices",
+    "resourceclaim": "/apis/resource.k8s.io/v1/namespaces/{}/resourceclaims",
+    "lease": "/apis/coordination.k8s.io/v1/namespaces/{}/leases",
+    "hpa": "/apis/autoscaling/v2/namespaces/{}/horizontalpodautoscalers",
+    "role": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/roles",
+    "rolebinding": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/rolebindings",
+    "secret": "/api/v1/namespaces/{}/secrets",
     "namespace": "/api/v1/namespaces",
     "node": "/api/v1/nodes",
     "pv": "/api/v1/persistentvolumes",
     "attachment": "/apis/storage.k8s.io/v1/volumeattachments",
     "crd": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-    "nodeclaim": "/apis/karpenter.sh/v1/nodeclaims",
-    "nodepool": "/apis/karpenter.sh/v1/nodepools",
-    "ipamblock": "/apis/crd.projectcalico.org/v1/ipamblocks",
     "pod": "/api/v1/namespaces/{}/pods",
     "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
     "service": "/api/v1/namespaces/{}/services",
@@ -39,6 +63,7 @@ API_SERVER_FLAGS = ("--disable-admission-plugins=ServiceAccount,TaintNodesByCond
 CONTAINERS = [{"name": "c", "image": "c"}]
 JOB = {"template": {"spec": {"containers": CONTAINERS, "restartPolicy": "Never"}}}
 READY = {"conditions": [{"type": "Ready", "status": "True"}]}
+NOT_READY = {"conditions": [{"type": "Ready", "status": "False"}]}
 STORAGE = {"storage": "1Gi"}
 TIME = "2026-01-01T00:00:00Z"
 
@@ -49,6 +74,15 @@ class Objects:
     def __init__(self, api, namespace="default"):
         self.api = api
         self.namespace = namespace
+        #: The field manager of the following writes.
+        self.manager = "kubectl-edit"
+
+    @contextmanager
+    def acting_as(self, manager):
+        previous = self.manager
+        self.manager = manager
+        yield
+        self.manager = previous
 
     def path(self, kind, name=""):
         return f"{PATHS[kind].format(self.namespace)}/{name}".removesuffix("/")
@@ -59,15 +93,18 @@ class Objects:
         return None
 
     def create(self, kind, name, /, *, owner=None, labels=None, status=None, **fields):
-        metadata = {"name": name, "labels": labels}
+        metadata = {"name": name, "labels": labels, **fields.pop("metadata", {})}
+        for group, custom, _ in CUSTOM_KINDS:
+            if custom.lower() == kind:
+                fields |= {"apiVersion": f"{group}/v1", "kind": custom}
         if owner:
             reference = {"name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"], "controller": True}
             metadata["ownerReferences"] = [{"apiVersion": owner["apiVersion"], "kind": owner["kind"], **reference}]
-        created = self.api.create(self.path(kind), {"metadata": metadata, **fields})
+        created = self.api.create(self.path(kind), {"metadata": metadata, **fields}, {"fieldManager": self.manager})
         return self.set_status(kind, name, status) if status else created
 
     def patch(self, kind, name, **fields):
-        return self.api.patch(self.path(kind, name), fields, kind=PatchType.MERGE)
+        return self.api.patch(self.path(kind, name), fields, PatchType.MERGE, {"fieldManager": self.manager})
 
     def set_status(self, kind, name, status):
         return self.patch(kind, f"{name}/status", status=status)
@@ -82,12 +119,12 @@ class Objects:
         if self.get(kind, name):
             self.patch(kind, name, metadata={"finalizers": None})
 
-    def define(self, group, kind):
-        plural = f"{kind.lower()}s"
+    def define(self, group, kind, scope="Cluster"):
+        plural = _pluralize(kind)
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
         version = {"name": "v1", "served": True, "storage": True, "schema": schema, "subresources": {"status": {}}}
         names = {"kind": kind, "plural": plural}
-        spec = {"group": group, "scope": "Cluster", "names": names, "versions": [version]}
+        spec = {"group": group, "scope": scope, "names": names, "versions": [version]}
         self.create("crd", f"{plural}.{group}", spec=spec)
         wait_until(lambda: self._is_served(f"/apis/{group}/v1/{plural}"))
 
@@ -99,9 +136,9 @@ class Objects:
         status = {"providerID": f"aws:///eu-west-1a/{name}"}
         return self.create("nodeclaim", name, owner=pool, status=status, apiVersion="karpenter.sh/v1", kind="NodeClaim")
 
-    def add_pod(self, name, *, owner=None, node="a", claim="", labels=None, status=READY):
+    def add_pod(self, name, *, owner=None, node="a", claim="", labels=None, status=READY, **more):
         volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}] if claim else []
-        spec = {"containers": CONTAINERS, "nodeName": node, "volumes": volumes}
+        spec = {"containers": CONTAINERS, "nodeName": node, "volumes": volumes, **more}
         return self.create("pod", name, owner=owner, labels=labels, spec=spec, status={"phase": "Running", **status})
 
     def add_stateful_set(self, name):

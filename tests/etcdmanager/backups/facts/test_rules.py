@@ -1,128 +1,29 @@
-"""Apply the table to objects that a real API server stored, and read the result through that server.
-
-A revision of etcd stands in for the backup. Nodes are encrypted with aescbc, and Pods with aesgcm.
-Custom resources are stored as CBOR.
-"""
+"""Apply the table to objects that a real API server stored, and read the result through that server."""
 
 from __future__ import annotations
 
-import asyncio
-import itertools
 from datetime import UTC, datetime
 
 import pytest
 
 from agents.errors import NotFoundError, RefusedError
-from agents.host.local import LocalHost
-from agents.kube.access import read_kubeconfig_access
-from agents.kube.api import KubeApi
 from agents.kube.encryption_config import EncryptionConfig
 from agents.secret import Secret
 from agents.values.timestamps import format_second
-from etcdmanager.etcd.client import EtcdClient
-from etcdmanager.stored.backups._facts import merge
-from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
-from etcdmanager.stored.backups._facts.restored_etcd import RestoredEtcd
 from tests.etcdmanager.backups.facts.cluster import (
-    API_SERVER_FLAGS,
     CONTAINERS,
     JOB,
-    READY,
+    NOT_READY,
     TIME,
     Objects,
     write_encryption_config,
 )
-from tests.support.etcd_server import running_etcd
-from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
+from tests.etcdmanager.backups.facts.rewinding import PROVIDERS, list_findings
 from tests.support.recorded_cluster import wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
 
-_NAMES = (f"test-{number}" for number in itertools.count())
-PROVIDERS = {"nodes": "aescbc", "pods": "aesgcm"}
 UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}
-NOT_READY = {"conditions": [{"type": "Ready", "status": "False"}]}
-
-
-class Cluster(Objects):
-    """Rewinds the kept kinds in place. All other kinds stay as they are."""
-
-    def __init__(self, api, url, config):
-        super().__init__(api, next(_NAMES))
-        self.url = url
-        self.configs = [EncryptionConfig.parse(Secret(config.read_bytes()), where="test")]
-        self.create("namespace", self.namespace)
-        self.revision = 0
-
-    def call(self, work):
-        async def run():
-            async with EtcdClient([self.url]) as client:
-                return await work(client)
-
-        return asyncio.run(run())
-
-    def back_up(self):
-        self.revision = self.call(lambda client: client.read_revision())
-
-    def restore(self, *, has_history=True, quota_bytes=0):
-        return self.call(lambda client: self._restore(client, has_history=has_history, quota_bytes=quota_bytes))
-
-    def revert(self):
-        self.call(lambda client: RestoredEtcd(client, self.revision).revert(before_batch=lambda: None))
-
-    async def _restore(self, client, *, has_history, quota_bytes):
-        cipher = AtRestCipher(lambda: self.configs)
-        restored = RestoredEtcd(client, self.revision)
-        backup = merge.decode_backup(await _read_values(restored), cipher)
-        latest = merge.decode_later(await _read_values(RestoredEtcd(client, 0)), backup, cipher)
-        keys = merge.list_history_keys(backup, latest) if has_history else ()
-        revisions = range(self.revision, await client.read_revision())
-        history = {key: await _read_versions(client, key, revisions) for key in keys}
-        final = merge.decode_final(history, backup, cipher)
-        merged = merge.merge(backup, latest, final, cipher, now=datetime.now(UTC))
-        await restored.write(merged.values, quota_bytes=quota_bytes, before_batch=lambda: None)
-        return merged.summary
-
-
-async def _read_versions(client, key, revisions):
-    pages = [await client.read_page(key, range_end=b"", revision=revision) for revision in revisions]
-    return [one.value for page in pages for one in page.keys]
-
-
-async def _read_values(etcd):
-    await etcd.read_backup()
-    return {kind: {key: one.value for key, one in keys.items()} for kind, keys in etcd.backup.items()}
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    require_program(PROGRAM, "Kubernetes' API server")
-    directory = tmp_path_factory.mktemp("server")
-    config = write_encryption_config(directory / "encryption.json", PROVIDERS)
-    flags = [*API_SERVER_FLAGS, f"--encryption-provider-config={config}", "--watch-cache=false"]
-    flags.append("--feature-gates=CBORServingAndStorage=true")
-    with (
-        running_etcd(directory) as etcd,
-        running_api_server_on(directory, etcd.url, flags) as kubeconfig,
-        KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig))) as api,
-    ):
-        for group, kind in (
-            ("karpenter.sh", "NodeClaim"),
-            ("karpenter.sh", "NodePool"),
-            ("crd.projectcalico.org", "IPAMBlock"),
-        ):
-            Objects(api).define(group, kind)
-        yield api, etcd.url, config
-
-
-@pytest.fixture
-def cluster(server):
-    one = Cluster(*server)
-    one.back_up()
-    empty = one.revision
-    yield one
-    one.revision = empty
-    one.revert()
 
 
 def _get_ready(document):
@@ -234,17 +135,19 @@ def test_pods_of_a_recreated_stateful_set_go_back_to_the_one_of_the_backup(clust
     assert owners == [one["metadata"]["uid"] for one in (old, old, new)]
 
 
-def test_later_pod_of_a_daemon_set_loses_the_generation_that_the_next_deploy_reuses(cluster):
+def test_rewound_daemon_set_gets_a_template_generation_that_no_later_pod_has(cluster):
     template = {"metadata": {"labels": {"app": "agent"}}, "spec": {"containers": CONTAINERS}}
     owner = cluster.create(
         "daemonset", "agent", spec={"selector": {"matchLabels": {"app": "agent"}}, "template": template}
     )
-    cluster.add_pod("old", owner=owner, labels={"controller-revision-hash": "one", "pod-template-generation": "1"})
+    cluster.add_pod("agent-a", owner=owner, labels={"controller-revision-hash": "one", "pod-template-generation": "1"})
     cluster.back_up()
-    cluster.add_pod("new", owner=owner, labels={"controller-revision-hash": "two", "pod-template-generation": "2"})
-    cluster.restore()
-    labels = [cluster.get("pod", name)["metadata"]["labels"] for name in ("old", "new")]
-    assert [one.get("pod-template-generation") for one in labels] == ["1", None]
+    cluster.patch("daemonset", "agent", spec={"template": {"spec": {"containers": [{"name": "c", "image": "two"}]}}})
+    cluster.add_pod("agent-b", owner=owner, labels={"controller-revision-hash": "two", "pod-template-generation": "2"})
+    assert list_findings(cluster.restore()) == {"later-versions": [f"daemonset/{cluster.namespace}/agent"]}
+    restored = cluster.get("daemonset", "agent")
+    assert restored["spec"] == owner["spec"]
+    assert restored["metadata"]["annotations"] == {"deprecated.daemonset.template.generation": "3"}
 
 
 def test_volume_that_was_available_in_the_backup_is_retained_once_it_was_bound(cluster):
@@ -278,13 +181,17 @@ def test_moved_pod_of_a_stateful_set_stays_with_its_attachment(cluster):
     assert cluster.get_policy("disk") == "Delete"
 
 
-@pytest.mark.parametrize(("revision", "is_deleted"), [("bad", True), ("good", False)])
-def test_broken_pod_is_deleted_gracefully_only_if_it_would_block_the_rollback(cluster, revision, is_deleted):
+def test_broken_pod_is_deleted_gracefully_only_if_it_is_newer_than_the_backup(cluster):
     owner = cluster.add_stateful_set("db")
+    labels = {"controller-revision-hash": "good"}
+    cluster.add_pod("db-0", owner=owner, labels=labels)
     cluster.back_up()
-    cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": revision}, status=NOT_READY)
-    cluster.restore()
-    assert cluster.get("pod", "db-0")["metadata"].get("deletionGracePeriodSeconds") == (30 if is_deleted else None)
+    cluster.set_status("pod", "db-0", NOT_READY)
+    cluster.add_pod("db-1", owner=owner, labels=labels, status=NOT_READY)
+    cluster.add_pod("db-2", owner=owner, labels=labels, status=NOT_READY, node="")
+    assert list_findings(cluster.restore()) == {"pods-replaced": [f"statefulset/{cluster.namespace}/db"]}
+    periods = [cluster.get("pod", name)["metadata"].get("deletionGracePeriodSeconds") for name in ("db-0", "db-1")]
+    assert (periods, cluster.get("pod", "db-2")) == ([None, 30], None)
 
 
 @pytest.mark.parametrize(
@@ -393,9 +300,7 @@ def test_pod_is_replaced_if_its_token_belongs_to_a_recreated_service_account(clu
     cluster.back_up()
     cluster.remove("serviceaccount", "db")
     cluster.create("serviceaccount", "db")
-    cluster.create(
-        "pod", "db-0", owner=owner, spec={"containers": CONTAINERS, "serviceAccountName": "db"}, status=READY
-    )
+    cluster.add_pod("db-0", owner=owner, serviceAccountName="db")
     cluster.restore()
     assert "deletionTimestamp" in cluster.get("pod", "db-0")["metadata"]
 

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import itertools
-from datetime import UTC, datetime
 
 from etcdmanager.stored.backups._facts.kinds import Kind
-from etcdmanager.stored.backups._facts.merge import apply_table
-from etcdmanager.stored.backups._facts.objects import parse_document
+from tests.etcdmanager.backups.facts.documents import apply_to_values, encode_document
 
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
 TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 
 
@@ -26,8 +23,7 @@ def _build_state(policy="", claim="", condition=""):
     if policy and condition != "released":
         metadata = {**reference, **(TERMINATING if condition == "claim" else {})}
         documents[Kind.CLAIM] = {"metadata": metadata, "spec": {"volumeName": "disk"}}
-    objects = {kind: parse_document(kind, document) for kind, document in documents.items()}
-    return {kind: {objects[kind].name: objects[kind]} if kind in objects else {} for kind in Kind}
+    return [encode_document(kind, document) for kind, document in documents.items()]
 
 
 def _will_erase(state):
@@ -46,9 +42,10 @@ def test_no_disk_is_erased_unless_that_had_begun_before_the_restore():
     versions = [(), *itertools.product(("Delete", "Retain"), ("1", "2"), conditions)]
     erased_by_exact_restore = 0
     for old, new in itertools.product(versions, repeat=2):
-        backup = _build_state(*old)
-        latest = _build_state(*new)
-        result = apply_table(backup, latest, _build_state(), now=NOW)
+        states = apply_to_values(_build_state(*old), _build_state(*new))
+        backup = states.backup
+        latest = states.latest
+        result = states.result
         assert not _will_erase(result) or _will_erase(latest), (old, new)
         assert "disk" in result[Kind.VOLUME] or not new, (old, new)
         erased_by_exact_restore += _will_erase(backup) and not _will_erase(latest)

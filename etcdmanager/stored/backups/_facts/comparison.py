@@ -1,0 +1,152 @@
+"""Find the objects that have changed since a backup, and the last versions of those that were deleted.
+
+The revisions of the keys show what has changed. No other object is read unless a rule asks for it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from itertools import chain, islice
+
+from etcdmanager.stored.backups._facts.declarations import iter_changed, needs_history
+from etcdmanager.stored.backups._facts.jobs import is_finished
+from etcdmanager.stored.backups._facts.kinds import RECORDS, Kind, find_kind
+from etcdmanager.stored.backups._facts.objects import KubeObject, Side
+from etcdmanager.stored.backups._facts.sources import MemorySource
+from etcdmanager.stored.backups._facts.states import State, States
+from etcdmanager.stored.backups._facts.table import DECLARED_KINDS, KEPT_KINDS
+
+#: The last values of deleted keys, oldest first. A key has none if it was deleted as the backup has it.
+History = Mapping[bytes, Sequence[bytes]]
+
+SYSTEM_NAMESPACE = Kind.NAMESPACE.get_key("kube-system")
+#: The kinds of which a program can create any number that would all be kept.
+_UNBOUNDED = {Kind.JOB: "Jobs", Kind.LEASE: "Leases", Kind.DEPLOYMENT: "Deployments", Kind.STATEFUL_SET: "StatefulSets"}
+#: Newer objects count as runaway if more than this many differ only in the last part of their names, or if a namespace
+#: has more than the second number apart from those.
+_MAX_ALIKE = 200
+_MAX_PER_NAMESPACE = 2000
+#: The history of a key takes up to 16 values in memory.
+_MAX_HISTORY_KEYS = 5000
+
+
+def is_same_cluster(backup: Side, latest: Side) -> bool:
+    """Compare the UID of kube-system, or the revision that created it if it is opaque."""
+    if any(SYSTEM_NAMESPACE not in side.source.revisions for side in (backup, latest)):
+        return False
+    old, new = (KubeObject(Kind.NAMESPACE, "kube-system", side) for side in (backup, latest))
+    if not (old.is_opaque or new.is_opaque):
+        return old.uid == new.uid
+    return backup.source.read(old.key).create_revision == latest.source.read(new.key).create_revision
+
+
+def compare(backup_side: Side, latest_side: Side, *, step: int, now: datetime) -> States:
+    """Return the objects of both sides. Those that `step` does not cover count as unchanged."""
+    earlier = backup_side.source.revisions
+    later = latest_side.source.revisions
+    backup: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    latest: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    shared_side = backup_side if latest_side.source.is_remote else latest_side
+    for key, revision in earlier.items():
+        kind = find_kind(key)
+        name = kind.get_name(key)
+        backup[kind][name] = KubeObject(kind, name, shared_side if later.get(key) == revision else backup_side)
+    for key, revision in later.items():
+        kind = find_kind(key)
+        name = kind.get_name(key)
+        if _is_covered(backup, kind, name, step):
+            is_unchanged = earlier.get(key) == revision
+            latest[kind][name] = backup[kind][name] if is_unchanged else KubeObject(kind, name, latest_side)
+    for kind in Kind:
+        latest[kind] |= {name: old for name, old in backup[kind].items() if not _is_covered(backup, kind, name, step)}
+    states = States(backup=backup, latest=latest, final={kind: {} for kind in Kind}, result=dict(backup), now=now)
+    for kind in _UNBOUNDED:
+        _remove_runaways(states, kind, latest[kind])
+    for kind in KEPT_KINDS:
+        _replace_corrupt(states, kind, latest[kind])
+    return states
+
+
+def list_history_keys(states: States) -> set[bytes]:
+    """Return the keys of the deleted or recreated objects whose last version can change the outcome."""
+
+    def iter_gone(kind: Kind) -> Iterator[KubeObject]:
+        changed = (old for name, old in states.backup[kind].items() if states.latest[kind].get(name) is not old)
+        return (old for old in changed if states.find_last_version(kind, old) is None)
+
+    replaced_claims = (old for old in iter_gone(Kind.CLAIM) if old.name in states.latest[Kind.CLAIM])
+    volumes = {claim.body.spec.volumeName for claim in replaced_claims}
+    declared = (old for kind in DECLARED_KINDS for old in iter_changed(states, kind))
+    most_important_first = chain(
+        (volume for volume in iter_gone(Kind.VOLUME) if volume.name in volumes),
+        iter_gone(Kind.CRON_JOB),
+        (pod for pod in iter_gone(Kind.POD) if pod.controller is None and not pod.is_opaque),
+        (job for job in iter_gone(Kind.JOB) if not is_finished(job)),
+        (old for old in declared if states.find_last_version(old.kind, old) is None and needs_history(old)),
+    )
+    return {old.key for old in islice(most_important_first, _MAX_HISTORY_KEYS)}
+
+
+def add_history(states: States, history: History) -> States:
+    """Return the states with each deleted object as it was before its deletion began."""
+    final: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    for key, values in sorted(history.items()):
+        kind = find_kind(key)
+        old = states.backup[kind][kind.get_name(key)]
+        stored = old.side.source.read(key)
+        sources = (MemorySource(replace(stored, value=value, version=stored.version + len(values))) for value in values)
+        decoded = (KubeObject(kind, old.name, Side(source, old.side.cipher)) for source in sources)
+        versions = [one for one in decoded if not one.header.is_corrupt and one.uid == old.uid]
+        if versions:
+            final[kind][old.name] = next((one for one in reversed(versions) if not one.is_terminating), versions[0])
+        elif not values:
+            final[kind][old.name] = old
+    return replace(states, final=final)
+
+
+def list_returned(backup: State, latest: State) -> tuple[bytes, ...]:
+    """Return the keys of the declarations that were deleted since the backup, and that no controller manages."""
+    kinds = (Kind.NAMESPACE, Kind.DEFINITION, Kind.CLAIM, Kind.CRON_JOB, *DECLARED_KINDS)
+    # Kubernetes removes these by itself.
+    temporary = (Kind.SIGNING_REQUEST, Kind.ENDPOINTS)
+    return tuple(
+        old.key
+        for kind in kinds
+        if kind not in temporary
+        for name, old in backup[kind].items()
+        if (new := latest[kind].get(name)) is not old
+        and (new is None or new.is_terminating)
+        and not (old.is_terminating or old.controller or name.startswith(("ipaddresses/", "peerserverleases/")))
+    )
+
+
+def _is_covered(backup: State, kind: Kind, name: str, step: int) -> bool:
+    if step <= kind.last_step:
+        return True
+    # Without its latest Pod, a StatefulSet would start a second copy.
+    return step == RECORDS and kind is Kind.POD and name.rpartition("-")[0] in backup[Kind.STATEFUL_SET]
+
+
+def _remove_runaways(states: States, kind: Kind, latest: dict[str, KubeObject]) -> None:
+    """Leave out masses of newer objects by their names, so that they are never read."""
+    # Each machine has a Lease.
+    newer = [name for name in latest if name not in states.backup[kind] and not name.startswith("kube-node-lease/")]
+    for limit, separator in ((_MAX_ALIKE, "-"), (_MAX_PER_NAMESPACE, "/")):
+        groups = {name: name[: max(name.rfind(separator), name.find("/")) + 1] for name in newer if name in latest}
+        runaway = {prefix: count for prefix, count in Counter(groups.values()).items() if count > limit}
+        for name, prefix in groups.items():
+            if prefix in runaway:
+                del latest[name]
+        findings = (f"{count} {_UNBOUNDED[kind]} named {prefix}*" for prefix, count in runaway.items())
+        states.findings["runaways-removed"].update(findings)
+
+
+def _replace_corrupt(states: States, kind: Kind, latest: dict[str, KubeObject]) -> None:
+    """Use the backup's version of a corrupt object, which may be the reason for the restore."""
+    for name in [one.name for one in states.iter_later(kind, latest) if one.header.is_corrupt]:
+        del latest[name]
+        if old := states.backup[kind].get(name):
+            latest[name] = old

@@ -1,0 +1,169 @@
+"""Apply the backup's version of an object as if it were a manifest. These conventions hold for every kind. No I/O.
+
+Controllers are built for older manifests, but not for having their own records rewound. So the object keeps its latest
+status, the fields that the holder of a lock writes, and a replica count that an autoscaler writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from etcdmanager.stored.backups._facts import locks
+from etcdmanager.stored.backups._facts.endpoints import follows_pods
+from etcdmanager.stored.backups._facts.fields import Change, combine, list_changes, read_part
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
+from etcdmanager.stored.backups._facts.scaling import Autoscalers, is_replica_count
+from etcdmanager.stored.backups._facts.states import States
+
+#: A DaemonSet takes a pod with this number in a label for up to date (IsPodUpdated in pkg/controller/daemon/util).
+_TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
+
+#: The type, the namespace, the labels and the writer. A program's locks and its other records have these in common.
+_Family = tuple[str, str, frozenset[tuple[str, str]], str]
+
+
+def apply_declarations(states: States, kind: Kind) -> Objects:
+    """Return the backup's objects with the facts of their later versions."""
+    applier = _Applier(states)
+    objects = dict(states.backup[kind])
+    for old in iter_changed(states, kind):
+        objects[old.name] = applier.apply(old)
+    # Patroni, for example, names its synchronous replica in a second object, which it rarely writes.
+    for old in applier.list_relatives_of_locks():
+        objects[old.name] = applier.apply(old, is_relative=True)
+    return objects
+
+
+def iter_changed(states: States, kind: Kind) -> Iterator[KubeObject]:
+    """Yield the backup's declarations that were changed or deleted since."""
+    latest = states.latest[kind]
+    changed = (old for name, old in states.backup[kind].items() if latest.get(name) is not old)
+    return (old for old in changed if not _is_left_to_table(states, old))
+
+
+def needs_history(old: KubeObject) -> bool:
+    """Return True if the last version of a deleted object may have facts that the backup lacks."""
+    if old.is_terminating:
+        return False
+    if old.document is not None and read_part(old, "status"):
+        return True
+    return locks.may_be_lock(old)
+
+
+class _Applier:
+    def __init__(self, states: States) -> None:
+        self._states = states
+        self._autoscalers = Autoscalers(states)
+        self._locks: set[_Family] = set()
+        self._doubts: dict[KubeObject, tuple[_Family, str]] = {}
+
+    def apply(self, old: KubeObject, *, is_relative: bool = False) -> KubeObject:
+        states = self._states
+        last = states.find_last_version(old.kind, old)
+        # A program that has lost its lock creates another one.
+        new = states.latest[old.kind].get(old.name) or last
+        if last is None and needs_history(old):
+            states.findings["records-rewound"].add(f"{old} (deleted, and its last state is unknown)")
+        if new is None:
+            return old
+        if old.is_opaque or new.is_opaque or old.api_version != new.api_version:
+            if locks.is_written_often(old, new):
+                states.findings["records-rewound"].add(f"{old} (written often, but cannot be compared)")
+            return old
+        changes = list_changes(old, new)
+        facts = [*self._find_counts(old, changes), *self._find_locks(old, new, changes, is_relative=is_relative)]
+        if last is new and _takes_status(old, new):
+            result = combine(old, new, facts, keeps_status=True)
+        elif last is not None and last is not new and _takes_status(old, last):
+            result = combine(combine(old, last, (), keeps_status=True), new, facts, keeps_status=False)
+        else:
+            result = combine(old, new, facts, keeps_status=False) if facts else old
+        return _restart_rollout(old, new, result)
+
+    def list_relatives_of_locks(self) -> list[KubeObject]:
+        """Return the objects whose changes were not recognized as facts, but which belong to a lock."""
+        relatives = [old for old, (family, _) in self._doubts.items() if family in self._locks]
+        findings = (text for family, text in self._doubts.values() if text and family not in self._locks)
+        self._states.findings["records-rewound"].update(findings)
+        return relatives
+
+    def _find_counts(self, old: KubeObject, changes: Sequence[Change]) -> Iterator[Change]:
+        for change in filter(is_replica_count, changes):
+            count = self._autoscalers.find_count(old, change)
+            if count is not None and count.new != change.old:
+                self._states.findings["replicas-kept"].add(f"{old} ({count.new}, not {change.old})")
+                yield count
+            elif count is None and change.writer.name and not change.writer.is_tool:
+                text = f"{old} (scaled from {change.old} to {change.new} by {change.writer.name})"
+                self._states.findings["records-rewound"].add(text)
+
+    def _find_locks(
+        self, old: KubeObject, new: KubeObject, changes: Sequence[Change], *, is_relative: bool
+    ) -> Collection[Change]:
+        changes = [change for change in changes if not is_replica_count(change)]
+        if not changes:
+            return ()
+        pods = (self._states.backup[Kind.POD], self._states.latest[Kind.POD])
+        prefix = f"{old.namespace}/"
+        judged = locks.judge_changes(old, new, changes, lambda name: any(prefix + name in side for side in pods))
+        facts = changes if is_relative else judged.facts
+        if facts:
+            self._states.findings["locks-kept"].add(str(old))
+        if not is_relative:
+            self._locks |= {family for change in facts if (family := _find_family(old, [change])) != _NO_FAMILY}
+            family = _NO_FAMILY if facts else _find_family(old, changes)
+            if judged.doubt or family != _NO_FAMILY:
+                self._doubts[old] = (family, judged.doubt and f"{old} ({judged.doubt})")
+        return facts
+
+
+_NO_FAMILY: _Family = ("", "", frozenset(), "")
+
+
+def _find_family(old: KubeObject, changes: Sequence[Change]) -> _Family:
+    """Return the family of an object of which one program has changed only the annotations."""
+    writer = changes[0].writer
+    is_record = all(one.writer.name == writer.name and one.path[:2] == ("metadata", "annotations") for one in changes)
+    labels = frozenset(old.body.metadata.labels.items()) if is_record and not writer.is_tool else frozenset()
+    return (old.header.type_name, old.namespace, labels, writer.name) if labels else _NO_FAMILY
+
+
+def _is_left_to_table(states: States, old: KubeObject) -> bool:
+    """Return True for an object that Kubernetes derives from others, although people may also declare its kind."""
+    if old.kind is Kind.ENDPOINTS:
+        return follows_pods(states, old)
+    return old.kind is Kind.REPLICA_SET and old.controller is not None
+
+
+def _takes_status(old: KubeObject, new: KubeObject) -> bool:
+    """Return True if the status or the generation differs, and the later status is valid for the backup's spec."""
+    if old.document is None and not hasattr(old.body, "status"):
+        return False
+    # Only a Service of the type LoadBalancer may have an address in its status.
+    if old.kind is Kind.SERVICE and old.body.spec.type != new.body.spec.type:
+        return False
+    return any(read_part(old, part) != read_part(new, part) for part in ("status", "spec")) or (
+        _get_generation(old) != _get_generation(new)
+    )
+
+
+def _get_generation(one: KubeObject) -> object:
+    return one.body.metadata.generation if one.document is None else one.document["metadata"].get("generation")
+
+
+def _restart_rollout(old: KubeObject, new: KubeObject, result: KubeObject) -> KubeObject:
+    """Make a StatefulSet or DaemonSet take its later pods for outdated."""
+    if old.kind is Kind.STATEFUL_SET and result is not old:
+        # The controller creates the pods that a rollout has not reached yet from the current revision.
+        body = result.copy_body()
+        body.status.currentRevision = old.body.status.currentRevision
+        body.status.updateRevision = old.body.status.updateRevision
+        return result.with_body(body)
+    if old.kind is Kind.DAEMON_SET and read_part(old, "spec") != read_part(new, "spec"):
+        numbers = (one.body.metadata.annotations.get(_TEMPLATE_GENERATION, "") for one in (old, new))
+        body = result.copy_body()
+        highest = max((int(number) for number in numbers if number.isdecimal()), default=0)
+        body.metadata.annotations[_TEMPLATE_GENERATION] = str(highest + 1)
+        return result.with_body(body)
+    return result

@@ -1,0 +1,26 @@
+"""The rule for Leases, which are locks or heartbeats by definition. No I/O."""
+
+from __future__ import annotations
+
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import Objects
+from etcdmanager.stored.backups._facts.states import States
+
+
+def keep_leases(states: States, kind: Kind) -> Objects:
+    """Use the latest Leases. A deleted one returns without a holder, because RBAC may forbid creating it."""
+    leases = dict(states.select_latest(kind))
+    for name, old in states.backup[kind].items():
+        new = leases.get(name)
+        if new is old:
+            continue
+        if new is None:
+            body = old.copy_body()
+            body.spec.ClearField("holderIdentity")
+            leases[name] = old.with_body(body)
+        elif 0 < old.body.spec.leaseDurationSeconds < new.body.spec.leaseDurationSeconds:
+            # A later holder must not block the backup's version for longer than that version expects.
+            body = new.copy_body()
+            body.spec.leaseDurationSeconds = old.body.spec.leaseDurationSeconds
+            leases[name] = new.with_body(body)
+    return leases

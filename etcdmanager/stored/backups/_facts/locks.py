@@ -1,0 +1,124 @@
+"""Recognize locks, heartbeats and records of a leader, in whatever kind they are stored. No I/O.
+
+A program that finds its own name in a rewound lock takes over, however stale its data is. Patroni promotes such a
+replica. The signs are a time that is renewed again and again, and a field that has come to name another pod.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+
+from etcdmanager.stored.backups._facts.fields import SUBSETS, Change, list_values, read_part
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import KubeObject
+
+#: A heartbeat is written at least this often. Patroni's and client-go's defaults are 10 s and 2 s.
+_MAX_BEAT_SECONDS = 120
+#: People also deploy several times in a row, so a loop around kubectl must be faster and longer to count.
+_MAX_TOOL_BEAT_SECONDS = 20
+_MIN_TOOL_BEATS = 5
+#: Without a time among the changes, it takes this many writes before the backup and as many after it.
+_MIN_BLIND_BEATS = 10
+#: A program that had written an object this often before the backup may have been down for most of the time since.
+_LONG_HISTORY_WRITES = 100
+#: A longer value is a file rather than a record.
+_MAX_RECORD_LENGTH = 1 << 16
+#: RFC 3339, and Unix times in seconds or finer units.
+_TIME = re.compile(r"(\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d)|(?<![\w.])([12]\d{9})(?:\d{3}){0,3}\b")
+_NAME = re.compile(r"[a-z0-9][-a-z0-9]*")
+#: kubectl's copy of the manifest repeats the other fields.
+_MANIFEST_COPY = "kubectl.kubernetes.io/last-applied-configuration"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Judgement:
+    """The changes of one object that are facts."""
+
+    facts: tuple[Change, ...] = ()
+    #: Why some of the other changes may be facts too, or "".
+    doubt: str = ""
+
+
+def judge_changes(
+    old: KubeObject, new: KubeObject, changes: Sequence[Change], is_pod: Callable[[str], bool]
+) -> Judgement:
+    """Find the changes that the holder of a lock has made. `is_pod` knows the pods in the object's namespace."""
+    pointers = [change for change in changes if _names_another_pod(change, is_pod)]
+    signs = [change for change in changes if _is_heartbeat(old, new, change) or change.path == SUBSETS]
+    signs = [change for change in signs if change.path != SUBSETS or not change.writer.is_tool]
+    signs += [change for change in pointers if not change.writer.is_tool]
+    writers = {change.writer.name for change in signs}
+    # A program can renew a mark on an object whose spec it should never have touched.
+    covers_spec = any(change.path[0] == "spec" for change in signs)
+    facts = tuple(
+        change for change in changes if change.writer.name in writers and (covers_spec or change.path[0] != "spec")
+    )
+    if any(change not in facts for change in pointers):
+        return Judgement(facts=facts, doubt="names another pod")
+    return Judgement(facts=facts, doubt=_describe_program(old, [change for change in changes if change not in facts]))
+
+
+def may_be_lock(old: KubeObject) -> bool:
+    """Return True if a single version has a time that a program may have been renewing."""
+    if old.writes < 2 or old.is_opaque:
+        return False
+    return any(not one.writer.is_tool and _find_time(one.new) for one in list_values(old))
+
+
+def is_written_often(old: KubeObject, new: KubeObject) -> bool:
+    """Return True for the only sign of a lock that an opaque object shows."""
+    return new.writes - old.writes >= _MIN_BLIND_BEATS
+
+
+def _is_heartbeat(old: KubeObject, new: KubeObject, change: Change) -> bool:
+    if change.old is None or change.new is None or change.path[-1] == _MANIFEST_COPY:
+        return False
+    beats = new.writes - old.writes if old.uid == new.uid else new.writes
+    # etcd's count includes the writes of the status.
+    is_count_exact = not read_part(new, "status")
+    if not is_count_exact and change.path[0] == "spec":
+        beats = new.body.metadata.generation - old.body.metadata.generation
+        is_count_exact = True
+    then = _find_time(change.old)
+    seconds = _find_time(change.new) - then if then else 0
+    if change.writer.is_tool:
+        return is_count_exact and beats >= _MIN_TOOL_BEATS and 0 < seconds <= beats * _MAX_TOOL_BEAT_SECONDS
+    if seconds > 0:
+        return (beats > 1 and seconds <= beats * _MAX_BEAT_SECONDS) or old.writes >= _LONG_HISTORY_WRITES
+    is_steady = min(old.writes, beats) >= _MIN_BLIND_BEATS and change.writer.name == change.old_writer.name
+    return is_count_exact and is_steady and 0 < change.writer.time - change.old_writer.time <= beats * _MAX_BEAT_SECONDS
+
+
+def _names_another_pod(change: Change, is_pod: Callable[[str], bool]) -> bool:
+    """Return True if a field named exactly one pod, and now names exactly one other. A list of members does not."""
+    then, now = (
+        {name for name in _NAME.findall(_to_text(value)) if is_pod(name)} for value in (change.old, change.new)
+    )
+    return len(then) == len(now) == 1 and then != now
+
+
+def _describe_program(old: KubeObject, changes: Sequence[Change]) -> str:
+    """Name a program whose changes nothing will repeat. A controller writes its objects again, but not a password."""
+    if old.controller is not None and old.kind is not Kind.SECRET:
+        return ""
+    programs = {change.writer.name for change in changes if not change.writer.is_tool}
+    programs -= {"", "kube-controller-manager", "kube-apiserver", "clusterrole-aggregation-controller"}
+    return f"written by {' and '.join(sorted(programs))}" if programs else ""
+
+
+def _find_time(value: object) -> float:
+    """Return the newest time in a value, or 0. Zones are ignored, because only differences matter."""
+    times = [0.0]
+    for text, number in _TIME.findall(_to_text(value)):
+        with suppress(ValueError):
+            times.append(float(number) if number else datetime.fromisoformat(f"{text}Z").timestamp())
+    return max(times)
+
+
+def _to_text(value: object) -> str:
+    text = value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+    return text if len(text) <= _MAX_RECORD_LENGTH else ""

@@ -1,0 +1,117 @@
+"""Compare a kept pod with the pods that its controller had in the backup. No I/O."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from enum import Enum, auto
+from typing import Any
+
+from etcdmanager.stored.backups._facts.deployments import is_later_version
+from etcdmanager.stored.backups._facts.headers import Owner, PodHeader
+from etcdmanager.stored.backups._facts.kinds import Kind
+from etcdmanager.stored.backups._facts.objects import KubeObject
+from etcdmanager.stored.backups._facts.owners import find_controller, find_owner
+from etcdmanager.stored.backups._facts.schema import load_message_classes
+from etcdmanager.stored.backups._facts.states import States
+
+#: The pods of one controller have one or two versions, so a sample is enough.
+_SAMPLE_SIZE = 50
+#: The API server shortens the controller's name to this length before it appends a random suffix.
+_MAX_PREFIX_LENGTH = 57
+
+
+class Version(Enum):
+    """How a pod relates to the backup."""
+
+    SAME = auto()
+    #: The pod is from a later template, so its controller will replace it.
+    LATER = auto()
+    #: The pod is from the backup's template, but was changed on admission or has read other settings. It stays.
+    ALTERED = auto()
+
+
+class PodVersions:
+    """Judges each version of each controller once."""
+
+    def __init__(self, states: States) -> None:
+        self._states = states
+        self._names = sorted(states.backup[Kind.POD])
+        self._earlier: dict[tuple[str, Owner], list[PodHeader]] = {}
+        self._judged: dict[tuple[object, ...], Version] = {}
+
+    def judge(self, pod: KubeObject) -> Version:
+        """Return the version of a pod whose controller exists after the restore."""
+        owner = pod.controller
+        if owner is None or owner.kind in {"Node", "Job"}:
+            return Version.SAME
+        if not self._states.is_newer(pod):
+            old = self._states.backup[Kind.POD][pod.name]
+            return Version.SAME if old.pod.images == pod.pod.images else Version.ALTERED
+        key = (owner, pod.pod.revision, pod.pod.containers)
+        if key not in self._judged:
+            self._judged[key] = self._judge_newer(pod, owner)
+        return self._judged[key]
+
+    def _judge_newer(self, pod: KubeObject, owner: Owner) -> Version:
+        controller = find_owner(self._states, pod.namespace, owner)
+        if controller is not None and self._has_later_template(pod, controller):
+            return Version.LATER
+        earlier = self._sample_earlier(pod.namespace, owner)
+        if earlier and all(old.revision != pod.pod.revision for old in earlier):
+            return Version.LATER
+        if owner.group != "apps":
+            # An operator gives each pod its own arguments, and each step of a workflow its own image.
+            is_later = pod.pod.restarts and earlier and all(old.images != pod.pod.images for old in earlier)
+            if is_later:
+                return Version.LATER
+        elif earlier and all(old.containers != pod.pod.containers for old in earlier):
+            return Version.ALTERED
+        return Version.ALTERED if pod.pod.restarts and self._has_read_later_settings(pod) else Version.SAME
+
+    def _has_later_template(self, pod: KubeObject, controller: KubeObject) -> bool:
+        if controller.kind is Kind.STATEFUL_SET:
+            status = controller.body.status
+            return bool(status.updateRevision) and pod.pod.revision not in {
+                status.currentRevision,
+                status.updateRevision,
+            }
+        parent = find_controller(self._states, controller) if controller.kind is Kind.REPLICA_SET else None
+        return parent is not None and is_later_version(self._states, parent, controller)
+
+    def _sample_earlier(self, namespace: str, owner: Owner) -> list[PodHeader]:
+        if (namespace, owner) not in self._earlier:
+            prefix = f"{namespace}/{owner.name[:_MAX_PREFIX_LENGTH]}"
+            start = bisect_left(self._names, prefix)
+            names = (name for name in self._names[start : start + _SAMPLE_SIZE] if name.startswith(prefix))
+            pods = (self._states.backup[Kind.POD][name] for name in names)
+            self._earlier[namespace, owner] = [
+                old.pod for old in pods if old.controller is not None and old.controller.name == owner.name
+            ]
+        return self._earlier[namespace, owner]
+
+    def _has_read_later_settings(self, pod: KubeObject) -> bool:
+        for kind, name in _iter_settings(pod.body.spec):
+            new = self._states.latest[kind].get(f"{pod.namespace}/{name}") if name else None
+            restored = self._states.result[kind].get(f"{pod.namespace}/{name}")
+            if new is not None and new is not restored and (restored is None or _has_other_data(restored, new)):
+                return True
+        return False
+
+
+def _has_other_data(old: KubeObject, new: KubeObject) -> bool:
+    return old.is_opaque or new.is_opaque or list(old.body.data) != list(new.body.data)
+
+
+def _iter_settings(spec: Any) -> Iterator[tuple[Kind, str]]:
+    """Yield the ConfigMaps and Secrets that a pod reads. Unused references have an empty name."""
+    for volume in spec.volumes:
+        yield Kind.CONFIG_MAP, volume.source.configMap.local.name
+        yield Kind.SECRET, volume.source.secret.name
+    for container in (*spec.initContainers, *spec.containers):
+        for source in container.envFrom:
+            yield Kind.CONFIG_MAP, source.configMapRef.local.name
+            yield Kind.SECRET, source.secretRef.local.name
+        for variable in map(load_message_classes()["Variable"].FromString, container.env):
+            yield Kind.CONFIG_MAP, variable.valueFrom.configMapKeyRef.local.name
+            yield Kind.SECRET, variable.valueFrom.secretKeyRef.local.name
