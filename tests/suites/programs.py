@@ -52,10 +52,20 @@ def _provide_tools() -> dict[str, Path]:
     }
 
 
+def _provide_patroni() -> dict[str, Path]:
+    """Patroni runs with the machine's /usr/bin/python3."""
+    modules = "cdiff click dateutil pkg-resources prettytable psutil psycopg2 six urllib3 wcwidth yaml"
+    libraries = ("libicu72", "libldap-2.5-0", "libpq5", "libsasl2-2", "libxml2", "libyaml-0-2")
+    packages = ("patroni", "postgresql-15", "postgresql-client-15", *libraries)
+    debian = unpack_debian_packages("bookworm", *packages, *(f"python3-{name}" for name in modules.split()))
+    return {"PATRONI": debian / "usr/bin/patroni", "POSTGRES": debian / "usr/lib/postgresql/15/bin/postgres"}
+
+
 _GROUPS = {
     "older-etcd": partial(_provide_etcd, "3.4.23"),
     "debian-etcd": partial(_provide_etcd, "3.4.23", "3.5.30"),
     "kubernetes": _provide_kubernetes,
+    "patroni": _provide_patroni,
     "tools": _provide_tools,
 }
 

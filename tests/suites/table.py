@@ -43,7 +43,7 @@ SUITES = (
     Suite("sbom", ("sbom",), (), "downloads the parts of both architectures"),
     Suite("soak", ("soak",), (), "injects random faults for as long as you choose"),
     Suite("slow-machines", ("slow", "machine"), (), _SLOW),
-    Suite("slow", ("slow",), ("debian-etcd", "kubernetes", "tools"), _SLOW),
+    Suite("slow", ("slow",), ("debian-etcd", "kubernetes", "patroni", "tools"), _SLOW),
     Suite("aws", ("aws",)),
     Suite("conformance", ("conformance",)),
     Suite("machines", ("machine",)),
