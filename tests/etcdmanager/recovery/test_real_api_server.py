@@ -427,5 +427,6 @@ def test_restore_of_encrypted_objects_is_not_ready_unless_the_api_server_decrypt
     checked = json.loads(cluster.run(*words, kubeconfig=cluster.kubeconfig))["kubernetes"]
 
     assert unchecked["state"] == "unknown"
-    assert "can decrypt deployments.apps" in unchecked["notChecked"][0]
+    assert "some workloads (deployment)" in unchecked["notChecked"][0]
+    assert "can decrypt deployments.apps" in unchecked["notChecked"][1]
     assert by_id(checked["problems"]) == {"objects-undecryptable": ["deployments.apps"]}
