@@ -124,11 +124,11 @@ class Judge:
                     yield f"{' '.join(key)} has {name} {actual.get(name)}, and the backup {wanted.get(name)}"
 
     def _find_additions(self, objects: Objects, restore: Restore) -> Iterator[str]:
-        # A finished Job records that its work was done. It may stay if the plan gives the number of such Jobs.
-        counts_jobs = re.search(r'"Jobs", "count"|\d Jobs|Jobs \(\d', json.dumps(restore.report.get("impact")))
-        added = [
-            key for key, one in objects.items() if key not in self._backup and not (counts_jobs and is_finished(one))
-        ]
+        added = sorted(objects.keys() - self._backup.keys())
+        # A newer Job that has finished records that its work was done. Such Jobs may stay if the plan counts them.
+        finished = [key for key in added if key[0] == "Job" and is_finished(objects[key])]
+        if restore.report["impact"].get("survivors", {}).get("Jobs", 0) >= len(finished):
+            added = [key for key in added if key not in finished]
         if added:
             yield f"the backup lacks {', '.join(map(' '.join, added))}"
         for process in self.history.machines.list_processes(self.history.namespace):

@@ -24,9 +24,13 @@ pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes, pytest.mark.timeout(900)
 ROUND_SIZE = 25
 HISTORIES = int(os.environ.get("HISTORIES", ROUND_SIZE))
 FIRST_SEED = int(os.environ.get("FIRST_SEED", random.randrange(1_000_000)))
-#: These histories have an orphaned pod, a bad operator, autoscaling, a switchover, a finished workflow, a bad webhook
-#: and runaway Jobs. A change to the steps or their weights gives each seed another history, so choose them again then.
-PINNED_SEEDS = (432, 278, 459)
+#: A change to the steps or their weights gives each seed another history, so choose the seeds again afterwards.
+PINNED_SEEDS = (
+    432,  # a deleted Database, and a StatefulSet that is deleted without its replaced pod
+    127,  # runaway Jobs, a finished Workflow, a broken image and a switchover
+    510,  # autoscaling, and an operator that deletes ConfigMaps
+    1150,  # a later version of a Rollout, a bad webhook, and a Deployment that is deleted without its pods
+)
 
 
 def test_workloads_survive_a_restore_after_pinned_histories(tmp_path: Path) -> None:
