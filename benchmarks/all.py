@@ -26,6 +26,7 @@ PROGRAMS = (
     "store_cost.py",
     "backup.py",
     "restore.py",
+    "kept_pods.py",
     "growth.py",
     "record.py",
 )

@@ -314,3 +314,23 @@ def manager_group(
         yield group
     finally:
         group.stop_all()
+
+
+def write_etcd_credentials(directory: Path) -> list[str]:
+    """Issue a client certificate for the etcd of a group in `directory`, and return the flags of an API server."""
+    authority = load_ca(LocalHost(), str(directory / "pki"), CLIENTS_CA)
+    pair = issue_etcd_client_keypair(authority, "test", now=datetime.now(UTC), lifetime=timedelta(days=1))
+    files = {"cafile": authority.bundle, "certfile": pair.certificate_pem, "keyfile": pair.key.reveal()}
+    for name, content in files.items():
+        (directory / name).write_bytes(content)
+    return [f"--etcd-{name}={directory / name}" for name in files]
+
+
+def write_node_config(group: ManagerGroup) -> Path:
+    """Write the first manager's flags to a file, with which a command runs as it does on a control-plane node."""
+    flags = dict(word[2:].split("=", 1) for word in group.managers["etcd-a"].process.args if word.startswith("--"))
+    header = {"apiVersion": "node-agents/v1", "kind": "EtcdManagerConfig", "etcdCluster": "main"}
+    config = group.directory / "manager.yaml"
+    config.write_text(json.dumps({**header, "flags": flags}))
+    config.chmod(0o600)
+    return config

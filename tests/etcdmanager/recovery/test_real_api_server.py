@@ -22,7 +22,6 @@ from agents.errors import AgentError, none_on_error
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import KubeApi, PatchType
-from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_client_keypair, load_ca
 from etcdmanager.operations.backup_queries.key_selection import KeySelection
 from etcdmanager.operations.backup_queries.live_cluster import LiveEtcdReader
 from etcdmanager.operations.recovery.kubernetes._inventory import Kind, Replicas, summarize_documents, summarize_stored
@@ -32,7 +31,7 @@ from etcdmanager.operations.target.node_config import require_node_config
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
 from tests.fakes.leader import run_fake_leader
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
-from tests.support.managers import ManagerGroup, manager_group
+from tests.support.managers import ManagerGroup, manager_group, write_etcd_credentials, write_node_config
 from tests.support.recorded_cluster import CLUSTER_NAME, recorded_etcd, wait_until
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
@@ -62,12 +61,7 @@ class Cluster:
         self.api = KubeApi(read_kubeconfig_access(LocalHost(), str(kubeconfig)), timeout=timedelta(seconds=10))
         self.running: set[str] = set()
         self.backup = ""
-        flags = dict(word[2:].split("=", 1) for word in group.managers["etcd-a"].process.args if word.startswith("--"))
-        config = self.directory / "manager.yaml"
-        header = {"apiVersion": "node-agents/v1", "kind": "EtcdManagerConfig", "etcdCluster": "main"}
-        config.write_text(json.dumps({**header, "flags": flags}))
-        config.chmod(0o600)
-        self.on_node = ("--config", str(config))
+        self.on_node = ("--config", str(write_node_config(group)))
 
     def run(self, verb: str, *words: str, kubeconfig: Path | None = None) -> str:
         selection = () if "--backup-store" in words else ("--backup-store", self.group.store_url, "--name", "store")
@@ -143,18 +137,6 @@ def renew_lease(api: KubeApi, node: str) -> None:
     api.patch(f"{LEASES}/kube-node-lease/leases/{node}", lease, PatchType.APPLY, {"fieldManager": "kubelet"})
 
 
-def write_etcd_credentials(directory: Path) -> Iterator[str]:
-    authority = load_ca(LocalHost(), str(directory / "pki"), CLIENTS_CA)
-    pair = issue_etcd_client_keypair(authority, "test", now=datetime.now(UTC), lifetime=timedelta(days=1))
-    for name, content in {
-        "cafile": authority.bundle,
-        "certfile": pair.certificate_pem,
-        "keyfile": pair.key.reveal(),
-    }.items():
-        (directory / name).write_bytes(content)
-        yield f"--etcd-{name}={directory / name}"
-
-
 @pytest.fixture(scope="module")
 def running_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     require_program(PROGRAM, "Kubernetes' API server")
@@ -164,7 +146,7 @@ def running_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluste
         group.start_all()
         asyncio.run(group.until_written("etcd-a", b"key", b"value"))
         url = f"https://127.0.0.1:{group.client_port}"
-        with running_api_server_on(directory, url, list(write_etcd_credentials(directory))) as kubeconfig:
+        with running_api_server_on(directory, url, write_etcd_credentials(directory)) as kubeconfig:
             cluster = Cluster(group, kubeconfig)
             kubelets = threading.Thread(target=cluster.run_kubelets, args=(stop,))
             kubelets.start()

@@ -26,9 +26,9 @@ class Autoscalers:
             return None
         writer = change.writer
         is_scaled_by_program = writer.subresource == "scale" and not writer.is_tool
-        # A person turns an autoscaler off by scaling its workload to 0.
-        is_turned_off = change.old == 0 and change.old_writer.is_tool
-        if (autoscaler := self._by_target.get(str(workload))) and not is_turned_off:
+        autoscaler = self._by_target.get(str(workload))
+        # A count of 0 turns an autoscaler off, unless it has an owner such as KEDA. Scaling to 0 records no writer.
+        if autoscaler is not None and (change.old or autoscaler.controller is not None):
             latest = self._states.latest[Kind.AUTOSCALER].get(autoscaler.name)
             if is_scaled_by_program and latest and read_part(latest, "spec") == read_part(autoscaler, "spec"):
                 return change

@@ -68,6 +68,12 @@ STORAGE = {"storage": "1Gi"}
 TIME = "2026-01-01T00:00:00Z"
 
 
+def build_workload(app, image="c", **pod):
+    """Return the spec of a Deployment, ReplicaSet or StatefulSet."""
+    template = {"metadata": {"labels": {"app": app}}, "spec": {"containers": [{"name": "c", "image": image}], **pod}}
+    return {"selector": {"matchLabels": {"app": app}}, "template": template}
+
+
 class Objects:
     """A client whose namespaced objects are all in one namespace."""
 
@@ -142,10 +148,8 @@ class Objects:
         return self.create("pod", name, owner=owner, labels=labels, spec=spec, status={"phase": "Running", **status})
 
     def add_stateful_set(self, name):
-        template = {"metadata": {"labels": {"app": name}}, "spec": {"containers": CONTAINERS}}
-        spec = {"selector": {"matchLabels": {"app": name}}, "template": template}
         status = {"replicas": 1, "currentRevision": "good", "updateRevision": "good"}
-        return self.create("statefulset", name, spec=spec, status=status)
+        return self.create("statefulset", name, spec=build_workload(name), status=status)
 
     def add_claim(self, name, volume, *, owner=None):
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": STORAGE}, "volumeName": volume}

@@ -39,5 +39,4 @@ def cluster(server):
     one.back_up()
     empty = one.revision
     yield one
-    one.revision = empty
-    one.revert()
+    one.rewind_to(empty)

@@ -43,8 +43,8 @@ class Cluster(Objects):
     def restore(self, *, has_history=True, quota_bytes=0, step=0):
         return self.call(lambda client: self._restore(client, has_history, Room(quota_bytes=quota_bytes), step))
 
-    def revert(self):
-        self.call(lambda client: RestoredEtcd(client, self.revision).revert(before_batch=lambda: None))
+    def rewind_to(self, revision):
+        self.call(lambda client: RestoredEtcd(client, revision).revert(before_batch=lambda: None))
 
     async def _restore(self, client, has_history, room, step):
         cipher = AtRestCipher(lambda: self.configs)

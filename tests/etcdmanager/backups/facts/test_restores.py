@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -22,7 +21,7 @@ from tests.etcdmanager.backups.facts.cluster import API_SERVER_FLAGS, JOB, Objec
 from tests.etcdmanager.scenarios.helpers import queue_restore, take_backup, wait_for_restore
 from tests.support.etcd_binaries import CACHE
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
-from tests.support.managers import CLIENTS_CA, issue_etcd_client_keypair, load_ca, manager_group
+from tests.support.managers import manager_group, write_etcd_credentials
 
 pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
 
@@ -37,14 +36,9 @@ def _running_cluster(directory, members):
     with manager_group(directory, members) as group:
         group.start_all()
         asyncio.run(group.until_healthy())
-        authority = load_ca(LocalHost(), str(directory / "pki"), CLIENTS_CA)
-        pair = issue_etcd_client_keypair(authority, "test", now=datetime.now(UTC), lifetime=timedelta(days=1))
-        files = {"cafile": authority.bundle, "certfile": pair.certificate_pem, "keyfile": pair.key.reveal()}
-        for name, content in files.items():
-            (directory / name).write_bytes(content)
         config = write_encryption_config(directory / "encryption.json", {"*.*": "aesgcm"})
         _publish_in_state_store(directory / "store", config)
-        flags = [*API_SERVER_FLAGS, *(f"--etcd-{name}={directory / name}" for name in files)]
+        flags = [*API_SERVER_FLAGS, *write_etcd_credentials(directory)]
         flags.append(f"--encryption-provider-config={config}")
         with (
             running_api_server_on(directory, f"https://127.0.0.1:{group.client_port}", flags) as kubeconfig,

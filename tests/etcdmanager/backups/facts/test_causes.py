@@ -1,0 +1,196 @@
+"""Check on objects that a real API server stored that the cause of an incident does not survive the restore."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from agents.errors import RefusedError
+from tests.etcdmanager.backups.facts.cluster import CONTAINERS, JOB, NOT_READY, build_workload
+from tests.etcdmanager.backups.facts.rewinding import list_findings
+
+pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
+
+
+def _add_version(cluster, deployment, version, *, status=None, **pod):
+    """Add a ReplicaSet with one pod."""
+    labels = {"app": "web"}
+    counts = {"replicas": 1, "readyReplicas": int(status is None)}
+    spec = build_workload("web", image=version, **pod)
+    owner = cluster.create("replicaset", f"web-{version}", owner=deployment, labels=labels, spec=spec, status=counts)
+    more = {"status": status} if status else {}
+    return cluster.add_pod(f"web-{version}-a", owner=owner, labels=labels, **spec["template"]["spec"], **more)
+
+
+def _deploy_after_backup(cluster, **pod):
+    cluster.add_node("a")
+    deployment = cluster.create("deployment", "web", spec=build_workload("web", image="one", **pod))
+    _add_version(cluster, deployment, "one", **pod)
+    cluster.back_up()
+    cluster.patch("deployment", "web", spec=build_workload("web", image="two", **pod))
+    cluster.patch("replicaset", "web-one", spec={"replicas": 0})
+    cluster.set_status("replicaset", "web-one", {"replicas": 0, "readyReplicas": 0})
+    cluster.remove("pod", "web-one-a")
+    return deployment
+
+
+def _allow(cluster, resource):
+    cluster.create("role", "web", rules=[{"apiGroups": [""], "resources": [resource], "verbs": ["get", "update"]}])
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "web"}
+    cluster.create("rolebinding", "web", roleRef=role, subjects=[{"kind": "ServiceAccount", "name": "default"}])
+
+
+def _get_deletion(cluster, name):
+    text = cluster.get("pod", name)["metadata"].get("deletionTimestamp")
+    return text and datetime.fromisoformat(text)
+
+
+def _list_names(cluster, kind):
+    return [one["metadata"]["name"] for one in cluster.api.get(cluster.path(kind))["items"]]
+
+
+def test_later_version_of_a_controller_is_stopped_and_the_pod_of_the_backup_returns(cluster):
+    _allow(cluster, "configmaps")
+    _add_version(cluster, _deploy_after_backup(cluster), "two")
+    assert list_findings(cluster.restore()) == {"controllers-stopped": [f"deployment/{cluster.namespace}/web"]}
+    assert _get_deletion(cluster, "web-two-a") < datetime.now(UTC) - timedelta(minutes=1)
+    assert (_list_names(cluster, "replicaset"), _get_deletion(cluster, "web-one-a")) == (["web-one"], None)
+
+
+@pytest.mark.parametrize(("resource", "pod"), [("services/status", {}), ("configmaps", {"hostNetwork": True})])
+def test_later_version_that_only_serves_keeps_running_and_is_named(cluster, resource, pod):
+    _allow(cluster, resource)
+    _add_version(cluster, _deploy_after_backup(cluster, **pod), "two", **pod)
+    assert list_findings(cluster.restore()) == {"later-versions": [f"deployment/{cluster.namespace}/web"]}
+    assert (_list_names(cluster, "pod"), _get_deletion(cluster, "web-two-a")) == (["web-two-a"], None)
+
+
+def test_pods_of_the_backup_return_if_a_later_version_does_not_work(cluster):
+    _add_version(cluster, _deploy_after_backup(cluster), "two", status=NOT_READY)
+    cluster.restore()
+    assert (_list_names(cluster, "replicaset"), _get_deletion(cluster, "web-one-a")) == (["web-one"], None)
+
+
+def test_replica_sets_of_a_recreated_deployment_go_to_the_one_of_the_backup(cluster):
+    old = _deploy_after_backup(cluster)
+    cluster.remove("replicaset", "web-one")
+    cluster.remove("deployment", "web")
+    _add_version(cluster, cluster.create("deployment", "web", spec=build_workload("web", image="two")), "two")
+    cluster.restore()
+    assert cluster.get("replicaset", "web-two")["metadata"]["ownerReferences"][0]["uid"] == old["metadata"]["uid"]
+
+
+def test_orphaned_pod_is_adopted_although_it_is_newer_than_the_backup(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.add_pod("db-0", owner=owner, labels={"app": "db"})
+    cluster.back_up()
+    cluster.remove("statefulset", "db")
+    cluster.remove("pod", "db-0")
+    orphan = cluster.add_pod("db-0", labels={"app": "db"})
+    cluster.restore()
+    metadata = cluster.get("pod", "db-0")["metadata"]
+    assert (metadata["uid"], metadata["ownerReferences"][0]["uid"]) == (
+        orphan["metadata"]["uid"],
+        owner["metadata"]["uid"],
+    )
+
+
+@pytest.mark.parametrize("cause", ["webhook", "settings"])
+def test_ready_pod_that_differs_from_its_template_or_has_read_rewound_settings_is_named(cluster, cause):
+    owner = cluster.add_stateful_set("db")
+    container = {**CONTAINERS[0], "envFrom": [{"configMapRef": {"name": "db"}}]}
+    cluster.create("configmap", "db", data={"mode": "good"})
+    good = {"owner": owner, "labels": {"controller-revision-hash": "good"}}
+    cluster.add_pod("db-0", containers=[container], **good)
+    cluster.back_up()
+    if cause == "webhook":
+        container["image"] = "mirror/c"
+    else:
+        cluster.patch("configmap", "db", data={"mode": "bad"})
+    cluster.add_pod("db-1", containers=[container], **good)
+    assert list_findings(cluster.restore()) == {"pods-altered": [f"statefulset/{cluster.namespace}/db"]}
+
+
+def test_kept_objects_lose_the_finalizers_and_owners_that_the_backup_lacks(cluster):
+    owner = cluster.add_stateful_set("db")
+    cluster.add_pod("db-0", owner=owner)
+    cluster.patch("pod", "db-0", metadata={"finalizers": ["earlier.example.org/cleanup"]})
+    cluster.back_up()
+    cluster.add_pod("db-1", owner=owner)
+    cluster.patch("pod", "db-1", metadata={"finalizers": ["earlier.example.org/cleanup", "later.example.org/cleanup"]})
+    unknown = {"apiVersion": "karpenter.sh/v1", "kind": "Fleet", "metadata": {"name": "a", "uid": "1"}}
+    cluster.create("node", "a", owner=unknown, metadata={"finalizers": ["later.example.org/drain"]})
+    cluster.restore()
+    assert cluster.get("pod", "db-1")["metadata"]["finalizers"] == ["earlier.example.org/cleanup"]
+    assert not {"finalizers", "ownerReferences"} & cluster.get("node", "a")["metadata"].keys()
+
+
+def test_runaway_jobs_are_removed_and_counted_but_a_migration_stays(cluster):
+    cluster.back_up()
+    for name in ("migration", "report-0"):
+        cluster.create("job", name, spec=JOB)
+        cluster.finish(name)
+    key = f"/registry/jobs/{cluster.namespace}/report-".encode()
+
+    async def copy(client):
+        (job,) = (await client.read_page(key + b"0", range_end=b"")).keys
+        for number in range(1, 300):
+            await client.put(key + b"%d" % number, job.value)
+
+    cluster.call(copy)
+    assert list_findings(cluster.restore()) == {"runaways-removed": [f"300 Jobs named {cluster.namespace}/report-*"]}
+    assert _list_names(cluster, "job") == ["migration"]
+
+
+@pytest.mark.parametrize(("image", "expected"), [("c", ["cleanup-1"]), ("bad", [])])
+def test_running_job_of_a_cron_job_stays_unless_its_template_is_rewound(cluster, image, expected):
+    owner = cluster.create("cronjob", "cleanup", spec={"schedule": "@daily", "jobTemplate": {"spec": JOB}})
+    cluster.back_up()
+    template = {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}
+    cluster.patch("cronjob", "cleanup", spec={"schedule": "@hourly", "jobTemplate": {"spec": template}})
+    cluster.create("job", "cleanup-1", owner=owner, spec=JOB)
+    cluster.restore()
+    assert _list_names(cluster, "job") == expected
+
+
+def test_edits_are_named_by_their_writer_whatever_their_domain_is(cluster):
+    reflector = "projectcalico.org/RouteReflectorClusterID"
+    cluster.create("node", "a", metadata={"annotations": {reflector: "244.0.0.1"}})
+    cluster.back_up()
+    with cluster.acting_as("calico-node"):
+        cluster.patch("node", "a", metadata={"annotations": {"projectcalico.org/IPv4Address": "10.0.0.1/24"}})
+    cluster.patch(
+        "node", "a", metadata={"annotations": {reflector: None}, "labels": {"topology.kubernetes.io/zone": "b"}}
+    )
+    assert cluster.restore().edits == (
+        f"node/a: label topology.kubernetes.io/zone added, annotation {reflector} removed",
+    )
+
+
+def test_each_step_keeps_less_until_the_objects_fit(cluster):
+    def restore(quota_bytes):
+        summary = cluster.restore(quota_bytes=quota_bytes)
+        kept = [name for kind, name in objects if cluster.get(kind, name)]
+        cluster.rewind_to(latest)
+        return summary.step, bool(summary.step_because), kept
+
+    def build_padding(size_bytes):
+        return {"annotations": {"padding": "x" * size_bytes}}
+
+    stateful_set = cluster.add_stateful_set("db")
+    replica_set = cluster.create("replicaset", "web", spec=build_workload("web"))
+    cluster.back_up()
+    objects = [("node", "new"), ("pod", "db-0"), ("pod", "web-a")]
+    cluster.add_node("new")
+    for name, owner, size_bytes in (("db-0", stateful_set, 50_000), ("web-a", replica_set, 200_000)):
+        cluster.add_pod(name, owner=owner)
+        cluster.patch("pod", name, metadata=build_padding(size_bytes))
+    latest = cluster.call(lambda client: client.read_revision())
+    assert [restore(quota_bytes) for quota_bytes in (1_000_000, 200_000, 50_000)] == [
+        (0, False, ["new", "db-0", "web-a"]),
+        (1, True, ["new", "db-0"]),
+        (2, True, ["new"]),
+    ]
+    with pytest.raises(RefusedError, match="quota"):
+        cluster.restore(quota_bytes=1)

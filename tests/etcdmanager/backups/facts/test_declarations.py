@@ -1,0 +1,203 @@
+"""Check the conventions for all kinds on objects that a real API server stored: status, locks and autoscalers."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.etcdmanager.backups.facts.cluster import build_workload
+from tests.etcdmanager.backups.facts.rewinding import list_findings
+
+pytestmark = [pytest.mark.etcd, pytest.mark.kubernetes]
+
+START = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def _annotate(cluster, kind, name, **annotations):
+    return cluster.patch(kind, name, metadata={"annotations": annotations})
+
+
+def _get_annotations(cluster, kind, name):
+    return cluster.get(kind, name)["metadata"].get("annotations")
+
+
+def _renew(cluster, kind, name, holder, seconds):
+    for second in seconds:
+        _annotate(cluster, kind, name, leader=holder, renewTime=(START + timedelta(seconds=second)).isoformat())
+
+
+def _scale(cluster, manager, replicas):
+    with cluster.acting_as(manager):
+        cluster.patch("deployment", "web/scale", spec={"replicas": replicas})
+
+
+def _add_autoscaler(cluster, owner=None):
+    target = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
+    cluster.create("hpa", "web", owner=owner, spec={"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 30})
+
+
+@pytest.mark.parametrize(("size", "generation"), [(1, 1), (2, 3)])
+def test_custom_resource_keeps_its_status_and_a_rewound_spec_is_a_new_generation(cluster, size, generation):
+    cluster.create("database", "db", spec={"size": 1}, status={"primary": "a"})
+    cluster.back_up()
+    cluster.patch("database", "db", spec={"size": size}, metadata={"labels": {"later": "true"}})
+    cluster.set_status("database", "db", {"primary": "b"})
+    summary = cluster.restore()
+    found = cluster.get("database", "db")
+    assert (found["spec"], found["status"]) == ({"size": 1}, {"primary": "b"})
+    assert (found["metadata"]["generation"], found["metadata"].get("labels")) == (generation, None)
+    assert ("Database objects", 1) in {(one.noun, one.count) for one in summary.counts}
+
+
+def test_deployment_keeps_its_status_and_a_rewound_spec_is_a_new_generation(cluster):
+    before = cluster.create("deployment", "web", spec=build_workload("web", image="one"))
+    cluster.back_up()
+    cluster.patch("deployment", "web", spec=build_workload("web", image="two"))
+    status = cluster.set_status("deployment", "web", {"observedGeneration": 2, "replicas": 1})["status"]
+    cluster.restore()
+    found = cluster.get("deployment", "web")
+    assert (found["spec"], found["status"], found["metadata"]["generation"]) == (before["spec"], status, 3)
+
+
+@pytest.mark.parametrize(("has_history", "phase"), [(True, "Succeeded"), (False, "Running")])
+def test_deleted_custom_resource_returns_with_its_last_status_or_is_named(cluster, has_history, phase):
+    cluster.create("database", "import", status={"phase": "Running"})
+    cluster.back_up()
+    cluster.set_status("database", "import", {"phase": "Succeeded"})
+    cluster.remove("database", "import")
+    findings = list_findings(cluster.restore(has_history=has_history))
+    assert cluster.get("database", "import")["status"] == {"phase": phase}
+    named = [f"database/{cluster.namespace}/import (deleted, and its last state is unknown)"]
+    assert findings == ({} if has_history else {"records-rewound": named})
+
+
+@pytest.mark.parametrize("kind", ["endpoints", "configmap", "secret", "database", "serviceaccount"])
+@pytest.mark.parametrize("manager", ["Patroni", "kubectl-annotate"])
+def test_lock_keeps_its_holder_in_any_kind_and_the_edits_of_people_are_rewound(cluster, kind, manager):
+    cluster.create(kind, "lock", metadata={"annotations": {"team": "a"}})
+    with cluster.acting_as(manager):
+        _renew(cluster, kind, "lock", "first", (0, 10))
+        cluster.back_up()
+        _renew(cluster, kind, "lock", "second", range(20, 80, 10))
+    _annotate(cluster, kind, "lock", team="b")
+    findings = list_findings(cluster.restore())
+    annotations = _get_annotations(cluster, kind, "lock")
+    assert (annotations["leader"], annotations["team"]) == ("second", "a")
+    assert findings == {"locks-kept": [f"{kind}/{cluster.namespace}/lock"]}
+
+
+def test_deploys_that_stamp_their_time_are_not_taken_for_a_heartbeat(cluster):
+    with cluster.acting_as("helm"):
+        cluster.create("configmap", "settings", data={"mode": "good"})
+        _renew(cluster, "configmap", "settings", "good", (0,))
+        cluster.back_up()
+        _renew(cluster, "configmap", "settings", "bad", range(60, 600, 60))
+    assert list_findings(cluster.restore()) == {}
+    assert _get_annotations(cluster, "configmap", "settings")["leader"] == "good"
+
+
+def test_heartbeat_in_an_annotation_does_not_protect_its_writers_change_of_the_spec(cluster):
+    cluster.create("database", "db", spec={"size": 3})
+    with cluster.acting_as("operator"):
+        _renew(cluster, "database", "db", "a", (0,))
+        cluster.back_up()
+        _renew(cluster, "database", "db", "a", (10, 20))
+        cluster.patch("database", "db", spec={"size": 0})
+    findings = list_findings(cluster.restore())
+    assert cluster.get("database", "db")["spec"] == {"size": 3}
+    assert findings["records-rewound"] == [f"database/{cluster.namespace}/db (written by operator)"]
+
+
+def test_rarely_written_record_is_kept_with_the_lock_that_has_its_labels_and_writer(cluster):
+    with cluster.acting_as("Patroni"):
+        for name, scope in (("pg", "pg"), ("pg-sync", "pg"), ("other", "other")):
+            cluster.create("endpoints", name, labels={"scope": scope}, metadata={"annotations": {"standby": "a"}})
+        _renew(cluster, "endpoints", "pg", "a", (0,))
+        cluster.back_up()
+        _renew(cluster, "endpoints", "pg", "b", (10, 20))
+        for name in ("pg-sync", "other"):
+            _annotate(cluster, "endpoints", name, standby="b")
+    findings = list_findings(cluster.restore())
+    assert [_get_annotations(cluster, "endpoints", name)["standby"] for name in ("pg-sync", "other")] == ["b", "a"]
+    assert findings["records-rewound"] == [f"endpoints/{cluster.namespace}/other (written by Patroni)"]
+
+
+@pytest.mark.parametrize(("manager", "primary"), [("operator", "db-1"), ("kubectl-patch", "db-0")])
+def test_field_that_names_another_pod_is_kept_if_a_program_wrote_it_and_is_named_otherwise(cluster, manager, primary):
+    owner = cluster.add_stateful_set("db")
+    for name in ("db-0", "db-1"):
+        cluster.add_pod(name, owner=owner)
+    with cluster.acting_as(manager):
+        cluster.create("service", "db", spec={"selector": {"pod-name": "db-0"}, "ports": [{"port": 80}]})
+        cluster.create("configmap", "db", data={"url": "postgres://db-0.db:5432"})
+        cluster.back_up()
+        cluster.patch("service", "db", spec={"selector": {"pod-name": "db-1"}})
+        cluster.patch("configmap", "db", data={"url": "postgres://db-1.db:5432"})
+    ((finding, names),) = list_findings(cluster.restore()).items()
+    assert cluster.get("service", "db")["spec"]["selector"] == {"pod-name": primary}
+    assert cluster.get("configmap", "db")["data"] == {"url": f"postgres://{primary}.db:5432"}
+    assert (finding, len(names)) == ("locks-kept" if manager == "operator" else "records-rewound", 2)
+
+
+def test_lease_keeps_its_holder_but_not_a_longer_duration_and_a_deleted_one_returns_free(cluster):
+    for name in ("moved", "deleted"):
+        cluster.create("lease", name, spec={"holderIdentity": "a", "leaseDurationSeconds": 15})
+    cluster.back_up()
+    cluster.patch("lease", "moved", spec={"holderIdentity": "b", "leaseDurationSeconds": 86400})
+    cluster.remove("lease", "deleted")
+    cluster.restore()
+    assert cluster.get("lease", "moved")["spec"] == {"holderIdentity": "b", "leaseDurationSeconds": 15}
+    assert cluster.get("lease", "deleted")["spec"] == {"leaseDurationSeconds": 15}
+
+
+@pytest.mark.parametrize(
+    ("has_autoscaler", "first", "second", "later", "expected"),
+    [
+        (True, "kube-controller-manager", "kube-controller-manager", 20, 20),
+        (True, "kube-controller-manager", "kube-controller-manager", 2, 2),
+        (True, "kube-controller-manager", "kubectl", 0, 5),
+        (True, "kube-controller-manager", "kubectl", 1000, 30),
+        (False, "proportional-autoscaler", "proportional-autoscaler", 9, 9),
+        (False, "kubectl", "kube-controller-manager", 20, 5),
+        (False, "kubectl", "downscaler", 1, 5),
+        (False, "kubectl", "kubectl", 20, 5),
+    ],
+)
+def test_replicas_stay_only_if_an_autoscaler_of_the_backup_has_written_them(
+    cluster, has_autoscaler, first, second, later, expected
+):
+    cluster.create("deployment", "web", spec=build_workload("web"))
+    if has_autoscaler:
+        _add_autoscaler(cluster)
+    _scale(cluster, first, 5)
+    cluster.back_up()
+    _scale(cluster, second, later)
+    findings = list_findings(cluster.restore())
+    assert cluster.get("deployment", "web")["spec"]["replicas"] == expected
+    assert ("replicas-kept" in findings, "records-rewound" in findings) == (
+        expected != 5,
+        expected == 5 and second != "kubectl",
+    )
+
+
+def test_replicas_that_a_bad_edit_of_the_autoscaler_has_cut_come_back(cluster):
+    cluster.create("deployment", "web", spec=build_workload("web"))
+    _add_autoscaler(cluster)
+    _scale(cluster, "kube-controller-manager", 20)
+    cluster.back_up()
+    cluster.patch("hpa", "web", spec={"maxReplicas": 2})
+    _scale(cluster, "kube-controller-manager", 2)
+    cluster.restore()
+    assert cluster.get("deployment", "web")["spec"]["replicas"] == 20
+
+
+@pytest.mark.parametrize(("has_owner", "expected"), [(True, 4), (False, 0)])
+def test_count_of_zero_is_declared_unless_the_autoscaler_belongs_to_another_program(cluster, has_owner, expected):
+    cluster.create("deployment", "web", spec=build_workload("web"))
+    _add_autoscaler(cluster, owner=cluster.create("database", "scaler") if has_owner else None)
+    _scale(cluster, "keda" if has_owner else "kubectl", 0)
+    cluster.back_up()
+    _scale(cluster, "kube-controller-manager", 4)
+    cluster.restore()
+    assert cluster.get("deployment", "web")["spec"]["replicas"] == expected
