@@ -161,8 +161,8 @@ async def measure_restore(group: ManagerGroup, words: list[str]) -> Figures:
             last_read = time.monotonic()
         await asyncio.sleep(0.2)
     receipt = finishing.result()
-    peak_kib = int(re.search(r"VmHWM:\s*(\d+)", (proc / "status").read_text())[1])
     await group.wait_for_pre_restore_backup(receipt, within=300)
+    peak_kib = int(re.search(r"VmHWM:\s*(\d+)", (proc / "status").read_text())[1])
     counts = receipt.kept.counts if receipt.kept else ()
     return Figures(
         outage_seconds=round(outage, 1),

@@ -33,7 +33,10 @@ _MESSAGES = {
     ),
     "controllers-stopped": ("Later versions of controllers that are stopped at once", ""),
     "pods-replaced": ("Newer pods that are replaced, because they do not work", ""),
-    "locks-kept": ("Locks and heartbeats that keep their latest state", ""),
+    "locks-kept": (
+        "Locks and heartbeats that keep their latest state",
+        "none is needed, unless one also holds a setting that you want to undo",
+    ),
     "replicas-kept": ("Autoscaled workloads that keep their replicas", ""),
 }
 #: A manager of 0.6.0 rewinds the objects of these findings, or leaves their pods alone.

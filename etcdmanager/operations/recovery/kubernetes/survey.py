@@ -42,7 +42,7 @@ from etcdmanager.stored.backups.verifying.verify import VerifiedBackup
 from etcdmanager.stored.control.receipt import RestoreReceipt
 
 #: The longest time by which the rules for kept objects delay a restore, once both sides have responded.
-_PREVIEW_SECONDS = 60.0
+_PREVIEW_SECONDS = 90.0
 #: The object history is read too if the running cluster has not responded after this long.
 _LIVE_HEAD_START_SECONDS = 1.0
 #: A larger backup is downloaded only if there is another sign of Kubernetes, so that a plain etcd loses no time.

@@ -14,28 +14,32 @@ _WRITING_VERBS = frozenset({"*", "create", "update", "patch", "delete", "deletec
 _HARMLESS_RESOURCES = frozenset({"events", "leases", "endpoints", "endpointslices", "certificatesigningrequests"})
 
 
-def is_controller(states: States, namespace: str, spec: Any) -> bool:
+def is_controller(states: States, namespace: str, spec: Any, *, is_stateless: bool) -> bool:
     """Return True if pods with this spec may change the restored objects, and can all be stopped at once.
 
-    A pod with a disk has data, and one on the host's network serves its machine. Patroni and the network plugins are
-    such pods, so they are replaced gradually although they write objects.
+    A pod with a disk has data, and one on the host's network serves its machine. The members of a database write their
+    locks, but only in their own namespace. Patroni and the network plugins are therefore replaced gradually.
     """
     has_disk = any(volume.source.persistentVolumeClaim.claimName for volume in spec.volumes)
-    return not (has_disk or spec.hostNetwork) and may_write(states, namespace, spec)
+    return not (has_disk or spec.hostNetwork) and may_write(states, namespace, spec, everywhere=not is_stateless)
 
 
-def may_write(states: States, namespace: str, spec: Any) -> bool:
+def may_write(states: States, namespace: str, spec: Any, *, everywhere: bool = False) -> bool:
     """Return True if the service account of pods with this spec may change declarations."""
     user = f"system:serviceaccount:{namespace}:{spec.serviceAccountName or 'default'}"
     subjects = {user, f"system:serviceaccounts:{namespace}", "system:serviceaccounts"}
-    return not states.derive(_list_writing_subjects).isdisjoint(subjects)
+    kinds = (Kind.CLUSTER_BINDING,) if everywhere else (Kind.CLUSTER_BINDING, Kind.BINDING)
+    grants = states.derive(_list_grants)
+    return any((kind, subject) in grants for kind in kinds for subject in subjects)
 
 
-def _list_writing_subjects(states: States) -> frozenset[str]:
-    return frozenset(_iter_writing_subjects(states))
+def _list_grants(states: States) -> frozenset[tuple[Kind, str]]:
+    return frozenset(_iter_grants(states))
 
 
-def _iter_writing_subjects(states: States) -> Iterator[str]:
+def _iter_grants(states: States) -> Iterator[tuple[Kind, str]]:
+    """Yield the kind and the subject of each binding that allows writes."""
+
     @cache
     def is_writing(kind: Kind, name: str) -> bool:
         role = states.backup[kind].get(name)
@@ -50,7 +54,7 @@ def _iter_writing_subjects(states: States) -> Iterator[str]:
         if is_writing(*role):
             for subject in body.subjects:
                 account = f"system:serviceaccount:{subject.namespace or binding.namespace}:{subject.name}"
-                yield account if subject.kind == "ServiceAccount" else subject.name
+                yield binding.kind, account if subject.kind == "ServiceAccount" else subject.name
 
 
 def _allows_writes(rule: Any) -> bool:

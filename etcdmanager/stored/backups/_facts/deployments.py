@@ -84,7 +84,8 @@ def _continues_gradually(states: States, controller: KubeObject, replica_sets: S
 
 
 def _runs_controller(states: States, workload: KubeObject) -> bool:
-    return is_controller(states, workload.namespace, workload.body.spec.template.spec)
+    spec = workload.body.spec.template.spec
+    return is_controller(states, workload.namespace, spec, is_stateless=workload.kind is not Kind.STATEFUL_SET)
 
 
 def _limit_replicas(controller: KubeObject, replica_set: KubeObject) -> KubeObject:

@@ -30,6 +30,7 @@ from etcdmanager.stored.backups._facts.volumes import list_claim_names, list_swi
 _TOKEN_LEEWAY = timedelta(minutes=10)
 #: A Job counts a deleted pod as a failure only if the pod has this finalizer.
 _JOB_FINALIZER = "batch.kubernetes.io/job-tracking"
+_STARTING = frozenset({"", "ContainerCreating", "PodInitializing"})
 
 
 class _Fate(Enum):
@@ -118,7 +119,12 @@ class _Judge:
         if version is Version.SAME:
             return _Fate.KEEP
         stays = version is not None
-        if (is_controller if stays else may_write)(states, pod.namespace, pod.body.spec):
+        spec = pod.body.spec
+        if stays:
+            is_dangerous = is_controller(states, pod.namespace, spec, is_stateless=owner.kind == "ReplicaSet")
+        else:
+            is_dangerous = may_write(states, pod.namespace, spec)
+        if is_dangerous:
             states.findings["controllers-stopped"].add(name_workload(states, pod))
             return _Fate.REVOKE
         if version is Version.LATER:
@@ -134,11 +140,19 @@ class _Judge:
             return False
         if not pod.pod.restarts:
             # A Job replaces a pod that has not begun its work. Another controller may fail its workflow instead.
-            return owner.kind == "Job" and pod.pod.phase == "Pending"
+            return pod.pod.phase == "Pending" and (owner.kind == "Job" or _cannot_start(self._states, pod))
         # A token names the UID of its ServiceAccount.
         accounts = self._recreated_accounts
         has_invalid_token = bool(accounts) and f"{pod.namespace}/{pod.body.spec.serviceAccountName}" in accounts
         return has_invalid_token or not pod.pod.is_ready
+
+
+def _cannot_start(states: States, pod: KubeObject) -> bool:
+    """Return True if kubelet reports an error for a pending pod, or if its namesake in the backup had other images."""
+    old = states.backup[Kind.POD].get(pod.name)
+    status = pod.body.status
+    reasons = {one.state.waiting.reason for one in (*status.initContainerStatuses, *status.containerStatuses)}
+    return bool(reasons - _STARTING) or (old is not None and old.pod.images != pod.pod.images)
 
 
 def _apply_fate(pod: KubeObject, fate: _Fate, now: datetime) -> KubeObject | None:

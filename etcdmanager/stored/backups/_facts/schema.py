@@ -46,7 +46,11 @@ _MESSAGES = {
     "PodVolume": "name:1:string source:2:PodVolumeSource",
     "PodVolumeSource": "secret:6:Named persistentVolumeClaim:10:ClaimSource configMap:19:LocalReference",
     "ClaimSource": "claimName:1:string",
-    "PodStatus": "phase:1:string conditions:2:*Condition",
+    "PodStatus": """phase:1:string conditions:2:*Condition containerStatuses:8:*ContainerStatus
+        initContainerStatuses:10:*ContainerStatus""",
+    "ContainerStatus": "state:2:ContainerState",
+    "ContainerState": "waiting:1:Waiting",
+    "Waiting": "reason:1:string",
     "Volume": "metadata:1:Metadata spec:2:VolumeSpec status:3:Phase",
     "VolumeSpec": "source:2:VolumeSource claimRef:4:Reference persistentVolumeReclaimPolicy:5:string",
     "VolumeSource": "gcePersistentDisk:1:Named awsElasticBlockStore:2:Named csi:22:CsiSource",

@@ -83,7 +83,9 @@ def read_survey(file: IO[bytes], *, size_bytes: int) -> DatabaseSurvey:
             elif size:
                 live.pop(read_key_field(data, at, size), None)
         encrypted = set()
-        for key, (at, size) in live.items():
+        for number, (key, (at, size)) in enumerate(live.items(), 1):
+            if number % 1000 == 0:
+                data.madvise(mmap.MADV_DONTNEED)  # Otherwise the whole file counts as resident memory.
             after_key = at + len(key)
             start = data.find(_ENCRYPTED, after_key, min(at + size, after_key + _BEFORE_VALUE_BYTES + len(_ENCRYPTED)))
             if start >= 0:
@@ -116,7 +118,11 @@ def _contains(database: Path, key: bytes) -> bool:
     step = 8 << 20
     with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         # A search holds the interpreter lock, so each one is kept short.
-        return any(data.find(key, at, at + step + len(key)) >= 0 for at in range(0, len(data), step))
+        for at in range(0, len(data), step):
+            if data.find(key, at, at + step + len(key)) >= 0:
+                return True
+            data.madvise(mmap.MADV_DONTNEED)
+    return False
 
 
 def disable_auth(file: IO[bytes], *, size_bytes: int) -> None:

@@ -66,6 +66,24 @@ def test_later_version_that_only_serves_keeps_running_and_is_named(cluster, reso
     assert (_list_names(cluster, "pod"), _get_deletion(cluster, "web-two-a")) == (["web-two-a"], None)
 
 
+def test_later_members_of_a_database_keep_running_although_they_write_their_lock(cluster):
+    _allow(cluster, "configmaps")
+    owner = cluster.add_stateful_set("db")
+    cluster.back_up()
+    cluster.add_pod("db-0", owner=owner, labels={"controller-revision-hash": "later"})
+    assert list_findings(cluster.restore()) == {"later-versions": [f"statefulset/{cluster.namespace}/db"]}
+
+
+@pytest.mark.parametrize(("reason", "is_replaced"), [("ImagePullBackOff", True), ("ContainerCreating", False)])
+def test_pending_pod_of_a_workflow_is_replaced_only_if_it_cannot_start(cluster, reason, is_replaced):
+    owner = cluster.create("database", "import")
+    cluster.back_up()
+    status = {"phase": "Pending", "containerStatuses": [{"name": "c", "state": {"waiting": {"reason": reason}}}]}
+    cluster.add_pod("import-step", owner=owner, restartPolicy="Never", status=status)
+    cluster.restore()
+    assert bool(_get_deletion(cluster, "import-step")) is is_replaced
+
+
 def test_pods_of_the_backup_return_if_a_later_version_does_not_work(cluster):
     _add_version(cluster, _deploy_after_backup(cluster), "two", status=NOT_READY)
     cluster.restore()
