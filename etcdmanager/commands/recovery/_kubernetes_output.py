@@ -82,7 +82,8 @@ def format_impact(impact: RestoreImpact) -> list[str]:
     """Return the lines that say what a restore loses and what it keeps."""
     return [
         *_format_comparison(impact),
-        *(_format_plan(impact) if impact.keeps_latest else [f"The restore is exact, because {impact.exact_because}."]),
+        _format_kind_of_restore(impact),
+        *_format_findings(impact.decisions, (), limit=_MAX_EDITS),
         *_format_edits("These edits since the backup are NOT undone, unless you add --exact:", impact.edits),
     ]
 
@@ -218,9 +219,11 @@ def _format_comparison(impact: RestoreImpact) -> list[str]:
     return [title, *_format_findings(impact.changes, impact.not_checked)]
 
 
-def _format_plan(impact: RestoreImpact) -> list[str]:
+def _format_kind_of_restore(impact: RestoreImpact) -> str:
+    if not impact.keeps_latest:
+        return f"The restore is exact, because {impact.exact_because}."
     kept = _KEPT if impact.survivors is None else _format_counts(impact.survivors) or "nothing that differs"
-    return [f"Kept in their latest state: {kept}.", *_format_findings(impact.decisions, (), limit=_MAX_EDITS)]
+    return f"Kept in their latest state: {kept}."
 
 
 def _format_kept(kept: KeptObjects, planned: RestoreImpact) -> list[str]:

@@ -58,7 +58,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--exact",
         action="store_true",
-        help="also rewind the Kubernetes objects that record machines and disks, for example after a break-in",
+        help="also rewind Kubernetes' record of machines, disks, pods and locks, for example after a break-in",
     )
     rules = parser.add_argument_group("overriding safety rules")
     rules.add_argument(

@@ -53,7 +53,7 @@ RESTORE_PHASES: Mapping[str, str] = MappingProxyType(
         "fence": "cut the old cluster off from its clients",
         "commit": "swap the data directories and start etcd",
         "verify": "compare hashes, key count and revision of all members",
-        "keep": "write the latest state of the objects that record machines and disks",
+        "keep": "write the latest state of machines, disks, pods, locks and status",
         "open": "wait until the controllers have exited, then serve clients again",
         "done": "finished",
     }

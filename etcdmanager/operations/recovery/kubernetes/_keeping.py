@@ -45,6 +45,18 @@ _NEED_RECORDS = ("locks-kept", "replicas-kept", "controllers-stopped", "pods-rep
 
 def add_prediction(impact: RestoreImpact, kept: KeptObjects, *, can_keep_records: bool) -> RestoreImpact:
     """Add the expected outcome of keeping objects to a plan."""
+    if not impact.keeps_latest:
+        rewound = (
+            Concern(
+                id="locks-rewound",
+                summary="A DATABASE MAY FAIL OVER BACKWARDS: locks and records of a primary are rewound",
+                objects=one.objects,
+                fix="if a primary has moved since the backup, first switch back to the backup's, or stop the others",
+            )
+            for one in kept.findings
+            if one.id == "locks-kept"
+        )
+        return replace(impact, decisions=tuple(rewound))
     if kept.failure:
         return replace(impact, keeps_latest=False, exact_because=kept.failure)
     if can_keep_records:

@@ -40,8 +40,8 @@ class Preview:
 
     #: The keys of the declarations that were deleted since the backup.
     returned: tuple[bytes, ...] = ()
-    #: None if the restore is exact anyway.
-    kept: KeptObjects | None = None
+    #: For an exact restore, this shows the locks that it rewinds.
+    kept: KeptObjects = KeptObjects()  # noqa: RUF009 - frozen
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,13 +83,14 @@ class Previewer:
         backup = Side(FileSource(self.backup), cipher, headers)
         latest = Side(values, cipher, headers)
         if revision <= self.backup.revision or not is_same_cluster(backup, latest):
-            return Preview(kept=KeptObjects(source=source) if self.keeps_latest else None)
+            return Preview(kept=KeptObjects(source=source))
         now = datetime.now(UTC)
         states = compare(backup, latest, step=RECORDS, now=now)
         preview = Preview(returned=list_returned(states.backup, states.latest))
         del states
         if not self.keeps_latest:
-            return preview
+            locks = merge(backup, latest, read_history=lambda _: {}, room=Room(), now=now, first_step=RECORDS)
+            return replace(preview, kept=locks.summary)
 
         def read_history(keys: set[bytes]) -> History:
             backups = self.target.backups

@@ -249,8 +249,7 @@ def _add_preview(survey: KubernetesSurvey, unpacked: UnpackedBackup, *, can_keep
     if (preview := attempt.wait(time.monotonic() + _PREVIEW_SECONDS)) is None:
         unknown = [f"the objects and edits that survive; {attempt.error}"] if impact.keeps_latest else []
         return replace(survey, impact=replace(impact, not_checked=(*impact.not_checked, *unknown)))
-    if preview.kept is not None:
-        impact = add_prediction(impact, preview.kept, can_keep_records=can_keep_records)
+    impact = add_prediction(impact, preview.kept, can_keep_records=can_keep_records)
     return _update_findings(replace(survey, impact=impact, returned=preview.returned))
 
 

@@ -110,6 +110,7 @@ class _Applier:
         facts = changes if is_relative else judged.facts
         if facts:
             self._states.findings["locks-kept"].add(str(old))
+            self._states.lock_holders.update(one.writer.name for one in facts if not one.writer.is_tool)
         if not is_relative:
             self._locks |= {family for change in facts if (family := _find_family(old, [change])) != _NO_FAMILY}
             family = _NO_FAMILY if facts else _find_family(old, changes)

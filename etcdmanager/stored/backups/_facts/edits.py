@@ -42,14 +42,14 @@ def find_edits(states: States) -> Iterator[str]:
         backup = states.backup[kind]
         later = (one for one in states.iter_later(kind, states.result[kind]) if one.name in backup)
         for new in sorted(later, key=lambda one: one.name):
-            if changes := _describe_changes(backup[new.name], new):
+            if changes := _describe_changes(states, backup[new.name], new):
                 yield f"{noun}/{new.name}: {', '.join(changes)}"
     for pod in states.iter_later(Kind.POD, states.result[Kind.POD]):
         if pod.pod.revision and not pod.is_terminating and _is_never_updated(states, pod):
             yield f"pod/{pod.name}: revision changed, until you delete the pod"
 
 
-def _describe_changes(old: KubeObject, new: KubeObject) -> list[str]:
+def _describe_changes(states: States, old: KubeObject, new: KubeObject) -> list[str]:
     """Describe the changes without their values, because an annotation can hold a secret."""
     if old.is_opaque or new.is_opaque:
         return []
@@ -60,6 +60,8 @@ def _describe_changes(old: KubeObject, new: KubeObject) -> list[str]:
     then = _list_settings(old, is_replaced=old.uid != new.uid)
     now = _list_settings(new, is_replaced=old.uid != new.uid)
     for change in () if new.kind is Kind.VOLUME else filter(_is_edit, list_changes(old, new)):
+        if new.kind is Kind.POD and change.writer.name in states.lock_holders - {""}:
+            continue
         name = f"{change.path[1].removesuffix('s')} {change.path[2]}"
         then[name] = change.old
         now[name] = change.new

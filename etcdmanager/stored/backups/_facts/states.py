@@ -31,6 +31,8 @@ class States:
     now: datetime
     #: The objects that the operator must know about, by the IDs in docs/reference/etcd-manager.md.
     findings: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    #: The field managers that hold locks. Their marks on pods, such as a role, are not edits.
+    lock_holders: set[str] = field(default_factory=set)
     _derived: dict[object, Any] = field(default_factory=dict)
 
     def derive(self, compute: Callable[[States], _Value]) -> _Value:
