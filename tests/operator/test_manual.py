@@ -18,6 +18,7 @@ from tests.support.transcripts import elide
 #: The cluster is younger than the hour that `log` covers.
 YOUNG_HISTORY = "history is incomplete before"
 #: A write is attributed to its field manager only if it was recorded promptly.
+KEPT_COUNTS = "(?<=Kept in their latest state: ).*"
 WRITER = r"  (–|kube[\w-]+)$"
 #: Only a slow undelete prints its steps, which start in lower case.
 UNDELETE_PROGRESS = "^(?!create )[a-z]"
@@ -115,7 +116,7 @@ def undelete(shell: Shell, deletion: tuple[str, str]) -> None:
 def restore(shell: Shell) -> None:
     plan = shell.run("etcd-manager restore-backup latest", code=4, until="compared with the running cluster: no")
     # The wording depends on whether the leader has reported its revision since the backup.
-    shell.show("restore-plan", plan, varies=["(?<=2 compare).*", "(?<=is healthy, and )[^;]*"])
+    shell.show("restore-plan", plan, varies=["(?<=2 compare).*", "(?<=is healthy, and )[^;]*", KEPT_COUNTS])
     line, output = shell.run(find_printed_command(plan[1], "To proceed:").text)
     shell.show("restore-run", (line, elide(output, "^(?! ✓|Restored|Undo|The restore succeeded)")))
     assert read_image(shell) == "nginx:1.27"
