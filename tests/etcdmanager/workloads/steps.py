@@ -242,15 +242,18 @@ def change_machines(choices: random.Random, api: Client, machines: Machines, new
         return f"add {new_name}"
     api.acting_as("kubectl").patch("Node", old_name, {"spec": {"unschedulable": True}})
 
+    remaining = []
+
     def evict() -> bool:
         processes = [one for one in machines.list_processes() if one.pod["spec"]["nodeName"] == old_name]
-        remaining = [one for one in processes if one.labels.get("app") != "logs"]
+        remaining[:] = [one for one in processes if one.labels.get("app") != "logs"]
         for process in remaining:
             if not process.terminated.is_set():
                 api.within(process.namespace).delete("Pod", process.name)
         return not remaining
 
-    assert poll(evict, interval_seconds=1)
+    # The deletions compete with the requests of all histories.
+    assert poll(evict, 240, interval_seconds=1), [(one.namespace, one.name, one.phase) for one in remaining]
     machines.power_off(old_name)
     assert poll(lambda: not api.find("Node", old_name))
     return f"add {new_name}, and drain and terminate {old_name}"
