@@ -14,10 +14,11 @@ from itertools import chain, islice
 from etcdmanager.stored.backups._facts.declarations import iter_changed, needs_history
 from etcdmanager.stored.backups._facts.jobs import is_finished
 from etcdmanager.stored.backups._facts.kinds import RECORDS, Kind, find_kind
-from etcdmanager.stored.backups._facts.objects import KubeObject, Side
+from etcdmanager.stored.backups._facts.objects import Cipher, KubeObject, Side
 from etcdmanager.stored.backups._facts.sources import MemorySource
 from etcdmanager.stored.backups._facts.states import State, States
 from etcdmanager.stored.backups._facts.table import DECLARED_KINDS, KEPT_KINDS
+from etcdmanager.stored.backups.formats.keyspace import StoredValue
 
 #: The last values of deleted keys, oldest first. A key has none if it was deleted as the backup has it.
 History = Mapping[bytes, Sequence[bytes]]
@@ -90,20 +91,20 @@ def list_history_keys(states: States) -> set[bytes]:
     return {old.key for old in islice(most_important_first, _MAX_HISTORY_KEYS)}
 
 
-def add_history(states: States, history: History) -> States:
+def add_history(states: States, history: History, cipher: Cipher) -> States:
     """Return the states with each deleted object as it was before its deletion began."""
     final: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    chosen: dict[KubeObject, StoredValue] = {}
     for key, values in sorted(history.items()):
         kind = find_kind(key)
         old = states.backup[kind][kind.get_name(key)]
-        stored = old.side.source.read(key)
-        sources = (MemorySource(replace(stored, value=value, version=stored.version + len(values))) for value in values)
-        decoded = (KubeObject(kind, old.name, Side(source, old.side.cipher)) for source in sources)
-        versions = [one for one in decoded if not one.header.is_corrupt and one.uid == old.uid]
-        if versions:
-            final[kind][old.name] = next((one for one in reversed(versions) if not one.is_terminating), versions[0])
-        elif not values:
+        if not values:
             final[kind][old.name] = old
+        elif value := _choose_final_value(old, values):
+            chosen[old] = value
+    side = Side(MemorySource(*chosen.values()), cipher)
+    for old in chosen:
+        final[old.kind][old.name] = KubeObject(old.kind, old.name, side)
     return replace(states, final=final)
 
 
@@ -121,6 +122,19 @@ def list_returned(backup: State, latest: State) -> tuple[bytes, ...]:
         and (new is None or new.is_terminating)
         and not (old.is_terminating or old.controller or name.startswith(("ipaddresses/", "peerserverleases/")))
     )
+
+
+def _choose_final_value(old: KubeObject, values: Sequence[bytes]) -> StoredValue | None:
+    stored = old.side.source.read(old.key)
+    chosen = None
+    for value in reversed(values):
+        candidate = replace(stored, value=value, version=stored.version + len(values))
+        version = KubeObject(old.kind, old.name, Side(MemorySource(candidate), old.side.cipher))
+        if not version.header.is_corrupt and version.uid == old.uid:
+            chosen = candidate
+            if not version.is_terminating:
+                break
+    return chosen
 
 
 def _is_covered(backup: State, kind: Kind, name: str, step: int) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from etcdmanager.stored.backups._facts import locks
 from etcdmanager.stored.backups._facts.endpoints import follows_pods
-from etcdmanager.stored.backups._facts.fields import Change, combine, list_changes, read_part
+from etcdmanager.stored.backups._facts.fields import Change, combine, list_changes, read_generation, read_part
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.scaling import Autoscalers, is_replica_count
@@ -44,11 +44,7 @@ def iter_changed(states: States, kind: Kind) -> Iterator[KubeObject]:
 
 def needs_history(old: KubeObject) -> bool:
     """Return True if the last version of a deleted object may have facts that the backup lacks."""
-    if old.is_terminating:
-        return False
-    if old.document is not None and read_part(old, "status"):
-        return True
-    return locks.may_be_lock(old)
+    return not old.is_terminating and (old.header.has_status or locks.may_be_lock(old))
 
 
 class _Applier:
@@ -67,6 +63,9 @@ class _Applier:
             states.findings["records-rewound"].add(f"{old} (deleted, and its last state is unknown)")
         if new is None:
             return old
+        # Usually only the status has changed. The headers show that, so nothing is decoded behind the fence.
+        if old.header.declaration is not None and old.header.declaration == new.header.declaration:
+            return new
         if old.is_opaque or new.is_opaque or old.api_version != new.api_version:
             if locks.is_written_often(old, new):
                 states.findings["records-rewound"].add(f"{old} (written often, but cannot be compared)")
@@ -145,12 +144,8 @@ def _takes_status(old: KubeObject, new: KubeObject) -> bool:
     if old.kind is Kind.SERVICE and old.body.spec.type != new.body.spec.type:
         return False
     return any(read_part(old, part) != read_part(new, part) for part in ("status", "spec")) or (
-        _get_generation(old) != _get_generation(new)
+        read_generation(old) != read_generation(new)
     )
-
-
-def _get_generation(one: KubeObject) -> object:
-    return one.body.metadata.generation if one.document is None else one.document["metadata"].get("generation")
 
 
 def _restart_rollout(old: KubeObject, new: KubeObject, result: KubeObject) -> KubeObject:

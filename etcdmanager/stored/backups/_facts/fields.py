@@ -78,6 +78,12 @@ def read_part(one: KubeObject, part: str) -> object:
     return None if message is None else message.SerializeToString(deterministic=True)
 
 
+def read_generation(one: KubeObject) -> int:
+    """Return the number of changes to the spec, or 0 if the kind does not count them."""
+    document = one.document
+    return int(one.body.metadata.generation if document is None else document["metadata"].get("generation", 0))
+
+
 def list_values(one: KubeObject) -> list[Change]:
     """Return all fields that `list_changes` can compare, as if they had just been added."""
     owners = FieldOwners(one)

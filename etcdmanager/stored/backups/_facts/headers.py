@@ -59,9 +59,14 @@ class Header(NamedTuple):
     is_opaque: bool = False
     is_corrupt: bool = False
     size_bytes: int = 0
+    #: The number of times that the object has been written, including its creation. It is 0 after an edit.
+    writes: int = 0
+    #: For a custom resource, whether it has a status, and a hash of all that a manifest can declare.
+    has_status: bool = False
+    declaration: int | None = None
 
 
-def read_message_header(type_name: str, body: Any, *, is_pod: bool, size_bytes: int) -> Header:
+def read_message_header(type_name: str, body: Any, *, is_pod: bool, size_bytes: int, writes: int) -> Header:
     """Return the header of a built-in object."""
     metadata = body.metadata
     references = [(not one.controller, one.apiVersion, one.kind, one.name, one.uid) for one in metadata.ownerReferences]
@@ -73,16 +78,22 @@ def read_message_header(type_name: str, body: Any, *, is_pod: bool, size_bytes: 
         finalizers=tuple(map(intern, metadata.finalizers)),
         pod=_read_pod(body) if is_pod else _NO_POD,
         size_bytes=size_bytes,
+        writes=writes,
     )
 
 
-def read_document_header(document: Mapping[str, Any], *, size_bytes: int) -> Header:
+def read_document_header(document: Mapping[str, Any], *, size_bytes: int, writes: int) -> Header:
     """Return the header of a custom resource. Raise AttributeError, KeyError or TypeError if it is malformed."""
     metadata = document["metadata"]
     references = [
         (not one.get("controller"), one["apiVersion"], one["kind"], one["name"], one["uid"])
         for one in metadata.get("ownerReferences") or ()
     ]
+    declared = {
+        **document,
+        "status": None,
+        "metadata": {name: value for name, value in metadata.items() if name not in {"managedFields", "generation"}},
+    }
     return Header(
         type_name=intern(document.get("kind", "")),
         uid=metadata.get("uid", ""),
@@ -90,6 +101,9 @@ def read_document_header(document: Mapping[str, Any], *, size_bytes: int) -> Hea
         owners=_share_owners(*references),
         finalizers=tuple(map(intern, metadata.get("finalizers") or ())),
         size_bytes=size_bytes,
+        writes=writes,
+        has_status=bool(document.get("status")),
+        declaration=hash(repr(declared)),
     )
 
 

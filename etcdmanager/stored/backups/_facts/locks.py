@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcdmanager.stored.backups._facts.fields import SUBSETS, Change, list_values, read_part
+from etcdmanager.stored.backups._facts.fields import SUBSETS, Change, list_values, read_generation, read_part
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject
 
@@ -64,32 +64,32 @@ def judge_changes(
 
 def may_be_lock(old: KubeObject) -> bool:
     """Return True if a single version has a time that a program may have been renewing."""
-    if old.writes < 2 or old.is_opaque:
+    if old.header.writes < 3 or old.is_opaque:
         return False
     return any(not one.writer.is_tool and _find_time(one.new) for one in list_values(old))
 
 
 def is_written_often(old: KubeObject, new: KubeObject) -> bool:
     """Return True for the only sign of a lock that an opaque object shows."""
-    return new.writes - old.writes >= _MIN_BLIND_BEATS
+    return new.header.writes - old.header.writes >= _MIN_BLIND_BEATS
 
 
 def _is_heartbeat(old: KubeObject, new: KubeObject, change: Change) -> bool:
     if change.old is None or change.new is None or change.path[-1] == _MANIFEST_COPY:
         return False
-    beats = new.writes - old.writes if old.uid == new.uid else new.writes
+    beats = new.header.writes - old.header.writes if old.uid == new.uid else new.header.writes
     # etcd's count includes the writes of the status.
     is_count_exact = not read_part(new, "status")
     if not is_count_exact and change.path[0] == "spec":
-        beats = new.body.metadata.generation - old.body.metadata.generation
+        beats = read_generation(new) - read_generation(old)
         is_count_exact = True
     then = _find_time(change.old)
     seconds = _find_time(change.new) - then if then else 0
     if change.writer.is_tool:
         return is_count_exact and beats >= _MIN_TOOL_BEATS and 0 < seconds <= beats * _MAX_TOOL_BEAT_SECONDS
     if seconds > 0:
-        return (beats > 1 and seconds <= beats * _MAX_BEAT_SECONDS) or old.writes >= _LONG_HISTORY_WRITES
-    is_steady = min(old.writes, beats) >= _MIN_BLIND_BEATS and change.writer.name == change.old_writer.name
+        return (beats > 1 and seconds <= beats * _MAX_BEAT_SECONDS) or old.header.writes >= _LONG_HISTORY_WRITES
+    is_steady = min(old.header.writes, beats) >= _MIN_BLIND_BEATS and change.writer.name == change.old_writer.name
     return is_count_exact and is_steady and 0 < change.writer.time - change.old_writer.time <= beats * _MAX_BEAT_SECONDS
 
 

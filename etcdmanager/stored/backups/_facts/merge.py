@@ -68,7 +68,7 @@ def merge(
     for step in range(first_step, len(KEEP_STEPS)):
         states = compare(backup, latest, step=step, now=now)
         if keys := list_history_keys(states):
-            states = add_history(states, read_history(keys))
+            states = add_history(states, read_history(keys), backup.cipher)
         apply_rules(states)
         differences = dict(_iter_differences(states))
         size_bytes = sum(one.header.size_bytes for one in differences.values() if one)

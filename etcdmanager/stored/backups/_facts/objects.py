@@ -100,11 +100,6 @@ class KubeObject:
         return self.side.decode(self).api_version
 
     @property
-    def writes(self) -> int:
-        """The number of times that the object has been written, including its creation."""
-        return self.side.decode(self).writes
-
-    @property
     def uid(self) -> str:
         """The object's UID."""
         return self.header.uid
@@ -205,7 +200,6 @@ Objects = Mapping[str, KubeObject]
 class _Decoded:
     header: Header
     is_encrypted: bool
-    writes: int
     plain: bytes = b""
     api_version: str = ""
     body: Any = None
@@ -226,24 +220,22 @@ def _decode(one: KubeObject) -> _Decoded:
     from google.protobuf.message import DecodeError
 
     if one.packed:
-        plain: bytes | None = zlib.decompress(one.packed)
-        decoded = _Decoded(header=Header(), is_encrypted=one.needs_encryption, writes=0)
-        size_bytes = len(plain or b"")
+        value = zlib.decompress(one.packed)
+        unread = Header(is_opaque=True, size_bytes=len(value))
     else:
         stored = one.side.source.read(one.key)
-        decoded = _Decoded(header=Header(), is_encrypted=is_encrypted(stored.value), writes=stored.version)
-        plain = _decrypt(one, stored.value) if decoded.is_encrypted else stored.value
-        size_bytes = len(stored.value)
+        value = stored.value
+        unread = Header(is_opaque=True, size_bytes=len(value), writes=stored.version)
+    decoded = _Decoded(header=unread, is_encrypted=one.needs_encryption or is_encrypted(value))
+    plain = _decrypt(one, value) if is_encrypted(value) else value
     is_custom = "." in (one.kind.directory or one.name).partition("/")[0]
     # A built-in object that is stored as JSON or CBOR could be read, but not edited.
     if plain is None or (not is_custom and (plain.startswith(b"{") or is_cbor(plain))):
-        decoded.header = Header(is_opaque=True, size_bytes=size_bytes)
         return decoded
     try:
-        _parse(one.kind, plain, decoded, size_bytes)
+        _parse(one.kind, plain, decoded)
     except (DecodeError, ValueError, RecursionError, AttributeError, KeyError, TypeError):
-        header = Header(is_opaque=True, is_corrupt=True, size_bytes=size_bytes)
-        return _Decoded(header=header, is_encrypted=decoded.is_encrypted, writes=decoded.writes)
+        return _Decoded(header=unread._replace(is_corrupt=True), is_encrypted=decoded.is_encrypted)
     return decoded
 
 
@@ -261,11 +253,13 @@ def _decrypt(one: KubeObject, value: bytes) -> bytes | None:
         return b""
 
 
-def _parse(kind: Kind, plain: bytes, decoded: _Decoded, size_bytes: int) -> None:
+def _parse(kind: Kind, plain: bytes, decoded: _Decoded) -> None:
+    size_bytes = decoded.header.size_bytes
+    writes = decoded.header.writes
     decoded.plain = plain
     if not is_protobuf(plain):
         decoded.document = document = json.loads(convert_to_json(plain))
-        decoded.header = read_document_header(document, size_bytes=size_bytes)
+        decoded.header = read_document_header(document, size_bytes=size_bytes, writes=writes)
         decoded.api_version = document.get("apiVersion", "")
         return
     classes = load_message_classes()
@@ -273,7 +267,9 @@ def _parse(kind: Kind, plain: bytes, decoded: _Decoded, size_bytes: int) -> None
     decoded.body = body = classes[kind.message].FromString(envelope.raw)
     if not body.HasField("metadata"):
         raise ValueError("the value is not a Kubernetes object")
-    decoded.header = read_message_header(envelope.typeMeta.kind, body, is_pod=kind is Kind.POD, size_bytes=size_bytes)
+    decoded.header = read_message_header(
+        envelope.typeMeta.kind, body, is_pod=kind is Kind.POD, size_bytes=size_bytes, writes=writes
+    )
     decoded.api_version = envelope.typeMeta.apiVersion
 
 

@@ -36,7 +36,8 @@ class PodVersions:
 
     def __init__(self, states: States) -> None:
         self._states = states
-        self._names = sorted(states.backup[Kind.POD])
+        # In this order, the pods of web come before those of web-api.
+        self._names = sorted((name.rpartition("-")[0], name) for name in states.backup[Kind.POD])
         self._earlier: dict[tuple[str, Owner], list[PodHeader]] = {}
         self._judged: dict[tuple[object, ...], Version] = {}
 
@@ -82,8 +83,8 @@ class PodVersions:
     def _sample_earlier(self, namespace: str, owner: Owner) -> list[PodHeader]:
         if (namespace, owner) not in self._earlier:
             prefix = f"{namespace}/{owner.name[:_MAX_PREFIX_LENGTH]}"
-            start = bisect_left(self._names, prefix)
-            names = (name for name in self._names[start : start + _SAMPLE_SIZE] if name.startswith(prefix))
+            start = bisect_left(self._names, (prefix, ""))
+            names = (name for _, name in self._names[start : start + _SAMPLE_SIZE] if name.startswith(prefix))
             pods = (self._states.backup[Kind.POD][name] for name in names)
             self._earlier[namespace, owner] = [
                 old.pod for old in pods if old.controller is not None and old.controller.name == owner.name
