@@ -29,6 +29,7 @@ PINNED_SEEDS = (
     432,  # a deleted Database, and a StatefulSet that is deleted without its replaced pod
     127,  # runaway Jobs, a finished Workflow, a broken image and a switchover
     510,  # autoscaling, and an operator that deletes ConfigMaps
+    54,  # a later version that an autoscaler, which the backup lacks, has scaled
     1150,  # a later version of a Rollout, a bad webhook, and a Deployment that is deleted without its pods
 )
 

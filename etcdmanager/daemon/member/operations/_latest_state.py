@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 HISTORY_SECONDS = 15.0
 #: An object is written a few times during its deletion, and only the version before those writes is needed.
 _FINAL_VERSIONS = 16
+_MAX_KEY_BYTES = 128 << 10
+_MAX_HISTORY_BYTES = 48 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,16 +123,34 @@ def _iter_versions(
 
 
 def _collect_until_deleted(versions: Iterable[tuple[bytes, bytes | None]], keys: Collection[bytes]) -> History:
-    values: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=_FINAL_VERSIONS))
+    """Return the last values before each key's first deletion. Keys that exceed the memory limit are left out."""
+    values: defaultdict[bytes, deque[bytes]] = defaultdict(deque)
     history: dict[bytes, Sequence[bytes]] = {}
+    finished = set()
+    total_bytes = 0
     for key, value in versions:
-        if value is not None:
-            values[key].append(value)
-        elif key not in history:
-            history[key] = tuple(values[key])
-            if len(history) == len(keys):
-                break
+        if key in finished:
+            continue
+        if value is None:
+            history[key] = tuple(values.pop(key, ()))
+            finished.add(key)
+        else:
+            total_bytes += _append_version(values[key], value)
+            if total_bytes > _MAX_HISTORY_BYTES:
+                total_bytes -= sum(map(len, values.pop(key)))
+                finished.add(key)
+        if len(finished) == len(keys):
+            break
     return history
+
+
+def _append_version(values: deque[bytes], value: bytes) -> int:
+    """Add a value, remove the oldest ones beyond the limits of one key, and return the growth in bytes."""
+    values.append(value)
+    growth_bytes = len(value)
+    while len(values) > _FINAL_VERSIONS or (len(values) > 2 and sum(map(len, values)) > _MAX_KEY_BYTES):
+        growth_bytes -= len(values.popleft())
+    return growth_bytes
 
 
 def _describe_state(state: KeyState, source: str) -> LatestState:

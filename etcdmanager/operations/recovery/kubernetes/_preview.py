@@ -24,7 +24,7 @@ from etcdmanager.operations.target.node_config import load_config_for_target
 from etcdmanager.operations.target.target import Target
 from etcdmanager.peering._kept import KeptObjects
 from etcdmanager.stored.backups._facts.comparison import History, compare, is_same_cluster, list_returned
-from etcdmanager.stored.backups._facts.kinds import RECORDS
+from etcdmanager.stored.backups._facts.kinds import PODS, RECORDS
 from etcdmanager.stored.backups._facts.merge import Room, merge
 from etcdmanager.stored.backups._facts.objects import HeaderCache, Side
 from etcdmanager.stored.backups._facts.sources import EtcdSource, FileSource, Source
@@ -85,7 +85,7 @@ class Previewer:
         if revision <= self.backup.revision or not is_same_cluster(backup, latest):
             return Preview(kept=KeptObjects(source=source))
         now = datetime.now(UTC)
-        states = compare(backup, latest, step=RECORDS, now=now)
+        states = compare(backup, latest, step=PODS, now=now)
         preview = Preview(returned=list_returned(states.backup, states.latest))
         del states
         if not self.keeps_latest:

@@ -6,12 +6,13 @@ The revisions of the keys show what has changed. No other object is read unless 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from itertools import chain, islice
+from itertools import chain
 
 from etcdmanager.stored.backups._facts.declarations import iter_changed, needs_history
+from etcdmanager.stored.backups._facts.fields import read_write_time
 from etcdmanager.stored.backups._facts.jobs import is_finished
 from etcdmanager.stored.backups._facts.kinds import RECORDS, Kind, find_kind
 from etcdmanager.stored.backups._facts.objects import Cipher, KubeObject, Side
@@ -30,8 +31,8 @@ _UNBOUNDED = {Kind.JOB: "Jobs", Kind.LEASE: "Leases", Kind.DEPLOYMENT: "Deployme
 #: has more than the second number apart from those.
 _MAX_ALIKE = 200
 _MAX_PER_NAMESPACE = 2000
-#: The history of a key takes up to 16 values in memory.
-_MAX_HISTORY_KEYS = 5000
+#: In the step that leaves out pods, a custom type with more objects than this is left out too.
+_MAX_RECORDS_OF_A_TYPE = 1000
 
 
 def is_same_cluster(backup: Side, latest: Side) -> bool:
@@ -55,14 +56,15 @@ def compare(backup_side: Side, latest_side: Side, *, step: int, now: datetime) -
         kind = find_kind(key)
         name = kind.get_name(key)
         backup[kind][name] = KubeObject(kind, name, shared_side if later.get(key) == revision else backup_side)
+    is_covered = _select_step(backup, step)
     for key, revision in later.items():
         kind = find_kind(key)
         name = kind.get_name(key)
-        if _is_covered(backup, kind, name, step):
+        if is_covered(kind, name):
             is_unchanged = earlier.get(key) == revision
             latest[kind][name] = backup[kind][name] if is_unchanged else KubeObject(kind, name, latest_side)
     for kind in Kind:
-        latest[kind] |= {name: old for name, old in backup[kind].items() if not _is_covered(backup, kind, name, step)}
+        latest[kind] |= {name: old for name, old in backup[kind].items() if not is_covered(kind, name)}
     states = States(backup=backup, latest=latest, final={kind: {} for kind in Kind}, result=dict(backup), now=now)
     for kind in _UNBOUNDED:
         _remove_runaways(states, kind, latest[kind])
@@ -81,26 +83,28 @@ def list_history_keys(states: States) -> set[bytes]:
     replaced_claims = (old for old in iter_gone(Kind.CLAIM) if old.name in states.latest[Kind.CLAIM])
     volumes = {claim.body.spec.volumeName for claim in replaced_claims}
     declared = (old for kind in DECLARED_KINDS for old in iter_changed(states, kind))
-    most_important_first = chain(
+    needed = chain(
         (volume for volume in iter_gone(Kind.VOLUME) if volume.name in volumes),
+        iter_gone(Kind.NAMESPACE),
         iter_gone(Kind.CRON_JOB),
         (pod for pod in iter_gone(Kind.POD) if pod.controller is None and not pod.is_opaque),
         (job for job in iter_gone(Kind.JOB) if not is_finished(job)),
         (old for old in declared if states.find_last_version(old.kind, old) is None and needs_history(old)),
     )
-    return {old.key for old in islice(most_important_first, _MAX_HISTORY_KEYS)}
+    return {old.key for old in needed}
 
 
 def add_history(states: States, history: History, cipher: Cipher) -> States:
     """Return the states with each deleted object as it was before its deletion began."""
     final: dict[Kind, dict[str, KubeObject]] = {kind: {} for kind in Kind}
+    deleted_at = _list_namespace_deletions(states, history)
     chosen: dict[KubeObject, StoredValue] = {}
     for key, values in sorted(history.items()):
         kind = find_kind(key)
         old = states.backup[kind][kind.get_name(key)]
         if not values:
             final[kind][old.name] = old
-        elif value := _choose_final_value(old, values):
+        elif value := _choose_final_value(old, values, deleted_at.get(old.namespace, 0)):
             chosen[old] = value
     side = Side(MemorySource(*chosen.values()), cipher)
     for old in chosen:
@@ -124,24 +128,57 @@ def list_returned(backup: State, latest: State) -> tuple[bytes, ...]:
     )
 
 
-def _choose_final_value(old: KubeObject, values: Sequence[bytes]) -> StoredValue | None:
+def _iter_versions(old: KubeObject, values: Sequence[bytes]) -> Iterator[tuple[KubeObject, StoredValue]]:
+    """Yield the readable versions of the same object, newest first."""
     stored = old.side.source.read(old.key)
-    chosen = None
     for value in reversed(values):
         candidate = replace(stored, value=value, version=stored.version + len(values))
         version = KubeObject(old.kind, old.name, Side(MemorySource(candidate), old.side.cipher))
         if not version.header.is_corrupt and version.uid == old.uid:
-            chosen = candidate
-            if not version.is_terminating:
-                break
+            yield version, candidate
+
+
+def _choose_final_value(old: KubeObject, values: Sequence[bytes], namespace_deleted_at: int) -> StoredValue | None:
+    chosen = None
+    for version, candidate in _iter_versions(old, values):
+        # The deletion of a namespace stops its pods first, and their operator then records a failure.
+        if old.header.has_status and 0 < namespace_deleted_at <= read_write_time(version):
+            continue
+        chosen = candidate
+        if not version.is_terminating:
+            break
     return chosen
 
 
-def _is_covered(backup: State, kind: Kind, name: str, step: int) -> bool:
-    if step <= kind.last_step:
-        return True
-    # Without its latest Pod, a StatefulSet would start a second copy.
-    return step == RECORDS and kind is Kind.POD and name.rpartition("-")[0] in backup[Kind.STATEFUL_SET]
+def _list_namespace_deletions(states: States, history: History) -> dict[str, int]:
+    """Return the Unix time at which the deletion of each namespace began."""
+    times = {}
+    for name, old in states.backup[Kind.NAMESPACE].items():
+        if states.latest[Kind.NAMESPACE].get(name) is not old:
+            recorded = (version for version, _ in _iter_versions(old, history.get(old.key, ())))
+            last = states.find_last_version(Kind.NAMESPACE, old) or next(recorded, old)
+            times[name] = last.body.metadata.deletionTimestamp.seconds
+    return times
+
+
+def _select_step(backup: State, step: int) -> Callable[[Kind, str], bool]:
+    """Return a function that tells whether a step covers an object."""
+    sizes = Counter(map(_get_type, backup[Kind.OTHER])) if step == RECORDS else Counter()
+
+    def is_covered(kind: Kind, name: str) -> bool:
+        if step == RECORDS and kind is Kind.POD:
+            # Without its latest Pod, a StatefulSet would start a second copy.
+            return name.rpartition("-")[0] in backup[Kind.STATEFUL_SET]
+        if step == RECORDS and kind is Kind.OTHER:
+            return sizes[_get_type(name)] <= _MAX_RECORDS_OF_A_TYPE
+        return step <= kind.last_step
+
+    return is_covered
+
+
+def _get_type(name: str) -> str:
+    """Return the group and the plural name in the name of a custom resource."""
+    return "/".join(name.split("/", 2)[:2])
 
 
 def _remove_runaways(states: States, kind: Kind, latest: dict[str, KubeObject]) -> None:

@@ -9,19 +9,23 @@ from typing import Any
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.states import States
 
-_WRITING_VERBS = frozenset({"*", "create", "update", "patch", "delete", "deletecollection"})
+_WRITING_VERBS = frozenset({"*", "update", "patch", "delete", "deletecollection"})
 #: Ingress controllers and many applications write these, and cannot damage a declaration through them.
 _HARMLESS_RESOURCES = frozenset({"events", "leases", "endpoints", "endpointslices", "certificatesigningrequests"})
 
 
-def is_controller(states: States, namespace: str, spec: Any, *, is_stateless: bool) -> bool:
-    """Return True if pods with this spec may change the restored objects, and can all be stopped at once.
+def is_controller(states: States, namespace: str, pod: Any, *, is_stateless: bool) -> bool:
+    """Return True if the pods of a Pod or template may change the restored objects, and can all be stopped at once.
 
-    A pod with a disk has data, and one on the host's network serves its machine. The members of a database write their
-    locks, but only in their own namespace. Patroni and the network plugins are therefore replaced gradually.
+    A pod with a disk has data, one on the host's network serves its machine, and one behind a load balancer serves
+    users. The members of a database write their locks, but only in their own namespace.
     """
-    has_disk = any(volume.source.persistentVolumeClaim.claimName for volume in spec.volumes)
-    return not (has_disk or spec.hostNetwork) and may_write(states, namespace, spec, everywhere=not is_stateless)
+    spec = pod.spec
+    if spec.hostNetwork or any(volume.source.persistentVolumeClaim.claimName for volume in spec.volumes):
+        return False
+    labels = set(pod.metadata.labels.items())
+    is_exposed = any(selector <= labels for selector in states.derive(_list_exposed).get(namespace, ()))
+    return not is_exposed and may_write(states, namespace, spec, everywhere=not is_stateless)
 
 
 def may_write(states: States, namespace: str, spec: Any, *, everywhere: bool = False) -> bool:
@@ -31,6 +35,16 @@ def may_write(states: States, namespace: str, spec: Any, *, everywhere: bool = F
     kinds = (Kind.CLUSTER_BINDING,) if everywhere else (Kind.CLUSTER_BINDING, Kind.BINDING)
     grants = states.derive(_list_grants)
     return any((kind, subject) in grants for kind in kinds for subject in subjects)
+
+
+def _list_exposed(states: States) -> dict[str, list[set[tuple[str, str]]]]:
+    """Return the selectors of the Services that receive requests from outside the cluster, by namespace."""
+    selectors: dict[str, list[set[tuple[str, str]]]] = {}
+    for service in states.backup[Kind.SERVICE].values():
+        spec = service.body.spec
+        if spec.type in {"LoadBalancer", "NodePort"} and spec.selector:
+            selectors.setdefault(service.namespace, []).append(set(spec.selector.items()))
+    return selectors
 
 
 def _list_grants(states: States) -> frozenset[tuple[Kind, str]]:

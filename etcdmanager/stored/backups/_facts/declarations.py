@@ -15,9 +15,12 @@ from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.scaling import Autoscalers, is_replica_count
 from etcdmanager.stored.backups._facts.states import States
+from etcdmanager.stored.backups._facts.volumes import list_switched_claims
 
 #: A DaemonSet takes a pod with this number in a label for up to date (IsPodUpdated in pkg/controller/daemon/util).
 _TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
+
+_MIN_HASH_LENGTH = 6
 
 #: The type, the namespace, the labels and the writer. A program's locks and its other records have these in common.
 _Family = tuple[str, str, frozenset[tuple[str, str]], str]
@@ -42,6 +45,13 @@ def iter_changed(states: States, kind: Kind) -> Iterator[KubeObject]:
     return (old for old in changed if not _is_left_to_table(states, old))
 
 
+def find_last_record(states: States, old: KubeObject) -> KubeObject | None:
+    """Return the last version of an object from before its deletion. The status of a later one only describes that."""
+    last = states.find_last_version(old.kind, old)
+    is_spoiled = last is not None and last.is_terminating and old.header.has_status and not old.is_terminating
+    return None if is_spoiled else last
+
+
 def needs_history(old: KubeObject) -> bool:
     """Return True if the last version of a deleted object may have facts that the backup lacks."""
     return not old.is_terminating and (old.header.has_status or locks.may_be_lock(old))
@@ -56,9 +66,8 @@ class _Applier:
 
     def apply(self, old: KubeObject, *, is_relative: bool = False) -> KubeObject:
         states = self._states
-        last = states.find_last_version(old.kind, old)
-        # A program that has lost its lock creates another one.
-        new = states.latest[old.kind].get(old.name) or last
+        last = find_last_record(states, old)
+        new = self._find_successor(old) or last
         if last is None and needs_history(old):
             states.findings["records-rewound"].add(f"{old} (deleted, and its last state is unknown)")
         if new is None:
@@ -87,6 +96,14 @@ class _Applier:
         self._states.findings["records-rewound"].update(findings)
         return relatives
 
+    def _find_successor(self, old: KubeObject) -> KubeObject | None:
+        """Return the object that has replaced a deleted one, such as the new lock of a program that lost its own."""
+        new = self._states.latest[old.kind].get(old.name)
+        if new is None or new.uid == old.uid:
+            return None
+        # The records of a new installation describe its new disks, not those that the claims go back to.
+        return None if old.namespace in self._states.derive(_list_namespaces_with_earlier_disks) else new
+
     def _find_counts(self, old: KubeObject, changes: Sequence[Change]) -> Iterator[Change]:
         for change in filter(is_replica_count, changes):
             count = self._autoscalers.find_count(old, change)
@@ -103,9 +120,9 @@ class _Applier:
         changes = [change for change in changes if not is_replica_count(change)]
         if not changes:
             return ()
-        pods = (self._states.backup[Kind.POD], self._states.latest[Kind.POD])
+        pods = self._states.derive(_list_pod_names)
         prefix = f"{old.namespace}/"
-        judged = locks.judge_changes(old, new, changes, lambda name: any(prefix + name in side for side in pods))
+        judged = locks.judge_changes(old, new, changes, lambda name: prefix + name in pods)
         facts = changes if is_relative else judged.facts
         if facts:
             self._states.findings["locks-kept"].add(str(old))
@@ -127,6 +144,23 @@ def _find_family(old: KubeObject, changes: Sequence[Change]) -> _Family:
     is_record = all(one.writer.name == writer.name and one.path[:2] == ("metadata", "annotations") for one in changes)
     labels = frozenset(old.body.metadata.labels.items()) if is_record and not writer.is_tool else frozenset()
     return (old.header.type_name, old.namespace, labels, writer.name) if labels else _NO_FAMILY
+
+
+def _list_namespaces_with_earlier_disks(states: States) -> set[str]:
+    return {name.partition("/")[0] for name in list_switched_claims(states)}
+
+
+def _list_pod_names(states: States) -> set[str]:
+    """Return NAMESPACE/NAME of the pods, and of the template hashes by which a Service selects one version's pods."""
+    sides = (states.backup, states.latest)
+    hashes = (
+        f"{name.partition('/')[0]}/{name.rpartition('-')[2]}" for side in sides for name in side[Kind.REPLICA_SET]
+    )
+    return {
+        *(name for name in hashes if len(name.partition("/")[2]) >= _MIN_HASH_LENGTH),
+        *states.backup[Kind.POD],
+        *states.latest[Kind.POD],
+    }
 
 
 def _is_left_to_table(states: States, old: KubeObject) -> bool:

@@ -12,6 +12,7 @@ from etcdmanager.stored.backups._facts.owners import adopt, find_controller
 from etcdmanager.stored.backups._facts.states import States
 
 _REVISION = "deployment.kubernetes.io/revision"
+_DESIRED_REPLICAS = "deployment.kubernetes.io/desired-replicas"
 
 
 def keep_serving_workloads(states: States, kind: Kind) -> Objects:
@@ -45,7 +46,7 @@ def keep_serving_replica_sets(states: States, kind: Kind) -> Objects:
             replica_sets.pop(old.name, None)
         for one in later:
             if one.body.status.readyReplicas or not is_later_version(states, controller, one):
-                replica_sets[one.name] = _limit_replicas(controller, one)
+                replica_sets[one.name] = _align_replicas(controller, one)
     return replica_sets
 
 
@@ -84,15 +85,23 @@ def _continues_gradually(states: States, controller: KubeObject, replica_sets: S
 
 
 def _runs_controller(states: States, workload: KubeObject) -> bool:
-    spec = workload.body.spec.template.spec
-    return is_controller(states, workload.namespace, spec, is_stateless=workload.kind is not Kind.STATEFUL_SET)
+    template = workload.body.spec.template
+    return is_controller(states, workload.namespace, template, is_stateless=workload.kind is not Kind.STATEFUL_SET)
 
 
-def _limit_replicas(controller: KubeObject, replica_set: KubeObject) -> KubeObject:
-    """Keep a ReplicaSet from creating thousands of pods before its Deployment scales it down."""
-    if controller.kind is not Kind.DEPLOYMENT or replica_set.body.spec.replicas <= controller.body.spec.replicas:
+def _align_replicas(controller: KubeObject, replica_set: KubeObject) -> KubeObject:
+    """Make a ReplicaSet agree with the count of its Deployment.
+
+    It could otherwise create thousands of pods before it is scaled down. And while its annotation has another count,
+    the controller only scales and never rolls back (isScalingEvent in pkg/controller/deployment/sync.go).
+    """
+    if controller.kind is not Kind.DEPLOYMENT or not replica_set.body.spec.replicas:
         return replica_set
+    wanted = controller.body.spec.replicas
     body = replica_set.copy_body()
-    body.spec.replicas = controller.body.spec.replicas
-    body.metadata.generation += 1
-    return replica_set.with_body(body)
+    if _DESIRED_REPLICAS in body.metadata.annotations:
+        body.metadata.annotations[_DESIRED_REPLICAS] = str(wanted)
+    if body.spec.replicas > wanted:
+        body.spec.replicas = wanted
+        body.metadata.generation += 1
+    return replica_set if body == replica_set.body else replica_set.with_body(body)

@@ -24,7 +24,7 @@ SUBSETS = ("subsets",)
 #: The field managers of the tools with which people apply manifests start with these words.
 _TOOLS = (
     *("kubectl", "helm", "kops", "argocd", "kustomize", "flux", "terraform", "hashicorp", "pulumi", "k9s"),
-    *("before-first-apply", "etcd-manager-undelete"),
+    *("ansible", "mozilla", "dashboard", "headlamp", "before-first-apply", "etcd-manager-undelete"),
 )
 
 
@@ -82,6 +82,19 @@ def read_generation(one: KubeObject) -> int:
     """Return the number of changes to the spec, or 0 if the kind does not count them."""
     document = one.document
     return int(one.body.metadata.generation if document is None else document["metadata"].get("generation", 0))
+
+
+def read_creation_time(one: KubeObject) -> float:
+    """Return the Unix time at which an object was created, or 0."""
+    if (document := one.document) is None:
+        return float(one.body.metadata.creationTimestamp.seconds)
+    text = document["metadata"].get("creationTimestamp")
+    return datetime.fromisoformat(text).timestamp() if text else 0
+
+
+def read_write_time(one: KubeObject) -> int:
+    """Return the Unix time of the last write that managedFields records, or 0."""
+    return max((writer.time for writer, _ in _list_managers(one)), default=0)
 
 
 def list_values(one: KubeObject) -> list[Change]:
@@ -212,8 +225,16 @@ def _combine_messages(
     old: KubeObject, new: KubeObject, changes: Collection[Change], managers: list[Any], *, keeps_status: bool
 ) -> KubeObject:
     body = old.copy_body()
+    data = {entry.key: entry.value for entry in getattr(body, "data", ())}
     for change in changes:
-        _set_message_field(body, change.path, change.new)
+        if change.path[0] == "data":
+            _set_or_remove(data, change.path[1], change.new)
+        else:
+            _set_message_field(body, change.path, change.new)
+    if hasattr(body, "data"):
+        del body.data[:]
+        for key in sorted(data):
+            body.data.add(key=key, value=data[key])
     body.metadata.managers[:] = managers
     if keeps_status:
         body.status.CopyFrom(new.body.status)
@@ -228,12 +249,6 @@ def _set_message_field(body: Any, path: Path, value: Any) -> None:
         body.spec.replicas = value
     elif path == SUBSETS:
         body.subsets[:] = value or ()
-    elif path[0] == "data":
-        entries = {entry.key: entry.value for entry in body.data}
-        _set_or_remove(entries, path[1], value)
-        del body.data[:]
-        for key in sorted(entries):
-            body.data.add(key=key, value=entries[key])
     else:
         _set_or_remove(getattr(getattr(body, path[0]), path[1]), path[2], value)
 

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import filterfalse
 
-from etcdmanager.stored.backups._facts.fields import SUBSETS, Change, list_values, read_generation, read_part
+from etcdmanager.stored.backups._facts.fields import Change, list_values, read_creation_time, read_generation, read_part
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject
 
@@ -21,10 +22,10 @@ _MAX_BEAT_SECONDS = 120
 #: People also deploy several times in a row, so a loop around kubectl must be faster and longer to count.
 _MAX_TOOL_BEAT_SECONDS = 20
 _MIN_TOOL_BEATS = 5
-#: Without a time among the changes, it takes this many writes before the backup and as many after it.
-_MIN_BLIND_BEATS = 10
-#: A program that had written an object this often before the backup may have been down for most of the time since.
-_LONG_HISTORY_WRITES = 100
+#: This many writes are enough where a time or a rate is missing, for example because the program was down.
+_MANY_BEATS = 10
+#: No person deploys this many times in a row, so the time before the backup does not matter.
+_SUSTAINED_BEATS = 30
 #: A longer value is a file rather than a record.
 _MAX_RECORD_LENGTH = 1 << 16
 #: RFC 3339, and Unix times in seconds or finer units.
@@ -46,20 +47,22 @@ class Judgement:
 def judge_changes(
     old: KubeObject, new: KubeObject, changes: Sequence[Change], is_pod: Callable[[str], bool]
 ) -> Judgement:
-    """Find the changes that the holder of a lock has made. `is_pod` knows the pods in the object's namespace."""
+    """Find the changes that the holder of a lock has made. `is_pod` knows the names of the namespace's pods."""
     pointers = [change for change in changes if _names_another_pod(change, is_pod)]
-    signs = [change for change in changes if _is_heartbeat(old, new, change) or change.path == SUBSETS]
-    signs = [change for change in signs if change.path != SUBSETS or not change.writer.is_tool]
+    counts = {part: _count_writes(old, new, part) for part in {change.path[0] for change in changes}}
+    signs = [change for change in changes if _is_heartbeat(change, counts[change.path[0]])]
     signs += [change for change in pointers if not change.writer.is_tool]
     writers = {change.writer.name for change in signs}
     # A program can renew a mark on an object whose spec it should never have touched.
     covers_spec = any(change.path[0] == "spec" for change in signs)
-    facts = tuple(
-        change for change in changes if change.writer.name in writers and (covers_spec or change.path[0] != "spec")
-    )
-    if any(change not in facts for change in pointers):
+
+    def is_fact(change: Change) -> bool:
+        return change.writer.name in writers and (covers_spec or change.path[0] != "spec")
+
+    facts = tuple(filter(is_fact, changes))
+    if not all(map(is_fact, pointers)):
         return Judgement(facts=facts, doubt="names another pod")
-    return Judgement(facts=facts, doubt=_describe_program(old, [change for change in changes if change not in facts]))
+    return Judgement(facts=facts, doubt=_describe_program(old, list(filterfalse(is_fact, changes))))
 
 
 def may_be_lock(old: KubeObject) -> bool:
@@ -71,26 +74,50 @@ def may_be_lock(old: KubeObject) -> bool:
 
 def is_written_often(old: KubeObject, new: KubeObject) -> bool:
     """Return True for the only sign of a lock that an opaque object shows."""
-    return new.header.writes - old.header.writes >= _MIN_BLIND_BEATS
+    return new.header.writes - old.header.writes >= _MANY_BEATS
 
 
-def _is_heartbeat(old: KubeObject, new: KubeObject, change: Change) -> bool:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Writes:
+    """The number of writes to a part of an object before and after the backup."""
+
+    before: int
+    after: int
+    #: False if the numbers include the writes of the status.
+    is_exact: bool
+    #: The Unix time at which the backup's object was created.
+    created_at: float
+
+
+def _count_writes(old: KubeObject, new: KubeObject, part: str) -> _Writes:
+    has_status = bool(read_part(new, "status"))
+    is_spec = has_status and part != "metadata" and read_generation(new) > 0
+    before, total = (read_generation(one) if is_spec else one.header.writes for one in (old, new))
+    return _Writes(
+        before=before,
+        after=total - before if old.uid == new.uid else total,
+        is_exact=is_spec or not has_status,
+        created_at=read_creation_time(old),
+    )
+
+
+def _is_heartbeat(change: Change, writes: _Writes) -> bool:
+    """Judge by the rate alone, unless the writer is known to be a tool. An unknown writer may be one too."""
     if change.old is None or change.new is None or change.path[-1] == _MANIFEST_COPY:
         return False
-    beats = new.header.writes - old.header.writes if old.uid == new.uid else new.header.writes
-    # etcd's count includes the writes of the status.
-    is_count_exact = not read_part(new, "status")
-    if not is_count_exact and change.path[0] == "spec":
-        beats = read_generation(new) - read_generation(old)
-        is_count_exact = True
     then = _find_time(change.old)
     seconds = _find_time(change.new) - then if then else 0
     if change.writer.is_tool:
-        return is_count_exact and beats >= _MIN_TOOL_BEATS and 0 < seconds <= beats * _MAX_TOOL_BEAT_SECONDS
-    if seconds > 0:
-        return (beats > 1 and seconds <= beats * _MAX_BEAT_SECONDS) or old.header.writes >= _LONG_HISTORY_WRITES
-    is_steady = min(old.header.writes, beats) >= _MIN_BLIND_BEATS and change.writer.name == change.old_writer.name
-    return is_count_exact and is_steady and 0 < change.writer.time - change.old_writer.time <= beats * _MAX_BEAT_SECONDS
+        is_long = writes.is_exact and writes.after >= _MIN_TOOL_BEATS
+        return is_long and 0 < seconds <= writes.after * _MAX_TOOL_BEAT_SECONDS
+    was_steady = change.old_writer.time - writes.created_at <= writes.before * _MAX_BEAT_SECONDS
+    if seconds <= 0:
+        is_long = writes.is_exact and min(writes.before, writes.after) >= _MANY_BEATS
+        seconds = change.writer.time - change.old_writer.time
+        return is_long and was_steady and 0 < seconds <= writes.after * _MAX_BEAT_SECONDS
+    if writes.after > 1 and seconds <= writes.after * _MAX_BEAT_SECONDS:
+        return was_steady or writes.after >= _SUSTAINED_BEATS
+    return writes.is_exact and was_steady and writes.after >= _MANY_BEATS
 
 
 def _names_another_pod(change: Change, is_pod: Callable[[str], bool]) -> bool:
@@ -120,5 +147,7 @@ def _find_time(value: object) -> float:
 
 
 def _to_text(value: object) -> str:
+    if isinstance(value, list):
+        return " ".join(map(_to_text, value))
     text = value.decode(errors="replace") if isinstance(value, bytes) else str(value)
     return text if len(text) <= _MAX_RECORD_LENGTH else ""

@@ -125,11 +125,6 @@ def follow_pods(states: States, kind: Kind) -> Objects:
     return {**owned, **{name: old for name, old in states.backup[kind].items() if not is_owned_by_pod(old)}}
 
 
-def will_keep_running(states: States, pod: KubeObject) -> bool:
-    """Return True unless a pod is terminating, or its controller is known to be missing after the restore."""
-    return not pod.is_terminating and not is_missing(states, pod.namespace, pod.controller)
-
-
 def is_owned_by_pod(one: KubeObject) -> bool:
     """Return True if a Pod is the controller of an object."""
     return one.controller is not None and one.controller.kind == "Pod"

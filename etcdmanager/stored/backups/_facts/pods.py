@@ -118,19 +118,18 @@ class _Judge:
         states = self._states
         if version is Version.SAME:
             return _Fate.KEEP
-        stays = version is not None
-        spec = pod.body.spec
-        if stays:
-            is_dangerous = is_controller(states, pod.namespace, spec, is_stateless=owner.kind == "ReplicaSet")
+        if version is None:
+            is_dangerous = may_write(states, pod.namespace, pod.body.spec)
         else:
-            is_dangerous = may_write(states, pod.namespace, spec)
-        if is_dangerous:
+            is_dangerous = is_controller(states, pod.namespace, pod.body, is_stateless=owner.kind == "ReplicaSet")
+        # A renewed certificate alters a pod too, which is no reason for an outage.
+        if is_dangerous and version is not Version.ALTERED:
             states.findings["controllers-stopped"].add(name_workload(states, pod))
             return _Fate.REVOKE
-        if version is Version.LATER:
+        if is_dangerous or version is Version.LATER:
             states.findings["later-versions"].add(name_workload(states, pod))
         # The garbage collector deletes the other orphans, at the time when their Services stop sending requests.
-        return _Fate.STOP if not stays and is_custom(states, owner) else _Fate.KEEP
+        return _Fate.STOP if version is None and is_custom(states, owner) else _Fate.KEEP
 
     def _cannot_work(self, pod: KubeObject, owner: Owner, version: Version | None) -> bool:
         """Return True for a pod that is broken or will be. Its controller would not notice, or would wait for ever."""

@@ -36,10 +36,9 @@ class Autoscalers:
             return replace(change, new=max(change.old, min(change.new, autoscaler.body.spec.maxReplicas)))
         if writer.is_tool or writer.name in {"", _CONTROLLER_MANAGER} or writer.name != change.old_writer.name:
             return None
-        if is_scaled_by_program:
-            return change
-        # An operator passes on the count of its own object, which may be autoscaled.
-        return replace(change, new=max(change.old, change.new)) if workload.controller is not None else None
+        # This is another autoscaler, an operator that passes on an autoscaled count, or a person with an unknown tool.
+        may_be_autoscaled = is_scaled_by_program or workload.controller is not None
+        return replace(change, new=max(change.old, change.new)) if may_be_autoscaled else None
 
     @cached_property
     def _by_target(self) -> dict[str, KubeObject]:

@@ -9,11 +9,12 @@ from __future__ import annotations
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import (
+    adopt,
     find_controller,
     follow_pods,
     get_ordinal,
+    is_missing,
     is_owned_by_pod,
-    will_keep_running,
 )
 from etcdmanager.stored.backups._facts.states import States
 
@@ -22,11 +23,9 @@ RETAINED_ANNOTATION = "node-agents.kops.k8s.io/retained-by-restore"
 
 
 def keep_claims(states: States, kind: Kind) -> Objects:
-    """Rewind claims, but keep a newer one that a running pod needs, or that replaces one whose disk was erased."""
+    """Rewind claims, but keep a newer one that a workload needs, or that replaces one whose disk was erased."""
     claims = dict(follow_pods(states, kind))
-    pods = states.iter_later(Kind.POD, states.result[Kind.POD])
-    running = (pod for pod in pods if pod.pod.claims and will_keep_running(states, pod))
-    used = {name for pod in running for name in list_claim_names(pod)}
+    used = _list_needed_claims(states) - list_switched_claims(states)
     for name, new in states.select_latest(kind).items():
         is_kept = _supersedes(states, new, claims[name]) if name in claims else name in used
         if is_kept:
@@ -73,6 +72,20 @@ def list_switched_claims(states: States) -> set[str]:
 def list_claim_names(pod: KubeObject) -> list[str]:
     """Return NAMESPACE/NAME of each claim that a pod mounts, except ephemeral ones."""
     return [f"{pod.namespace}/{name}" for name in pod.pod.claims]
+
+
+def _list_needed_claims(states: States) -> set[str]:
+    """Return the later claims of the workloads that stay. A pod that is replaced needs its claim again."""
+    latest = states.select_latest(Kind.CLAIM)
+    bound = (one for one in states.iter_later(Kind.CLAIM, latest) if one.body.spec.volumeName)
+    needed = {one.name for one in bound if not one.is_terminating and find_controller(states, one)}
+    for new in states.iter_later(Kind.POD, states.latest[Kind.POD]):
+        if new.pod.claims and not new.pod.is_finished:
+            pod = adopt(states, new)
+            stays = pod.controller is not None or pod.name in states.result[Kind.POD]
+            if stays and not is_missing(states, pod.namespace, pod.controller):
+                needed.update(list_claim_names(pod))
+    return needed
 
 
 def _supersedes(states: States, new: KubeObject, old: KubeObject) -> bool:

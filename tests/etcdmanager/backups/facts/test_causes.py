@@ -212,3 +212,29 @@ def test_each_step_keeps_less_until_the_objects_fit(cluster):
     ]
     with pytest.raises(RefusedError, match="quota"):
         cluster.restore(quota_bytes=1)
+
+
+def test_newer_pod_that_is_replaced_keeps_its_claim(cluster):
+    owner = cluster.create("database", "pg")
+    cluster.back_up()
+    cluster.add_volume("disk", "pg-2")
+    cluster.add_pod("pg-2", owner=owner, claim="pg-2", status=NOT_READY)
+    cluster.restore()
+    assert _get_deletion(cluster, "pg-2")
+    assert cluster.get("pvc", "pg-2")["spec"]["volumeName"] == "disk"
+
+
+def test_later_version_of_a_gateway_keeps_serving_although_it_may_write(cluster):
+    _allow(cluster, "configmaps")
+    cluster.create("service", "web", spec={"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80}]})
+    _add_version(cluster, _deploy_after_backup(cluster), "two")
+    assert list(list_findings(cluster.restore())) == ["later-versions"]
+
+
+def test_kept_replica_set_agrees_with_the_rewound_count_of_its_deployment(cluster):
+    desired = "deployment.kubernetes.io/desired-replicas"
+    _add_version(cluster, _deploy_after_backup(cluster), "two")
+    cluster.patch("replicaset", "web-two", spec={"replicas": 1000}, metadata={"annotations": {desired: "1000"}})
+    cluster.restore()
+    kept = cluster.get("replicaset", "web-two")
+    assert (kept["spec"]["replicas"], kept["metadata"]["annotations"][desired]) == (1, "1")

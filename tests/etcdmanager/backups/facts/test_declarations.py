@@ -62,7 +62,7 @@ def test_deployment_keeps_its_status_and_a_rewound_spec_is_a_new_generation(clus
 
 @pytest.mark.parametrize(("has_history", "phase"), [(True, "Succeeded"), (False, "Running")])
 def test_deleted_custom_resource_returns_with_its_last_status_or_is_named(cluster, has_history, phase):
-    cluster.create("database", "import", status={"phase": "Running"})
+    cluster.create("database", "import", spec={"size": 1}, status={"phase": "Running"})
     cluster.back_up()
     cluster.set_status("database", "import", {"phase": "Succeeded"})
     cluster.remove("database", "import")
@@ -162,6 +162,7 @@ def test_lease_keeps_its_holder_but_not_a_longer_duration_and_a_deleted_one_retu
         (False, "kubectl", "kube-controller-manager", 20, 5),
         (False, "kubectl", "downscaler", 1, 5),
         (False, "kubectl", "kubectl", 20, 5),
+        (False, "unknown-dashboard", "unknown-dashboard", 1, 5),
     ],
 )
 def test_replicas_stay_only_if_an_autoscaler_of_the_backup_has_written_them(
@@ -177,7 +178,7 @@ def test_replicas_stay_only_if_an_autoscaler_of_the_backup_has_written_them(
     assert cluster.get("deployment", "web")["spec"]["replicas"] == expected
     assert ("replicas-kept" in findings, "records-rewound" in findings) == (
         expected != 5,
-        expected == 5 and second != "kubectl",
+        expected == 5 and second not in {"kubectl", "unknown-dashboard"},
     )
 
 
@@ -201,3 +202,57 @@ def test_count_of_zero_is_declared_unless_the_autoscaler_belongs_to_another_prog
     _scale(cluster, "kube-controller-manager", 4)
     cluster.restore()
     assert cluster.get("deployment", "web")["spec"]["replicas"] == expected
+
+
+def test_one_deploy_by_an_unknown_tool_is_rewound_however_often_the_object_was_written_before(cluster):
+    with cluster.acting_as("OpenAPI-Generator"):
+        cluster.create("configmap", "settings", data={"mode": "good"})
+        _renew(cluster, "configmap", "settings", "good", range(110))
+        cluster.back_up()
+        _renew(cluster, "configmap", "settings", "bad", (3600,))
+    assert list(list_findings(cluster.restore())) == ["records-rewound"]
+    assert _get_annotations(cluster, "configmap", "settings")["leader"] == "good"
+
+
+@pytest.mark.parametrize(("is_old_disk_erased", "holder"), [(False, "first"), (True, "second")])
+def test_lock_of_a_new_installation_stays_only_with_its_disks(cluster, is_old_disk_erased, holder):
+    with cluster.acting_as("Patroni"):
+        cluster.create("endpoints", "pg", labels={"scope": "pg"})
+        _renew(cluster, "endpoints", "pg", "first", (0, 10))
+        cluster.add_volume("old", "data")
+        cluster.back_up()
+        cluster.remove("endpoints", "pg")
+        cluster.release("old", "data")
+        if is_old_disk_erased:
+            cluster.remove("pv", "old")
+        cluster.add_volume("new", "data")
+        cluster.create("endpoints", "pg", labels={"scope": "pg"})
+        _renew(cluster, "endpoints", "pg", "second", (20, 30))
+    cluster.restore()
+    assert _get_annotations(cluster, "endpoints", "pg")["leader"] == holder
+
+
+@pytest.mark.parametrize("deleted", ["object", "namespace"])
+def test_status_that_a_deletion_has_caused_does_not_survive(cluster, deleted):
+    cluster.create("database", "db", spec={"size": 1}, status={"phase": "Running"})
+    cluster.back_up()
+    if deleted == "object":
+        cluster.start_deletion("database", "db")
+        cluster.set_status("database", "db", {"phase": "Deleting"})
+    else:
+        cluster.api.delete(cluster.path("namespace", cluster.namespace))
+        cluster.set_status("database", "db", {"phase": "Error"})
+        cluster.remove("database", "db")
+    cluster.restore()
+    assert cluster.get("database", "db")["status"] == {"phase": "Running"}
+
+
+def test_service_keeps_selecting_the_version_that_a_rollout_controller_has_chosen(cluster):
+    with cluster.acting_as("rollouts-controller"):
+        cluster.create("replicaset", "web-5d4f8c7b9", spec=build_workload("web"))
+        cluster.create("service", "web", spec={"selector": {"hash": "5d4f8c7b9"}, "ports": [{"port": 80}]})
+        cluster.back_up()
+        cluster.create("replicaset", "web-7c9b6f5d8", spec=build_workload("web"))
+        cluster.patch("service", "web", spec={"selector": {"hash": "7c9b6f5d8"}})
+    cluster.restore()
+    assert cluster.get("service", "web")["spec"]["selector"] == {"hash": "7c9b6f5d8"}

@@ -39,3 +39,12 @@ def _gap(kind):
 def test_history_is_known_only_if_it_is_complete_up_to_the_deletion(changes, is_undo, expected):
     versions = _iter_versions(changes, after=1, removed_by_restore=[b"job"] * is_undo)
     assert _collect_until_deleted(versions, [b"job"]).get(b"job") == expected
+
+
+def test_history_of_large_objects_stays_within_its_memory_limit():
+    keys = [b"%d" % number for number in range(500)]
+    value = bytes(100_000)
+    versions = [(key, one) for key in keys for one in (*[value] * 16, None)]
+    history = _collect_until_deleted(versions, keys)
+    assert 200 < len(history) < len(keys)
+    assert sum(len(one) for values in history.values() for one in values) < 50 << 20

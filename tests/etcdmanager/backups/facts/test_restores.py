@@ -88,7 +88,8 @@ async def _read_first(group, member, *keys):
 
 def _count(receipt):
     assert not receipt.kept.failure
-    return {one.noun: one.count for one in receipt.kept.counts}
+    # The API server renews its own Lease at any time.
+    return {one.noun: one.count for one in receipt.kept.counts if one.noun != "Leases"}
 
 
 def test_restore_and_undo_keep_machines_and_exact_restores_do_not(tmp_path):

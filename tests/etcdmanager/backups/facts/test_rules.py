@@ -518,6 +518,7 @@ def test_many_objects_are_kept_in_batches_and_can_be_taken_back(cluster):
         cluster.create("nodeclaim", name, apiVersion="karpenter.sh/v1", kind="NodeClaim", spec={"data": "x" * 700_000})
     with pytest.raises(RefusedError, match="quota"):
         cluster.restore(quota_bytes=4 << 20)
-    assert {one.noun: one.count for one in cluster.restore().counts} == {"Nodes": 130, "NodeClaims": 3}
+    counts = {one.noun: one.count for one in cluster.restore().counts}
+    assert (counts["Nodes"], counts["NodeClaims"]) == (130, 3)
     cluster.rewind_to(cluster.revision)
     assert [node["metadata"]["name"] for node in cluster.api.get(cluster.path("node"))["items"]] == ["old"]
