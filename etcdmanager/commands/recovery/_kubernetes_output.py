@@ -222,7 +222,7 @@ def _format_comparison(impact: RestoreImpact) -> list[str]:
 def _format_kind_of_restore(impact: RestoreImpact) -> str:
     if not impact.keeps_latest:
         return f"The restore is exact, because {impact.exact_because}."
-    kept = _KEPT if impact.survivors is None else _format_counts(impact.survivors) or "nothing that differs"
+    kept = _format_counts(impact.survivors) if impact.survivors else _KEPT
     return f"Kept in their latest state: {kept}."
 
 

@@ -258,7 +258,7 @@ CHANGES_IF_KEPT = {
         "load-balancers-deleted",
     )
 }
-EDITS = ["node/kept: cordon added", "pv/kept: policy Retain added", "pod/default/web-a: label debug added"]
+EDITS = ["node/kept: cordon added", "pv/kept: policy Retain added"]
 
 
 def by_id(concerns: list[dict]) -> dict[str, list[str]]:
@@ -275,7 +275,12 @@ def test_plan_finds_the_same_changes_in_etcd_the_api_and_the_history(
     assert by_id(on_node["changes"]) == by_id(recorded["changes"]) == changes
     assert on_node["edits"] == recorded["edits"] == edits
     assert on_node["comparedWith"] == "the running cluster"
-    assert cluster.plan(cluster.backup, *options, kubeconfig=cluster.kubeconfig) == on_node
+    through_api = cluster.plan(cluster.backup, *options, kubeconfig=cluster.kubeconfig)
+    for plan in (on_node, through_api):
+        # Leases are renewed between the two commands.
+        (plan["survivors"] or {}).pop("Leases", None)
+    assert through_api == on_node
+    assert (on_node["survivors"] or {}).get("Nodes") == (None if options else 3)
     assert "no kubeconfig" in recorded["notChecked"][0]
 
 

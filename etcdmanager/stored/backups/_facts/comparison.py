@@ -69,7 +69,7 @@ def compare(backup_side: Side, latest_side: Side, *, step: int, now: datetime) -
     for kind in _UNBOUNDED:
         _remove_runaways(states, kind, latest[kind])
     for kind in KEPT_KINDS:
-        _replace_corrupt(states, kind, latest[kind])
+        _discard_false_changes(states, kind, latest[kind])
     return states
 
 
@@ -195,9 +195,11 @@ def _remove_runaways(states: States, kind: Kind, latest: dict[str, KubeObject]) 
         states.findings["runaways-removed"].update(findings)
 
 
-def _replace_corrupt(states: States, kind: Kind, latest: dict[str, KubeObject]) -> None:
-    """Use the backup's version of a corrupt object, which may be the reason for the restore."""
-    for name in [one.name for one in states.iter_later(kind, latest) if one.header.is_corrupt]:
-        del latest[name]
-        if old := states.backup[kind].get(name):
-            latest[name] = old
+def _discard_false_changes(states: States, kind: Kind, latest: dict[str, KubeObject]) -> None:
+    """Use the backup's version of a corrupt object, and of one that an earlier restore has only written again."""
+    for new in list(states.iter_later(kind, latest)):
+        old = states.backup[kind].get(new.name)
+        if old is not None and (new.header.is_corrupt or new.header.digest == old.header.digest):
+            latest[new.name] = old
+        elif new.header.is_corrupt:
+            del latest[new.name]

@@ -74,7 +74,7 @@ class _Applier:
             return old
         # Usually only the status has changed. The headers show that, so nothing is decoded behind the fence.
         if old.header.declaration is not None and old.header.declaration == new.header.declaration:
-            return new
+            return old if old.header.digest == new.header.digest else new
         if old.is_opaque or new.is_opaque or old.api_version != new.api_version:
             if locks.is_written_often(old, new):
                 states.findings["records-rewound"].add(f"{old} (written often, but cannot be compared)")

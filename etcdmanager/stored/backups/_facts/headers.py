@@ -58,7 +58,9 @@ class Header(NamedTuple):
     #: True if the value is encrypted or encoded in a way that this project cannot read and write, or is corrupt.
     is_opaque: bool = False
     is_corrupt: bool = False
+    #: The size and a hash of the stored value.
     size_bytes: int = 0
+    digest: int = 0
     #: The number of times that the object has been written, including its creation. It is 0 after an edit.
     writes: int = 0
     #: For a custom resource, whether it has a status, and a hash of all that a manifest can declare.
@@ -66,8 +68,8 @@ class Header(NamedTuple):
     declaration: int | None = None
 
 
-def read_message_header(type_name: str, body: Any, *, is_pod: bool, size_bytes: int, writes: int) -> Header:
-    """Return the header of a built-in object."""
+def read_message_header(stored: Header, type_name: str, body: Any, *, is_pod: bool) -> Header:
+    """Return the header of a built-in object. `stored` has the facts about its value in etcd."""
     metadata = body.metadata
     references = [(not one.controller, one.apiVersion, one.kind, one.name, one.uid) for one in metadata.ownerReferences]
     return Header(
@@ -77,12 +79,13 @@ def read_message_header(type_name: str, body: Any, *, is_pod: bool, size_bytes: 
         owners=_share_owners(*references),
         finalizers=tuple(map(intern, metadata.finalizers)),
         pod=_read_pod(body) if is_pod else _NO_POD,
-        size_bytes=size_bytes,
-        writes=writes,
+        size_bytes=stored.size_bytes,
+        digest=stored.digest,
+        writes=stored.writes,
     )
 
 
-def read_document_header(document: Mapping[str, Any], *, size_bytes: int, writes: int) -> Header:
+def read_document_header(stored: Header, document: Mapping[str, Any]) -> Header:
     """Return the header of a custom resource. Raise AttributeError, KeyError or TypeError if it is malformed."""
     metadata = document["metadata"]
     references = [
@@ -100,8 +103,9 @@ def read_document_header(document: Mapping[str, Any], *, size_bytes: int, writes
         is_terminating=bool(metadata.get("deletionTimestamp")),
         owners=_share_owners(*references),
         finalizers=tuple(map(intern, metadata.get("finalizers") or ())),
-        size_bytes=size_bytes,
-        writes=writes,
+        size_bytes=stored.size_bytes,
+        digest=stored.digest,
+        writes=stored.writes,
         has_status=bool(document.get("status")),
         declaration=hash(repr(declared)),
     )

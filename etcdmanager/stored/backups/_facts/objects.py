@@ -225,7 +225,7 @@ def _decode(one: KubeObject) -> _Decoded:
     else:
         stored = one.side.source.read(one.key)
         value = stored.value
-        unread = Header(is_opaque=True, size_bytes=len(value), writes=stored.version)
+        unread = Header(is_opaque=True, size_bytes=len(value), digest=hash(value), writes=stored.version)
     decoded = _Decoded(header=unread, is_encrypted=one.needs_encryption or is_encrypted(value))
     plain = _decrypt(one, value) if is_encrypted(value) else value
     is_custom = "." in (one.kind.directory or one.name).partition("/")[0]
@@ -254,12 +254,10 @@ def _decrypt(one: KubeObject, value: bytes) -> bytes | None:
 
 
 def _parse(kind: Kind, plain: bytes, decoded: _Decoded) -> None:
-    size_bytes = decoded.header.size_bytes
-    writes = decoded.header.writes
     decoded.plain = plain
     if not is_protobuf(plain):
         decoded.document = document = json.loads(convert_to_json(plain))
-        decoded.header = read_document_header(document, size_bytes=size_bytes, writes=writes)
+        decoded.header = read_document_header(decoded.header, document)
         decoded.api_version = document.get("apiVersion", "")
         return
     classes = load_message_classes()
@@ -267,9 +265,7 @@ def _parse(kind: Kind, plain: bytes, decoded: _Decoded) -> None:
     decoded.body = body = classes[kind.message].FromString(envelope.raw)
     if not body.HasField("metadata"):
         raise ValueError("the value is not a Kubernetes object")
-    decoded.header = read_message_header(
-        envelope.typeMeta.kind, body, is_pod=kind is Kind.POD, size_bytes=size_bytes, writes=writes
-    )
+    decoded.header = read_message_header(decoded.header, envelope.typeMeta.kind, body, is_pod=kind is Kind.POD)
     decoded.api_version = envelope.typeMeta.apiVersion
 
 
