@@ -140,7 +140,7 @@ def test_field_that_names_another_pod_is_kept_if_a_program_wrote_it_and_is_named
     assert (finding, len(names)) == ("locks-kept" if manager == "operator" else "records-rewound", 2)
 
 
-def test_lease_keeps_its_holder_but_not_a_longer_duration_and_a_deleted_one_returns_free(cluster):
+def test_lease_keeps_its_holder_but_not_a_longer_duration_and_a_deleted_one_must_expire(cluster):
     for name in ("moved", "deleted"):
         cluster.create("lease", name, spec={"holderIdentity": "a", "leaseDurationSeconds": 15})
     cluster.back_up()
@@ -148,7 +148,7 @@ def test_lease_keeps_its_holder_but_not_a_longer_duration_and_a_deleted_one_retu
     cluster.remove("lease", "deleted")
     cluster.restore()
     assert cluster.get("lease", "moved")["spec"] == {"holderIdentity": "b", "leaseDurationSeconds": 15}
-    assert cluster.get("lease", "deleted")["spec"] == {"leaseDurationSeconds": 15}
+    assert cluster.get("lease", "deleted")["spec"]["holderIdentity"] == "restored-from-backup"
 
 
 @pytest.mark.parametrize(
