@@ -21,7 +21,9 @@ def check_rollout_transcript(name: str, step: tuple[str, str]) -> None:
 def check_restore_transcript(step: tuple[str, str]) -> None:
     """The findings about Services, the kept kinds and the state after the wait depend on when pods become ready."""
     varies = [
-        r"^ *(▸|Not checked: edits of Pods|fix: none|restore complete|Kubernetes, read|The restore succeeded).*",
+        r"^ *(▸|restore complete|Kubernetes, read|The restore succeeded).*",
+        r"^ +(fix:|Note:|Later versions|Newer pods|Pods that stay|Objects that are|Locks and|Workloads that).*",
+        r"(?<=Kept in their latest state: ).*",
         r"(?<=from the replaced data of etcd-a: ).*",
     ]
     check_transcript("restore-cluster", step, varies=varies)

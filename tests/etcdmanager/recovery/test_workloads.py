@@ -8,7 +8,7 @@ from collections import defaultdict
 import pytest
 
 from etcdmanager.operations.recovery.kubernetes._inventory import Inventory, Kind, summarize_stored
-from etcdmanager.operations.recovery.kubernetes._readers import _read_state
+from etcdmanager.operations.recovery.kubernetes._readers import read_state
 from etcdmanager.operations.recovery.kubernetes._returned import find_deleted_in_etcd
 from etcdmanager.operations.recovery.kubernetes._workloads import PodReading, WorkloadJudge, WorkloadReport
 from etcdmanager.stored.backups._facts.at_rest import AtRestCipher
@@ -182,7 +182,7 @@ def test_backup_is_summarized_without_reading_most_pods():
     ]
     state = CountingState([store(b"/registry/namespaces/kube-system", {}), *secrets, *(one for _, one in objects)])
 
-    found = _read_state(state, NO_KEYS)
+    found = read_state(state, NO_KEYS)
 
     assert (list(found[Kind.POD]), list(found[Kind.REPLICA_SET])) == (["shop/bare"], ["shop/web-1"])
     assert found.encrypted == {"secrets"}

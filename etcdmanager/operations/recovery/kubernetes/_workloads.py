@@ -104,7 +104,7 @@ class WorkloadJudge:
             if name.startswith("daemonset/"):
                 # Nodes that do not report are a finding of their own.
                 wanted = max(wanted - len(silent_nodes), min(wanted, 1))
-            state, detail = _judge(old, replace(new, wanted=wanted))
+            state, detail = _judge(name, old, replace(new, wanted=wanted))
             states[state].append(f"{name} ({detail})")
         return WorkloadReport(
             total=sum(map(len, states.values())),
@@ -140,10 +140,12 @@ class WorkloadJudge:
         )
 
 
-def _judge(old: Replicas, new: Replicas) -> tuple[str, str]:
+def _judge(name: str, old: Replicas, new: Replicas) -> tuple[str, str]:
     """Return the state of a workload, and the evidence."""
     if not new.is_synced:
         return "unavailable", "its controller has not seen the restored spec"
+    if not new.wanted and name.startswith("daemonset/"):
+        return "unavailable", "no node matches it any more"
     if not new.wanted:
         return "available", "scaled to 0"
     needed = max(1, new.wanted * min(old.ready, old.wanted) // old.wanted)

@@ -2,76 +2,92 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from enum import IntEnum
 from functools import cache
 from typing import Any
 
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.states import States
 
-_WRITING_VERBS = frozenset({"*", "update", "patch", "delete", "deletecollection"})
 #: Ingress controllers and many applications write these, and cannot damage a declaration through them.
 _HARMLESS_RESOURCES = frozenset({"events", "leases", "endpoints", "endpointslices", "certificatesigningrequests"})
+
+
+class _Reach(IntEnum):
+    """What a subject may do to declarations."""
+
+    NOTHING = 0
+    CHANGE = 1
+    DELETE = 2
+    EVERY_NAMESPACE = 3
 
 
 def is_controller(states: States, namespace: str, pod: Any, *, is_stateless: bool) -> bool:
     """Return True if the pods of a Pod or template may change the restored objects, and can all be stopped at once.
 
-    A pod with a disk has data, one on the host's network serves its machine, and one behind a load balancer serves
-    users. The members of a database write their locks, but only in their own namespace.
+    The more a pod serves, the more rights it needs to count. A pod with a disk has data, one on the host's network
+    serves its machine, and one behind a load balancer serves users. A database writes its lock in its own namespace.
     """
     spec = pod.spec
     if spec.hostNetwork or any(volume.source.persistentVolumeClaim.claimName for volume in spec.volumes):
         return False
     labels = set(pod.metadata.labels.items())
-    is_exposed = any(selector <= labels for selector in states.derive(_list_exposed).get(namespace, ()))
-    return not is_exposed and may_write(states, namespace, spec, everywhere=not is_stateless)
+    types = {name for name, selector in states.derive(_list_services).get(namespace, ()) if selector <= labels}
+    if types & {"LoadBalancer", "NodePort"}:
+        return False
+    reach = _find_reach(states, namespace, spec)
+    if not is_stateless:
+        return reach is _Reach.EVERY_NAMESPACE
+    return reach >= (_Reach.DELETE if types else _Reach.CHANGE)
 
 
-def may_write(states: States, namespace: str, spec: Any, *, everywhere: bool = False) -> bool:
+def may_write(states: States, namespace: str, spec: Any) -> bool:
     """Return True if the service account of pods with this spec may change declarations."""
+    return _find_reach(states, namespace, spec) is not _Reach.NOTHING
+
+
+def _find_reach(states: States, namespace: str, spec: Any) -> _Reach:
     user = f"system:serviceaccount:{namespace}:{spec.serviceAccountName or 'default'}"
-    subjects = {user, f"system:serviceaccounts:{namespace}", "system:serviceaccounts"}
-    kinds = (Kind.CLUSTER_BINDING,) if everywhere else (Kind.CLUSTER_BINDING, Kind.BINDING)
-    grants = states.derive(_list_grants)
-    return any((kind, subject) in grants for kind in kinds for subject in subjects)
+    subjects = (user, f"system:serviceaccounts:{namespace}", "system:serviceaccounts")
+    return max(states.derive(_list_reaches).get(subject, _Reach.NOTHING) for subject in subjects)
 
 
-def _list_exposed(states: States) -> dict[str, list[set[tuple[str, str]]]]:
-    """Return the selectors of the Services that receive requests from outside the cluster, by namespace."""
-    selectors: dict[str, list[set[tuple[str, str]]]] = {}
+def _list_services(states: States) -> dict[str, list[tuple[str, set[tuple[str, str]]]]]:
+    """Return the type and the selector of each Service, by namespace."""
+    services: dict[str, list[tuple[str, set[tuple[str, str]]]]] = {}
     for service in states.backup[Kind.SERVICE].values():
         spec = service.body.spec
-        if spec.type in {"LoadBalancer", "NodePort"} and spec.selector:
-            selectors.setdefault(service.namespace, []).append(set(spec.selector.items()))
-    return selectors
+        if spec.selector:
+            services.setdefault(service.namespace, []).append((spec.type, set(spec.selector.items())))
+    return services
 
 
-def _list_grants(states: States) -> frozenset[tuple[Kind, str]]:
-    return frozenset(_iter_grants(states))
-
-
-def _iter_grants(states: States) -> Iterator[tuple[Kind, str]]:
-    """Yield the kind and the subject of each binding that allows writes."""
-
+def _list_reaches(states: States) -> dict[str, _Reach]:
     @cache
-    def is_writing(kind: Kind, name: str) -> bool:
+    def judge_role(kind: Kind, name: str) -> _Reach:
         role = states.backup[kind].get(name)
-        return role is not None and any(map(_allows_writes, role.body.rules))
+        return max(map(_judge_rule, role.body.rules if role else ()), default=_Reach.NOTHING)
 
+    reaches: dict[str, _Reach] = {}
     for binding in (*states.backup[Kind.BINDING].values(), *states.backup[Kind.CLUSTER_BINDING].values()):
         body = binding.body
         if body.roleRef.kind == "Role":
-            role = (Kind.ROLE, f"{binding.namespace}/{body.roleRef.name}")
+            reach = judge_role(Kind.ROLE, f"{binding.namespace}/{body.roleRef.name}")
         else:
-            role = (Kind.CLUSTER_ROLE, body.roleRef.name)
-        if is_writing(*role):
-            for subject in body.subjects:
-                account = f"system:serviceaccount:{subject.namespace or binding.namespace}:{subject.name}"
-                yield binding.kind, account if subject.kind == "ServiceAccount" else subject.name
+            reach = judge_role(Kind.CLUSTER_ROLE, body.roleRef.name)
+        if reach and binding.kind is Kind.CLUSTER_BINDING:
+            reach = _Reach.EVERY_NAMESPACE
+        for subject in body.subjects:
+            account = f"system:serviceaccount:{subject.namespace or binding.namespace}:{subject.name}"
+            name = account if subject.kind == "ServiceAccount" else subject.name
+            reaches[name] = max(reach, reaches.get(name, _Reach.NOTHING))
+    return reaches
 
 
-def _allows_writes(rule: Any) -> bool:
-    if rule.resourceNames or _WRITING_VERBS.isdisjoint(rule.verbs):
-        return False
-    return any(not (name in _HARMLESS_RESOURCES or name.endswith(("/status", "reviews"))) for name in rule.resources)
+def _judge_rule(rule: Any) -> _Reach:
+    is_harmless = all(name in _HARMLESS_RESOURCES or name.endswith(("/status", "reviews")) for name in rule.resources)
+    if rule.resourceNames or is_harmless:
+        return _Reach.NOTHING
+    if {"*", "delete", "deletecollection"}.intersection(rule.verbs):
+        return _Reach.DELETE
+    return _Reach.CHANGE if {"update", "patch"}.intersection(rule.verbs) else _Reach.NOTHING

@@ -6,10 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from etcdmanager.stored.backups._facts.controllers import is_controller
+from etcdmanager.stored.backups._facts.fields import read_part
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
 from etcdmanager.stored.backups._facts.owners import adopt, find_controller
 from etcdmanager.stored.backups._facts.states import States
+from etcdmanager.stored.backups._facts.volumes import list_switched_claims
 
 _REVISION = "deployment.kubernetes.io/revision"
 _DESIRED_REPLICAS = "deployment.kubernetes.io/desired-replicas"
@@ -24,7 +26,9 @@ def keep_serving_workloads(states: States, kind: Kind) -> Objects:
     for name, new in states.select_latest(kind).items():
         if name in workloads or new.is_terminating or find_controller(states, new) is None:
             continue
-        if new.body.status.readyReplicas and not _runs_controller(states, new):
+        # Two workloads must not write to one disk.
+        shares_disk = any(claim in states.backup[Kind.CLAIM] for claim in _list_template_claims(new))
+        if new.body.status.readyReplicas and not shares_disk and _may_go_on(states, new):
             workloads[name] = new
             states.findings["workloads-kept"].add(str(new))
     return workloads
@@ -79,14 +83,44 @@ def _continues_gradually(states: States, controller: KubeObject, replica_sets: S
     # A paused Deployment would never roll back.
     if later and controller.kind is Kind.DEPLOYMENT and controller.body.spec.paused:
         return False
-    if any(_runs_controller(states, one) for one in later):
+    if not all(_may_go_on(states, one) for one in later):
         return False
     return any(one.body.status.readyReplicas for one in replica_sets)
 
 
-def _runs_controller(states: States, workload: KubeObject) -> bool:
-    template = workload.body.spec.template
-    return is_controller(states, workload.namespace, template, is_stateless=workload.kind is not Kind.STATEFUL_SET)
+def _may_go_on(states: States, later: KubeObject) -> bool:
+    """Return True if a later version can keep running as it is, without harming or blocking the backup's."""
+    template = later.body.spec.template
+    if is_controller(states, later.namespace, template, is_stateless=later.kind is not Kind.STATEFUL_SET):
+        return False
+    # Its pods are replaced in these two cases, so the later version would start anew on the restored data.
+    if not states.derive(list_switched_claims).isdisjoint(_list_template_claims(later)):
+        return False
+    account = f"{later.namespace}/{template.spec.serviceAccountName or 'default'}"
+    if account in states.derive(list_recreated_accounts):
+        return False
+    return later.namespace not in states.derive(_list_namespaces_with_other_quota)
+
+
+def list_recreated_accounts(states: States) -> set[str]:
+    """Return the ServiceAccounts that get their earlier UID back, which makes the tokens of later pods invalid."""
+    later = states.iter_later(Kind.SERVICE_ACCOUNT, states.latest[Kind.SERVICE_ACCOUNT])
+    return {new.name for new in later if new.name in states.backup[Kind.SERVICE_ACCOUNT] and states.is_newer(new)}
+
+
+def _list_namespaces_with_other_quota(states: States) -> set[str]:
+    """Return the namespaces in which the later pods may leave no room for a pod of the backup's version."""
+    latest = states.latest[Kind.QUOTA]
+    return {
+        old.namespace
+        for name, old in states.backup[Kind.QUOTA].items()
+        if name not in latest or read_part(old, "spec") != read_part(latest[name], "spec")
+    }
+
+
+def _list_template_claims(workload: KubeObject) -> list[str]:
+    names = (volume.source.persistentVolumeClaim.claimName for volume in workload.body.spec.template.spec.volumes)
+    return [f"{workload.namespace}/{name}" for name in names if name]
 
 
 def _align_replicas(controller: KubeObject, replica_set: KubeObject) -> KubeObject:

@@ -18,6 +18,7 @@ class Owner(NamedTuple):
     kind: str
     name: str
     uid: str
+    is_controller: bool
 
 
 class PodHeader(NamedTuple):
@@ -118,7 +119,8 @@ _NO_POD = PodHeader()
 def _share_owners(*references: tuple[bool, str, str, str, str]) -> tuple[Owner, ...]:
     """Return the owners. The pods of one controller follow each other in etcd, and can share the result."""
     return tuple(
-        Owner(version.rpartition("/")[0], kind, name, uid) for _, version, kind, name, uid in sorted(references)
+        Owner(version.rpartition("/")[0], kind, name, uid, not is_other)
+        for is_other, version, kind, name, uid in sorted(references)
     )
 
 

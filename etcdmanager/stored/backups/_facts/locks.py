@@ -51,12 +51,16 @@ def judge_changes(
     pointers = [change for change in changes if _names_another_pod(change, is_pod)]
     counts = {part: _count_writes(old, new, part) for part in {change.path[0] for change in changes}}
     signs = [change for change in changes if _is_heartbeat(change, counts[change.path[0]])]
-    signs += [change for change in pointers if not change.writer.is_tool]
+    # Among settings, a pointer stands only for itself. Annotations are where programs keep their records.
+    lone = {change.path for change in pointers if not change.writer.is_tool}
+    recorders = {change.writer.name for change in pointers if change.path in lone and change.path[0] == "metadata"}
     writers = {change.writer.name for change in signs}
     # A program can renew a mark on an object whose spec it should never have touched.
     covers_spec = any(change.path[0] == "spec" for change in signs)
 
     def is_fact(change: Change) -> bool:
+        if change.path in lone or (change.writer.name in recorders and change.path[0] not in {"spec", "data"}):
+            return True
         return change.writer.name in writers and (covers_spec or change.path[0] != "spec")
 
     facts = tuple(filter(is_fact, changes))
@@ -117,7 +121,7 @@ def _is_heartbeat(change: Change, writes: _Writes) -> bool:
         return is_long and was_steady and 0 < seconds <= writes.after * _MAX_BEAT_SECONDS
     if writes.after > 1 and seconds <= writes.after * _MAX_BEAT_SECONDS:
         return was_steady or writes.after >= _SUSTAINED_BEATS
-    return writes.is_exact and was_steady and writes.after >= _MANY_BEATS
+    return writes.is_exact and was_steady and min(writes.before, writes.after) >= _MANY_BEATS
 
 
 def _names_another_pod(change: Change, is_pod: Callable[[str], bool]) -> bool:
@@ -129,8 +133,8 @@ def _names_another_pod(change: Change, is_pod: Callable[[str], bool]) -> bool:
 
 
 def _describe_program(old: KubeObject, changes: Sequence[Change]) -> str:
-    """Name a program whose changes nothing will repeat. A controller writes its objects again, but not a password."""
-    if old.controller is not None and old.kind is not Kind.SECRET:
+    """Name a program whose changes nothing will repeat. A controller writes its objects again, but not its data."""
+    if old.controller is not None and old.kind not in {Kind.SECRET, Kind.CONFIG_MAP}:
         return ""
     programs = {change.writer.name for change in changes if not change.writer.is_tool}
     programs -= {"", "kube-controller-manager", "kube-apiserver", "clusterrole-aggregation-controller"}

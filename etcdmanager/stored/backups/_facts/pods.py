@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from enum import Enum, auto
 
 from etcdmanager.stored.backups._facts.controllers import is_controller, may_write
+from etcdmanager.stored.backups._facts.deployments import list_recreated_accounts
 from etcdmanager.stored.backups._facts.headers import Owner
 from etcdmanager.stored.backups._facts.kinds import Kind
 from etcdmanager.stored.backups._facts.objects import KubeObject, Objects
@@ -47,7 +48,9 @@ def keep_pods(states: States, kind: Kind) -> Objects:
     latest = states.select_latest(kind)
     pods = {name: old for name, old in backup.items() if latest.get(name) is old}
     changed = [old for name, old in backup.items() if name not in pods]
-    pods |= {old.name: _rewind_pod(states, old, latest.get(old.name)) for old in changed if old.controller is None}
+    pods |= {old.name: _rewind_pod(states, old, latest.get(old.name)) for old in changed if _is_declared(old, latest)}
+    # A pod can own others, so the judge must see the later ones.
+    states.result[kind] = {**backup, **latest}
     judge = _Judge(states)
     for new in states.iter_later(kind, latest):
         pod = adopt(states, new)
@@ -82,12 +85,8 @@ class _Judge:
     def __init__(self, states: States) -> None:
         self._states = states
         self._versions = PodVersions(states)
-        self._switched_claims = list_switched_claims(states)
-        self._recreated_accounts = {
-            new.name
-            for new in states.iter_later(Kind.SERVICE_ACCOUNT, states.latest[Kind.SERVICE_ACCOUNT])
-            if new.name in states.backup[Kind.SERVICE_ACCOUNT] and states.is_newer(new)
-        }
+        self._switched_claims = states.derive(list_switched_claims)
+        self._recreated_accounts = states.derive(list_recreated_accounts)
         self._fates: dict[tuple[Owner, Version | None], _Fate] = {}
 
     def decide(self, pod: KubeObject) -> _Fate:
@@ -123,7 +122,7 @@ class _Judge:
         else:
             is_dangerous = is_controller(states, pod.namespace, pod.body, is_stateless=owner.kind == "ReplicaSet")
         # A renewed certificate alters a pod too, which is no reason for an outage.
-        if is_dangerous and version is not Version.ALTERED:
+        if is_dangerous and (version is not Version.ALTERED or not pod.pod.restarts):
             states.findings["controllers-stopped"].add(name_workload(states, pod))
             return _Fate.REVOKE
         if is_dangerous or version is Version.LATER:
@@ -144,6 +143,11 @@ class _Judge:
         accounts = self._recreated_accounts
         has_invalid_token = bool(accounts) and f"{pod.namespace}/{pod.body.spec.serviceAccountName}" in accounts
         return has_invalid_token or not pod.pod.is_ready
+
+
+def _is_declared(old: KubeObject, latest: Objects) -> bool:
+    """Return True if no controller is known to look after a pod. A mere owner may never replace a deleted one."""
+    return old.controller is None or (not old.controller.is_controller and old.name not in latest)
 
 
 def _cannot_start(states: States, pod: KubeObject) -> bool:
@@ -217,7 +221,8 @@ def _rewind_pod(states: States, old: KubeObject, new: KubeObject | None) -> Kube
         if new.uid == old.uid:
             return _copy_status(old, new)
         # The pod was created again, perhaps on another machine. The backup's would be a second copy.
-        if new.controller is None and new.pod.is_ready and new.pod.containers == old.pod.containers:
+        is_alike = all(getattr(new.pod, name) == getattr(old.pod, name) for name in ("containers", "claims", "marks"))
+        if new.controller is None and new.pod.is_ready and is_alike:
             return new
     last = states.final[Kind.POD].get(old.name)
     if last is not None and last.pod.is_finished:

@@ -44,7 +44,10 @@ _MESSAGES = {
     # JSON inlines the messages that are called `local` and `source` here, so only the protobuf form has them.
     "LocalReference": "local:1:Named",
     "PodVolume": "name:1:string source:2:PodVolumeSource",
-    "PodVolumeSource": "secret:6:Named persistentVolumeClaim:10:ClaimSource configMap:19:LocalReference",
+    "PodVolumeSource": """secret:6:Named persistentVolumeClaim:10:ClaimSource configMap:19:LocalReference
+        projected:26:Projections""",
+    "Projections": "sources:1:*Projection",
+    "Projection": "secret:1:LocalReference configMap:3:LocalReference",
     "ClaimSource": "claimName:1:string",
     "PodStatus": """phase:1:string conditions:2:*Condition containerStatuses:8:*ContainerStatus
         initContainerStatuses:10:*ContainerStatus""",

@@ -44,7 +44,7 @@ class PodVersions:
     def judge(self, pod: KubeObject) -> Version:
         """Return the version of a pod whose controller exists after the restore."""
         owner = pod.controller
-        if owner is None or owner.kind in {"Node", "Job"}:
+        if owner is None or owner.kind == "Node":
             return Version.SAME
         if not self._states.is_newer(pod):
             old = self._states.backup[Kind.POD][pod.name]
@@ -68,7 +68,7 @@ class PodVersions:
                 return Version.LATER
         elif earlier and all(old.containers != pod.pod.containers for old in earlier):
             return Version.ALTERED
-        return Version.ALTERED if pod.pod.restarts and self._has_read_later_settings(pod) else Version.SAME
+        return Version.ALTERED if self._has_read_later_settings(pod) else Version.SAME
 
     def _has_later_template(self, pod: KubeObject, controller: KubeObject) -> bool:
         if controller.kind is Kind.STATEFUL_SET:
@@ -109,6 +109,9 @@ def _iter_settings(spec: Any) -> Iterator[tuple[Kind, str]]:
     for volume in spec.volumes:
         yield Kind.CONFIG_MAP, volume.source.configMap.local.name
         yield Kind.SECRET, volume.source.secret.name
+        for projection in volume.source.projected.sources:
+            yield Kind.CONFIG_MAP, projection.configMap.local.name
+            yield Kind.SECRET, projection.secret.local.name
     for container in (*spec.initContainers, *spec.containers):
         for source in container.envFrom:
             yield Kind.CONFIG_MAP, source.configMapRef.local.name

@@ -238,3 +238,31 @@ def test_kept_replica_set_agrees_with_the_rewound_count_of_its_deployment(cluste
     cluster.restore()
     kept = cluster.get("replicaset", "web-two")
     assert (kept["spec"]["replicas"], kept["metadata"]["annotations"][desired]) == (1, "1")
+
+
+def test_later_version_does_not_start_again_on_the_disk_that_its_claim_goes_back_to(cluster):
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    cluster.add_volume("old", "data")
+    deployment = _deploy_after_backup(cluster, volumes=volumes)
+    cluster.release("old", "data")
+    cluster.add_volume("new", "data")
+    _add_version(cluster, deployment, "two", volumes=volumes)
+    cluster.restore()
+    assert _list_names(cluster, "replicaset") == ["web-one"]
+
+
+def test_newer_workload_of_an_operator_is_removed_if_it_would_share_a_disk(cluster):
+    owner = cluster.create("database", "db")
+    cluster.add_volume("disk", "data")
+    cluster.back_up()
+    spec = build_workload("db", volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}])
+    cluster.create("deployment", "renamed", owner=owner, spec=spec, status={"replicas": 1, "readyReplicas": 1})
+    cluster.restore()
+    assert _list_names(cluster, "deployment") == []
+
+
+def test_later_version_behind_a_service_keeps_serving_if_it_may_only_update_its_namespace(cluster):
+    _allow(cluster, "configmaps")
+    cluster.create("service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 80}]})
+    _add_version(cluster, _deploy_after_backup(cluster), "two")
+    assert list(list_findings(cluster.restore())) == ["later-versions"]

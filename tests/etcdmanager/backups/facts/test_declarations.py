@@ -256,3 +256,15 @@ def test_service_keeps_selecting_the_version_that_a_rollout_controller_has_chose
         cluster.patch("service", "web", spec={"selector": {"hash": "7c9b6f5d8"}})
     cluster.restore()
     assert cluster.get("service", "web")["spec"]["selector"] == {"hash": "7c9b6f5d8"}
+
+
+def test_field_that_names_another_pod_does_not_protect_the_settings_beside_it(cluster):
+    owner = cluster.add_stateful_set("db")
+    for name in ("db-0", "db-1"):
+        cluster.add_pod(name, owner=owner)
+    with cluster.acting_as("unknown-deployer"):
+        cluster.create("configmap", "app", data={"host": "db-0.db", "purge": "false"})
+        cluster.back_up()
+        cluster.patch("configmap", "app", data={"host": "db-1.db", "purge": "true"})
+    cluster.restore()
+    assert cluster.get("configmap", "app")["data"] == {"host": "db-1.db", "purge": "false"}
