@@ -143,3 +143,9 @@ def test_no_file_imports_a_test_file() -> None:
     pattern = r"^\s*from tests[a-z0-9_.]*(\.test_\w+ import| import (.*, )?test_)"
 
     assert run("git", "grep", "-nE", pattern, "*.py").stdout == ""
+
+
+def test_target_in_two_lists_of_ci_runs_once(tmp_path):
+    for _ in range(2):
+        assert run("env", f"CI_REPORTS={tmp_path}", ".ci/make-each", "help").returncode == 0
+    assert len((tmp_path / "stages").read_text().splitlines()) == 1
