@@ -130,7 +130,7 @@ def _iter_counts(states: States) -> Iterator[KeptCount]:
     others = (one for kind in Kind if kind not in KEPT_KINDS for one in states.iter_later(kind, states.result[kind]))
     # An edit does not change the type, and the backup's version has already been read.
     types = Counter(states.backup[one.kind][one.name].header.type_name for one in others)
-    yield from (KeptCount(noun=f"{name} objects", count=count) for name, count in types.most_common(_MAX_NAMES))
+    yield from (KeptCount(noun=name, count=count) for name, count in types.most_common(_MAX_NAMES))
 
 
 def _list_marked(states: States, kind: Kind, annotation: str) -> tuple[str, ...]:

@@ -47,7 +47,7 @@ def test_custom_resource_keeps_its_status_and_a_rewound_spec_is_a_new_generation
     found = cluster.get("database", "db")
     assert (found["spec"], found["status"]) == ({"size": 1}, {"primary": "b"})
     assert (found["metadata"]["generation"], found["metadata"].get("labels")) == (generation, None)
-    assert ("Database objects", 1) in {(one.noun, one.count) for one in summary.counts}
+    assert ("Database", 1) in {(one.noun, one.count) for one in summary.counts}
 
 
 def test_deployment_keeps_its_status_and_a_rewound_spec_is_a_new_generation(cluster):
