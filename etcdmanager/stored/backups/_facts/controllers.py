@@ -14,7 +14,7 @@ _HARMLESS_RESOURCES = frozenset({"events", "leases", "endpoints", "endpointslice
 
 
 class _Reach(IntEnum):
-    """What a subject may do to declarations."""
+    """The rights of a subject over declarations."""
 
     NOTHING = 0
     CHANGE = 1

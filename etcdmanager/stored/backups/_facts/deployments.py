@@ -93,7 +93,7 @@ def _may_go_on(states: States, later: KubeObject) -> bool:
     template = later.body.spec.template
     if is_controller(states, later.namespace, template, is_stateless=later.kind is not Kind.STATEFUL_SET):
         return False
-    # Its pods are replaced in these two cases, so the later version would start anew on the restored data.
+    # Its pods are replaced in these two cases, so the later version would start again on the restored data.
     if not states.derive(list_switched_claims).isdisjoint(_list_template_claims(later)):
         return False
     account = f"{later.namespace}/{template.spec.serviceAccountName or 'default'}"

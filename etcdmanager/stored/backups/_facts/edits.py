@@ -81,7 +81,7 @@ def _is_edit(change: Change) -> bool:
     """Return True for a label or an annotation that no component has written."""
     if change.path[0] != "metadata" or change.path[2] in _COPIES:
         return False
-    # kubelet sets its labels only when it starts, so a removed label stays away whoever wrote it.
+    # kubelet sets its labels only when it starts, so it does not replace a removed one.
     is_removed_label = change.new is None and change.path[1] == "labels" and change.writer.name == "kubelet"
     is_automatic = change.writer.subresource == "status" or change.writer.name.startswith(_COMPONENTS)
     return is_removed_label or not is_automatic

@@ -41,7 +41,7 @@ class PodHeader(NamedTuple):
 
     @property
     def is_finished(self) -> bool:
-        """Whether the containers have ended for good."""
+        """Whether the containers have ended and will not restart."""
         return self.phase in {"Succeeded", "Failed"}
 
 

@@ -40,7 +40,7 @@ class Judgement:
     """The changes of one object that are facts."""
 
     facts: tuple[Change, ...] = ()
-    #: Why some of the other changes may be facts too, or "".
+    #: The reason why some of the other changes may be facts too, or "".
     doubt: str = ""
 
 

@@ -22,7 +22,7 @@ _MAX_PREFIX_LENGTH = 57
 
 
 class Version(Enum):
-    """How a pod relates to the backup."""
+    """The relation of a pod to the backup."""
 
     SAME = auto()
     #: The pod is from a later template, so its controller will replace it.
