@@ -18,6 +18,7 @@ from collections.abc import Generator, Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support import rsa_keys
 from tests.support.examples import PROFILE, QUICK, examples
 
 pytest_plugins = ["tests.suites.plugin", "tests.support.host_guard"]
@@ -33,6 +34,8 @@ settings.load_profile(PROFILE)
 
 # With Python's default threshold of 700 allocations, garbage collection takes a fifth of the time to collect the tests.
 gc.set_threshold(20_000)
+
+rsa_keys.install()
 
 # Tests expect English messages. This also keeps argparse from searching the disk for a translation of each string.
 os.environ["LANGUAGE"] = "C"

@@ -31,7 +31,6 @@ from agents.values.backup_layout import META
 from etcdmanager.config.spec import ClusterSpec
 from etcdmanager.stored.control.backup_request import BackupRequest
 from etcdmanager.stored.control.restore_command import RestoreRequest
-from tests.crashes.forked import fork_server
 from tests.crashes.matrix import CrashScenario, ScenarioFactory, ScenarioResult
 from tests.crashes.steps import CrashPoint, DurableStep, Loss, normalize_name, serialize_crash_point
 from tests.support.etcd_binaries import VERSION
@@ -245,8 +244,7 @@ class ManagerTask:
     def __call__(self, directory: Path) -> Iterator[CrashScenario]:
         """Form and stop a cluster, then yield the scenario that starts from that state."""
         before = directory / "before"
-        with fork_server("agents", "etcdmanager") as popen, manager_group(directory / "group", self.managers) as group:
-            group.popen = popen
+        with manager_group(directory / "group", self.managers) as group:
             if self.members:
                 _write_spec(group, self.members)
                 asyncio.run(_form_cluster(group, self))

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from tests.support.etcd_binaries import CACHE
+from tests.support.forks import run_process
 from tests.support.managers import CLUSTER, ManagerGroup
 
 
@@ -38,4 +39,4 @@ async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.Compl
     argv = [sys.executable, "-m", "etcdmanager.cli", *words]
     if words[0] != "certs":
         argv += ["--backup-store", group.store_url]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
+    return await asyncio.to_thread(run_process, argv)

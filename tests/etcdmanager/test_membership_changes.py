@@ -14,6 +14,7 @@ import pytest
 from agents.exit_codes import ExitCode
 from etcdmanager.config.spec import ClusterSpec
 from tests.support.etcd_binaries import VERSION
+from tests.support.forks import run_process
 from tests.support.managers import NAMES, ManagerGroup, manager_group
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
@@ -27,7 +28,7 @@ def set_member_count(group: ManagerGroup, count: int) -> None:
 
 async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", "etcdmanager.cli", *words, "--backup-store", group.store_url, "--name", CLUSTER]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
+    return await asyncio.to_thread(run_process, argv)
 
 
 async def wait_for_members(group: ManagerGroup, asked: str, *names: str, within: float = 90) -> None:

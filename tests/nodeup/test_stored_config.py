@@ -3,7 +3,6 @@
 # ruff: noqa: F811 - the tests use imported fixtures
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -31,6 +30,9 @@ from nodeup.session.inputs import open_config_source
 from tests.fakes.clock import FakeClock
 from tests.fakes.kops_controller import KopsController
 from tests.nodeup.approving_machine import WORKERS, Machine, keysets, machine, report_revision  # noqa: F401 - fixtures
+from tests.support.forks import run_process
+
+pytestmark = pytest.mark.extended
 
 IGNORED = "state store was NOT applied"
 TASK = Task(id="t", kind=TaskKind.APPLY, node="cp-a", cluster="demo", instance_group="cp", revision="r")
@@ -40,7 +42,7 @@ QUOTA = "    - name: ETCD_QUOTA_BACKEND_BYTES\n      value: '123456789'\n"
 def apply(machine: Machine, *flags: str) -> str:
     options = machine.options
     command = [sys.executable, "-m", "nodeup.cli", "apply", f"--conf={options.conf}", f"--root={options.root}", *flags]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    result = run_process(command, timeout=120)
     assert result.returncode == 0, result.stderr
     return result.stderr
 

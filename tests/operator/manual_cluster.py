@@ -20,6 +20,7 @@ from etcdmanager.daemon.member.tls.certificates import CLIENTS_CA, issue_etcd_cl
 from etcdmanager.etcd.binaries import PLATFORM
 from tests.etcdmanager.recording.foreign_cluster import running
 from tests.support.etcd_binaries import VERSION, etcd_binaries
+from tests.support.forks import run_process
 from tests.support.http import http_server
 from tests.support.kube_api_server import PROGRAM, require_program, running_api_server_on
 from tests.support.managers import ManagerGroup, manager_group
@@ -47,15 +48,11 @@ class Shell:
         program, *words = shlex.split(line)
         deadline = time.monotonic() + (120 if until else 0)
         while True:
-            result = subprocess.run(
+            result = run_process(
                 [*(_MANAGER if program == "etcd-manager" else [program]), *words],
                 cwd=self.directory,
                 env=self.environment,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-                check=False,
+                merge_stderr=True,
             )
             if result.returncode == code and re.search(until, result.stdout):
                 print(f"{time.strftime('%X')} $ {line}\n{result.stdout}")

@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from agents.exit_codes import ExitCode
+from tests.support.forks import run_process
 from tests.support.snapshot import sample_backups
 
 pytestmark = pytest.mark.extended
@@ -47,16 +48,7 @@ class CliWorkspace:
         if redirect:
             argv = ["bash", "-c", f'set -o pipefail; "$@" {redirect}', "bash", *argv]
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("KOPS_", "S3_"))}
-        return subprocess.run(
-            argv,
-            cwd=self.directory,
-            env=environment | {"PYTHONPATH": str(ROOT)},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=60,
-        )
+        return run_process(argv, cwd=self.directory, env=environment | {"PYTHONPATH": str(ROOT)}, timeout=60)
 
 
 @pytest.fixture(scope="module")

@@ -15,6 +15,9 @@ import pytest
 from completions import INSTALL_PATHS, build_completion_files
 
 from agents.exit_codes import ExitCode
+from tests.support.forks import run_process
+
+pytestmark = pytest.mark.extended
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = {"nodeup": "nodeup.cli", "protokube": "protokube.cli", "etcd-manager": "etcdmanager.cli"}
@@ -55,7 +58,7 @@ def find_script(root: Path, program: str, shell: str) -> Path:
 
 def run_program(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", MODULES[program], *arguments]
-    return subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+    return run_process(argv, cwd=ROOT)
 
 
 def complete_in_terminal(argv: list[str], setup: str, line: str, directory: Path) -> str:
@@ -129,14 +132,12 @@ def test_completion_command_accepts_common_options_before_its_name(installed: Pa
     assert (document["kind"], document["script"]) == ("Completion", find_script(installed, program, "zsh").read_text())
 
 
-@pytest.mark.extended
 def test_completion_command_rejects_unsupported_shell() -> None:
     result = run_program("nodeup", "completion", "tcsh")
     assert (result.returncode, result.stdout) == (ExitCode.USAGE, "")
     assert "invalid choice: 'tcsh'" in result.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("module", MODULES.values())
 def test_other_commands_do_not_import_shtab(module: str) -> None:
     code = f"import sys, {module}; {module}.main(); sys.exit('shtab' in sys.modules)"

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from protokube.peers import DiscoveredPeer, dump_peers
+from tests.support.forks import start_process
 from tests.support.managers import ROOT, ManagerGroup, manager_group
 
 DNS_SUFFIX = ".internal.example.com"
@@ -103,7 +104,7 @@ class IsolatedGroup(ManagerGroup):
 
         def popen(argv: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
             kept = [word for word in argv if word.partition("=")[0] not in flags]
-            return subprocess.Popen(
+            return start_process(
                 [*machine.enter(source), *kept, *(f"{flag}={value}" for flag, value in flags.items())], **options
             )
 

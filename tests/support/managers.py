@@ -29,6 +29,7 @@ from etcdmanager.stored.control.backup_store import open_backup_store
 from etcdmanager.stored.control.receipt import RestoreReceipt
 from etcdmanager.stored.control.store import ControlStore
 from tests.support.etcd_binaries import CACHE, VERSION, etcd_binaries
+from tests.support.forks import start_process
 from tests.support.members import write_cas
 from tests.support.ports import free_ports
 
@@ -91,8 +92,8 @@ class ManagerGroup:
     peers_files: dict[str, Path] = field(default_factory=dict)
     #: The command that runs `etcd-manager`.
     program: tuple[str, ...] = (sys.executable, "-m", "etcdmanager.cli")
-    #: A `Popen`-compatible callable that starts a manager's process.
-    popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
+    #: Starts a manager's process, with the arguments of `start_process`.
+    popen: Callable[..., subprocess.Popen[bytes]] = start_process
 
     @property
     def store(self) -> Store:
@@ -141,14 +142,7 @@ class ManagerGroup:
         # Remove the previous process's status, so that it is not mistaken for the new process's.
         (self.directory / f"{name}.status.json").unlink(missing_ok=True)
         with (self.directory / f"{name}.log").open("ab") as log:
-            process = self.popen(
-                argv,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=dict(os.environ) | self.environment,
-                cwd=ROOT,
-                start_new_session=True,
-            )
+            process = self.popen(argv, stdout=log, env=dict(os.environ) | self.environment, cwd=ROOT)
         manager = ManagerProcess(name=name, address=address, directory=self.directory, process=process)
         self.managers[name] = manager
         return manager

@@ -7,6 +7,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.forks import run_process
+
 ROOT = Path(__file__).resolve().parents[2]
 OS_RELEASE = 'ID=debian\nVERSION_ID="12"\nPRETTY_NAME="Debian GNU/Linux 12 (bookworm)"\n'
 
@@ -21,7 +23,7 @@ class Node:
 
     def nodeup(self, *words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         argv = [sys.executable, "-m", "nodeup.cli", *words]
-        result = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False, timeout=120)
+        result = run_process(argv, cwd=ROOT, timeout=120)
         assert result.returncode == code, f"{' '.join(words)}: {result.returncode}\n{result.stdout}\n{result.stderr}"
         return result
 

@@ -19,6 +19,7 @@ from etcdmanager.stored.control.backup_store import open_backup_store
 from etcdmanager.stored.deltas.chain import DeltaChainId
 from etcdmanager.stored.deltas.store import DeltaStore
 from tests.support.etcd_binaries import etcd_binaries
+from tests.support.forks import run_process, start_process
 from tests.support.ports import free_port
 
 _COMMAND = (sys.executable, "-m", "etcdmanager.cli")
@@ -122,7 +123,7 @@ class RecordingSite:
     def spawn(self, command: list[str], name: str, variables: Mapping[str, str] = {}) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("wb") as log:
             environment = {**_ENVIRONMENT, "TMPDIR": str(self.directory), **variables}
-            self.processes.append(subprocess.Popen(command, stdout=log, stderr=log, env=environment))
+            self.processes.append(start_process(command, stdout=log, env=environment))
         return self.processes[-1]
 
     def record(self, endpoints: str, *options: str, name: str = "a", **variables: str) -> RunningRecorder:
@@ -134,7 +135,7 @@ class RecordingSite:
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         command = [*_COMMAND, *words, f"--backup-store={self.store}"]
-        return subprocess.run(command, check=False, capture_output=True, text=True, env=_ENVIRONMENT, timeout=60)
+        return run_process(command, env=_ENVIRONMENT, timeout=60)
 
     @property
     def backups(self) -> BackupStore:

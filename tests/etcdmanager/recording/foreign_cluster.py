@@ -14,6 +14,7 @@ from pathlib import Path
 
 from agents.errors import NotFoundError, none_on_error
 from agents.kube.api import KubeApi
+from tests.support.forks import run_process, start_process
 from tests.support.recorded_cluster import wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -42,14 +43,7 @@ class Operator:
 
     def run(self, command: str, *words: str, code: int | None = 0) -> str:
         """Return the output, after checking the exit code and that no advice is meant for kops."""
-        result = subprocess.run(
-            self.build_command(command, *words),
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        result = run_process(self.build_command(command, *words), env=self.environment)
         output = result.stdout + result.stderr
         if code is not None:
             print(f"$ etcd-manager {command} {' '.join(words)}\n{output}", flush=True)
@@ -61,11 +55,13 @@ class Operator:
 
 @contextmanager
 def running(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    with log.open("wb") as file, subprocess.Popen(argv, stdout=file, stderr=file, env=environment) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
+    with log.open("wb") as file:
+        process = start_process(argv, stdout=file, env=environment)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 import sys
 
+from tests.support.forks import run_process
 from tests.support.managers import ManagerGroup
 
 #: The cluster name that follows from the store URL of `manager_group`.
@@ -14,4 +15,4 @@ CLUSTER = "store"
 
 async def run_etcd_manager(group: ManagerGroup, *words: str) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", "etcdmanager.cli", *words, "--backup-store", group.store_url, "--name", CLUSTER]
-    return await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, check=False)
+    return await asyncio.to_thread(run_process, argv)

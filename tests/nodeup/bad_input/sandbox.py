@@ -25,6 +25,7 @@ from examples.state_store.assets import find_assets
 from examples.state_store.stand_ins import write_stub_assets
 from examples.state_store.write import build_example_cluster, write_boot_configs, write_state_store
 from nodeup.bootstrap.tokens import MACHINE_KEY
+from tests.support.forks import run_process
 from tests.support.http import FakeResponse, Request, http_server
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -156,16 +157,7 @@ class NodeSandbox:
                 "bash",
                 *argv,
             ]
-        return subprocess.run(
-            argv,
-            cwd=ROOT,
-            env=self.env(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=timeout,
-        )
+        return run_process(argv, cwd=ROOT, env=self.env(), timeout=timeout)
 
     def env(self) -> Mapping[str, str]:
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("KOPS_", "S3_", "AWS_"))}

@@ -18,6 +18,7 @@ from agents.pki.keyset import Keyset
 from nodeup.bootstrap.tokens import MACHINE_KEY
 from tests.fakes.kops_controller import KopsController
 from tests.machines.harness.shell import eventually
+from tests.support.forks import run_process
 
 ROOT = Path(__file__).resolve().parents[3]
 CLUSTER = "demo.example.com"
@@ -36,7 +37,7 @@ class Worker:
         return [sys.executable, "-m", "nodeup.cli", *words, "--conf", str(self.conf), "--root", str(self.root)]
 
     def nodeup(self, *words: str, code: int = 0) -> str:
-        done = subprocess.run(self.argv(*words), cwd=ROOT, capture_output=True, text=True, check=False, timeout=120)
+        done = run_process(self.argv(*words), cwd=ROOT, timeout=120)
         assert done.returncode == code, f"{' '.join(words)}: {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout + done.stderr
 

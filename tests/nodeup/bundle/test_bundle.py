@@ -30,6 +30,7 @@ from nodeup.session.load_and_plan import open_session
 from nodeup.session.options import SessionOptions
 from tests.fakes.registry import IMAGE, Registry
 from tests.support.asset_server import make_asset_handler
+from tests.support.forks import run_process
 from tests.support.http import http_server
 from tests.support.signing import write_keys, write_signed_release
 from tests.support.transcripts import check_transcript
@@ -37,17 +38,6 @@ from tests.support.transcripts import check_transcript
 pytestmark = pytest.mark.extended
 
 ROOT = Path(__file__).resolve().parents[3]
-#: Runs nodeup and exits the process on the first connection attempt or DNS lookup.
-WITHOUT_NETWORK = """\
-import os, runpy, sys
-def watch(event, arguments):
-    if event in ("socket.connect", "socket.getaddrinfo", "socket.sendto", "socket.gethostbyname"):
-        os.write(2, f"NETWORK: {event} {arguments}\\n".encode())
-        os._exit(99)
-sys.addaudithook(watch)
-sys.argv = ["nodeup", *sys.argv[1:]]
-runpy.run_module("nodeup.cli", run_name="__main__")
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,10 +66,8 @@ class ExampleBundle:
 
 
 def nodeup(*words: str, code: int = 0, online: bool = True) -> subprocess.CompletedProcess[str]:
-    program = ["-m", "nodeup.cli"] if online else ["-c", WITHOUT_NETWORK]
-    done = subprocess.run(
-        [sys.executable, *program, *words], cwd=ROOT, capture_output=True, text=True, check=False, timeout=180
-    )
+    program = "nodeup.cli" if online else "tests.nodeup.bundle.offline"
+    done = run_process([sys.executable, "-m", program, *words], cwd=ROOT, timeout=180)
     assert done.returncode == code, (
         f"{' '.join(words)}: {done.returncode}\n{done.stdout[-3000:]}\n{done.stderr[-3000:]}"
     )

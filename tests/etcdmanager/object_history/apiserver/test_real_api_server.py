@@ -36,6 +36,7 @@ from etcdmanager.object_history.objects.names import parse_object_key
 from etcdmanager.object_history.timeline.timeline import Timeline
 from etcdmanager.stored.backups.formats.keyspace import StoredValue
 from tests.etcdmanager.object_history.apiserver.real_kubectl import kubectl, kubectl_program
+from tests.support.forks import run_process
 from tests.support.kube_api_server import PROGRAM, require_program, write_encryption_config
 from tests.support.recorded_cluster import RecordedCluster, recorded_cluster, wait_until
 
@@ -289,7 +290,7 @@ def test_view_runs_one_command_and_exits_with_its_status(history: History, tmp_p
     script = f"{kubectl_program()} get deployments --all-namespaces --output=name; exit 42"
     command = view_command(history, tmp_path, "--at", str(history.revision), "--", "sh", "-c", script)
 
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=240)
+    result = run_process(command, timeout=240)
 
     assert (result.returncode, result.stdout) == (42, "deployment.apps/web\n"), result.stderr
     assert [*tmp_path.iterdir()] == []

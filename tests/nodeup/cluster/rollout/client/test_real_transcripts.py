@@ -6,7 +6,6 @@ Each instance group's machine is a directory, on which the real preview and the 
 from __future__ import annotations
 
 import shutil
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -35,6 +34,7 @@ from tests.kubernetes.programs import older_kubernetes_programs
 from tests.nodeup.cluster.preflight.stores import edit, get_keysets
 from tests.nodeup.cluster.rollout.client.simulated_cluster import CLUSTER, NODES, running_nodes
 from tests.nodeup.cluster.rollout.rehearsal.rehearsal_setup import ETCD_MANAGER, write_images
+from tests.support.forks import run_process
 from tests.support.kube_api_server import PROGRAM, require_program
 from tests.support.node_directory import OS_RELEASE, ROOT, Node
 from tests.support.recorded_cluster import RecordedCluster, recorded_cluster
@@ -116,13 +116,10 @@ class Site:
 
     def check_plan(self, name: str, *arguments: str, elided: tuple[str, ...] = ()) -> str:
         state = self.store.parent.as_uri()
-        done = subprocess.run(
+        done = run_process(
             [sys.executable, "-m", "nodeup.cli", "rollout", *arguments],
             env={"KUBECONFIG": str(self.cluster.kubeconfig), "KOPS_STATE_STORE": state, "KOPS_CLUSTER_NAME": CLUSTER},
             cwd=ROOT,
-            capture_output=True,
-            text=True,
-            check=False,
             timeout=550,
         )
         assert done.returncode == 0, done.stdout + done.stderr
