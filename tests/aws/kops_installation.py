@@ -102,9 +102,9 @@ class KopsInstallation:
                 for member in etcd["etcdMembers"]:
                     member["volumeSize"] = VOLUME_GIB
 
-    def use_release(self, version: str) -> None:
-        """Publish kops' images under this version, and use them from now on. kops takes its version from the URL."""
-        kops_files.write_base(self._web / version, version, self._executable, self._region.ca_file)
+    def use_release(self, version: str, executable: Path | None = None) -> None:
+        """Publish the agents and kops' images, and use them from now on. kops takes its version from the URL."""
+        kops_files.write_base(self._web / version, version, executable or self._executable, self._region.ca_file)
         self.environment["KOPS_BASE_URL"] = f"{WEB}/{version}"
 
     def change_configuration(self) -> None:

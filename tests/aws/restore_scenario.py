@@ -62,11 +62,11 @@ class RestoreScenario:
         with enforce_invariants(cluster, self.database):
             claims["owned"] = owned
             undo = restore(workstation, backup, limit_seconds=limit_seconds)
-            assert _list_web_versions(cluster) == {None}
+            assert list_web_versions(cluster) == {None}
 
             del claims["owned"]
             restore(workstation, undo, "--again", limit_seconds=limit_seconds)
-            assert _list_web_versions(cluster) == {"2"}
+            assert list_web_versions(cluster) == {"2"}
             assert _list_claims(cluster) == set(claims)
 
     def scale_down(self, workstation: Workstation) -> None:
@@ -147,7 +147,7 @@ def restore(workstation: Workstation, backup: str, *options: str, limit_seconds:
     return re.findall(rf"restore-backup .*?({_BACKUP_NAME})", command.result())[-1]
 
 
-def _list_web_versions(cluster: Cluster) -> set[str | None]:
+def list_web_versions(cluster: Cluster) -> set[str | None]:
     pods = cluster.api.items(f"{CORE}/pods?labelSelector=app%3Dweb")
     return {pod["metadata"]["labels"].get("version") for pod in pods if "deletionTimestamp" not in pod["metadata"]}
 

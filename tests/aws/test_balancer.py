@@ -24,6 +24,8 @@ from tests.aws.region.server import Response, serve_http
 from tests.aws.region.signatures import Credentials
 from tests.aws.region.targets import PROPAGATION_SECONDS, REGISTRATION_SECONDS, Target, Targets
 
+pytestmark = pytest.mark.extended
+
 KEY = Credentials(key_id="ASIAEXAMPLE", secret="secret", token="token", role=CONTROL_PLANE_ROLE)
 HOST = f"elasticloadbalancing.{REGION}.amazonaws.com"
 INTERVAL = 30

@@ -24,6 +24,8 @@ from tests.aws.region.endpoint import Endpoint
 from tests.aws.region.policies import is_allowed
 from tests.aws.region.signatures import Credentials, verify
 
+pytestmark = pytest.mark.extended
+
 KEY = Credentials(key_id="ASIAEXAMPLE", secret="secret", token="token", role=WORKER_ROLE)
 KEYS = {KEY.key_id: KEY}
 S3 = f"https://{BUCKET}.s3.dualstack.{REGION}.amazonaws.com"

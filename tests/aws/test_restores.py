@@ -21,7 +21,7 @@ from tests.aws.workstation import Workstation
 from tests.kubernetes.addons import CONTAINER
 from tests.machines.harness.shell import eventually
 
-pytestmark = [pytest.mark.machine, pytest.mark.restores, pytest.mark.timeout(3000)]
+pytestmark = [pytest.mark.machine, pytest.mark.slow, pytest.mark.timeout(3000)]
 
 DEFAULT = "/api/v1/namespaces/default"
 NODES = "/api/v1/nodes"
@@ -47,16 +47,12 @@ def cluster(executable: Path) -> Iterator[Cluster]:
 def scenario(cluster: Cluster) -> RestoreScenario:
     scenario = RestoreScenario(cluster)
     scenario.install()
+    scenario.scale_down(Workstation(cluster))
+    cluster.wait_until_healthy()
     return scenario
 
 
-def test_cluster_works_after_restore_and_undo(cluster: Cluster, scenario: RestoreScenario) -> None:
-    scenario.restore_and_undo(Workstation(cluster))
-
-    scenario.scale_down(Workstation(cluster))
-    cluster.wait_until_healthy()
-
-
+@pytest.mark.usefixtures("scenario")
 def test_newer_worker_registers_again_after_exact_restore(cluster: Cluster) -> None:
     backup = take_backup(cluster)
     roll_deployment(cluster, "3")
@@ -65,7 +61,7 @@ def test_newer_worker_registers_again_after_exact_restore(cluster: Cluster) -> N
     original = cluster.api.request("PATCH", f"{NODES}/{worker}", {"metadata": {"labels": {"team": "a"}}})
     cluster.check.assert_works()
 
-    undo = restore(Workstation(cluster), backup, "--again", "--exact", limit_seconds=REPEATED_LIMIT_SECONDS)
+    undo = restore(Workstation(cluster), backup, "--exact", limit_seconds=REPEATED_LIMIT_SECONDS)
 
     registered = cluster.nodes()[worker]
     assert registered["spec"]["podCIDR"] != original["spec"]["podCIDR"], "the scenario must change the pod range"

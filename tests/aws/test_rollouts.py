@@ -18,7 +18,7 @@ from tests.aws.cluster import Cluster, running_cluster
 from tests.aws.installation import CLUSTER, CONTROL_PLANE_GROUP, ZONES
 from tests.aws.kops_installation import KOPS, KopsInstallation
 from tests.aws.pending_reboot import assert_only_pending_node_reboots_within_window
-from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_kubelet_versions, list_nodes
+from tests.aws.rollout_checks import assert_healthy, assert_up_to_date, list_nodes
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
 
@@ -34,15 +34,13 @@ WORKERS = "nodes-"
 WORKER_GROUPS = tuple(f"nodes-{zone}" for zone in ZONES)
 GROUP_LABEL = "kops.k8s.io/instancegroup"
 NEEDS_UPDATE = "kops.k8s.io/needs-update"
-#: The cluster starts with the same images under this version, so that the upgrade includes one of kops.
-PREVIOUS_KOPS = "1.33.0"
 
 
 class InstallationWithoutGroupLabels(KopsInstallation):
     """Two workers, in instance groups without `nodeLabels`, as kops 1.25 to 1.35 created them."""
 
     def create(self) -> None:
-        self.use_release(PREVIOUS_KOPS)
+        self.use_release(self.version)
         self.create_spec(workers=2)
         for group in (CONTROL_PLANE_GROUP, *WORKER_GROUPS):
             with self.editing("instancegroup", group) as spec:
@@ -89,26 +87,6 @@ def test_setting_label_and_taint_reach_workers_without_group_label(cluster: Clus
 
 def test_only_the_node_with_a_pending_reboot_restarts_in_its_window(cluster: Cluster, kops: KopsInstallation) -> None:
     assert_only_pending_node_reboots_within_window(Workstation(cluster, kops))
-
-
-def test_upgrade_takes_two_passes_and_replaces_kops_controller(cluster: Cluster, kops: KopsInstallation) -> None:
-    old, new = (f"v{version}" for version in kops.kubernetes_versions)
-    kops.use_release(kops.version)
-    with kops.editing("cluster") as spec:
-        spec["kubernetesVersion"] = kops.kubernetes_versions[1]
-    kops.update()
-
-    assert "needs a second pass" in roll_out(cluster, expected=ExitCode.FINDING)
-
-    assert cluster.api.request("GET", "/version")["gitVersion"] == new
-    assert list_kubelet_versions(cluster) == [new, old, old]
-    assert get_kops_controller(cluster)["spec"]["containers"][0]["image"].endswith(f":{kops.version}")
-
-    kops.update()
-    roll_out(cluster)
-
-    assert list_kubelet_versions(cluster) == [new, new, new]
-    assert_up_to_date(cluster)
 
 
 def test_needs_update_mark_restarts_kops_controller_and_is_cleared(cluster: Cluster, kops: KopsInstallation) -> None:

@@ -1,12 +1,12 @@
-"""`nodeup rotate` on a cluster that the real kops manages on mock AWS (docs/design/testing.md).
+"""Interrupted and aborted runs of `nodeup rotate`, on a cluster that the real kops manages on mock AWS.
 
 The tests are steps that build on each other. A client writes to the API throughout, and no machine is replaced.
+test_shared_cluster.py has the ordinary rotation.
 """
 
 from __future__ import annotations
 
 import base64
-import json
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,18 +17,14 @@ import pytest
 
 from agents.exit_codes import ExitCode
 from nodeup.bootstrap.approved import TRIAL_FILE
-from tests.aws.application import Application
 from tests.aws.cluster import Cluster, running_cluster
+from tests.aws.encrypted_cluster import EncryptedInstallation, assert_pods_reach_api, list_boots, list_keys, prepare
 from tests.aws.installation import CLUSTER, WORKER_GROUP
-from tests.aws.kops_installation import KOPS, KopsInstallation
-from tests.aws.region.account import REGION
+from tests.aws.kops_installation import KOPS
 from tests.aws.rollout_checks import assert_healthy
 from tests.aws.secret_leaks import assert_no_secret_leaks
-from tests.aws.traffic import WRITE_PAUSE_SECONDS, assert_clients_undisturbed, start_traffic
-from tests.aws.transcripts import check_rotation_transcript
 from tests.aws.workstation import Workstation
 from tests.machines.harness.shell import eventually
-from tests.support.kube_api_server import write_encryption_config
 
 pytestmark = [
     pytest.mark.machine,
@@ -43,73 +39,12 @@ APPROVE = (*YES, "--accept-kops-changes")
 QUICKLY = (*APPROVE, "--soak", "0", "--skip-rehearsal")
 SECRETS = "/api/v1/namespaces/default/secrets"
 PASSWORD = {"password": base64.b64encode(b"hunter2").decode()}
-DISCOVERY_BUCKET = "kops-discovery"
-CLIENT_IMAGE = "registry.k8s.io/api-client:1"
-
-
-class EncryptedInstallation(KopsInstallation):
-    """Three control-plane nodes and two workers, with encryption at rest and a published JWKS."""
-
-    def create(self) -> None:
-        self.use_release(self.version)
-        self.create_spec(workers=2)
-        location = {"LocationConstraint": REGION}
-        self._region.client("s3").create_bucket(Bucket=DISCOVERY_BUCKET, CreateBucketConfiguration=location)
-        with self.editing("cluster") as spec:
-            spec["encryptionConfig"] = True
-            spec["serviceAccountIssuerDiscovery"] = {"discoveryStore": f"s3://{DISCOVERY_BUCKET}/{CLUSTER}"}
-        with self.editing("instancegroup", WORKER_GROUP) as spec:
-            spec |= {"maxSize": 4, "rollingUpdate": {"maxUnavailable": 2}}
-        path = write_encryption_config(self._bed.directory / "encryption.json", b"a")
-        self.kops("create", "secret", "encryptionconfig", f"--filename={path}")
-        self._push(CLIENT_IMAGE)
-        self.grow_control_plane()
 
 
 @pytest.fixture(scope="module")
 def workstation(executable: Path) -> Iterator[Workstation]:
-    with running_cluster(executable, EncryptedInstallation, write_pause=WRITE_PAUSE_SECONDS) as cluster:
+    with running_cluster(executable, EncryptedInstallation) as cluster:
         yield prepare(cluster)
-
-
-@pytest.fixture
-def application(workstation: Workstation) -> Application:
-    """An application behind its own load balancer, with a running client."""
-    application = Application(workstation.cluster, workstation.kops)
-    start_traffic(workstation.cluster, application)
-    return application
-
-
-def prepare(cluster: Cluster) -> Workstation:
-    """Wait for the cluster, and start two pods that are ready only while they can call the API."""
-    cluster.wait_until_healthy(within=900)
-    cluster.wait_for_reports()
-    workstation = Workstation(cluster, cluster.installation)
-    labels = {"app": "client"}
-    probe = {"httpGet": {"port": 8080}, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 10}
-    container = {"name": "client", "image": CLIENT_IMAGE, "command": ["/api-client"], "readinessProbe": probe}
-    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
-    spec = {"replicas": 2, "selector": {"matchLabels": labels}, "template": template}
-    cluster.api.request(
-        "POST", "/apis/apps/v1/namespaces/default/deployments", {"metadata": {"name": "client"}, "spec": spec}
-    )
-    workstation.run("kubectl", "create", "pdb", "client", "--selector=app=client", "--min-available=1")
-    assert_pods_reach_api(workstation)
-    return workstation
-
-
-def assert_pods_reach_api(workstation: Workstation) -> None:
-    workstation.run("kubectl", "rollout", "status", "deployment/client", "--timeout=2m")
-
-
-def list_boots(cluster: Cluster) -> dict[str, str]:
-    return {name: node["status"]["nodeInfo"]["bootID"] for name, node in cluster.nodes().items()}
-
-
-def list_keys(workstation: Workstation) -> set[str]:
-    """Return the trusted keys. No rotation may be in progress."""
-    items = json.loads(workstation.run("nodeup", "rotate", "--json"))["items"]
-    return {item["id"] for item in items if item["state"] != "retired"}
 
 
 def launch_worker(cluster: Cluster) -> None:
@@ -124,35 +59,6 @@ def cut_power(cluster: Cluster, name: str, *, after: str) -> None:
     hypervisor.machines[name].run(f"until {after}; do sleep 0.2; done", timeout=900)
     hypervisor.cut_power(name)
     hypervisor.restore_power(name)
-
-
-@pytest.mark.transcript
-def test_all_keys_are_replaced_without_a_reboot(workstation: Workstation, application: Application) -> None:
-    cluster = workstation.cluster
-    run = workstation.run
-    rotate = partial(run, "nodeup", "rotate", "all")
-    metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}}
-    cluster.api.request("POST", SECRETS, {"metadata": metadata, "type": "kubernetes.io/service-account-token"})
-    boots = list_boots(cluster)
-    keys = list_keys(workstation)
-    assert "would also change" in rotate("start", *YES, expected=ExitCode.REFUSED)
-    assert "was started" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
-
-    with assert_clients_undisturbed(cluster, application):
-        assert "default/client-" in rotate("start", *APPROVE)
-        assert "does not trust the new CA" in rotate("complete", *APPROVE, expected=ExitCode.REFUSED)
-        workstation.export_kubeconfig()
-        refusal = rotate("complete", *APPROVE, "--restart-pods", expected=ExitCode.REFUSED)
-        assert ("your client certificate" in refusal, "default/token" in refusal) == (True, True)
-        workstation.export_kubeconfig()
-        run("kubectl", "patch", "secret", "token", "-p", '{"data":{"token":null}}')
-        rotate("complete", *APPROVE, "--restart-pods")
-
-    assert (list_boots(cluster), list_keys(workstation) & keys) == (boots, set())
-    assert_pods_reach_api(workstation)
-    assert_healthy(cluster)
-    *_, start, _, promote, complete = (step for step in workstation.history if step[0].startswith("nodeup rotate all"))
-    check_rotation_transcript(start, promote, complete)
 
 
 def test_rotation_that_was_started_by_hand_is_promoted_and_aborted(workstation: Workstation) -> None:

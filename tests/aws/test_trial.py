@@ -40,7 +40,7 @@ from tests.support.etcd_binaries import ROOT, etcd_binaries
 
 pytestmark = [
     pytest.mark.machine,
-    pytest.mark.aws_trial,
+    pytest.mark.upstream,
     pytest.mark.timeout(3600),
     pytest.mark.skipif(not KOPS, reason="needs the real kops: set KOPS and KOPS_PROGRAMS (docs/design/testing.md)"),
 ]

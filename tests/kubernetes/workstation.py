@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 from agents.codec.documents import dump_yaml, load_yaml
@@ -17,9 +15,8 @@ from agents.errors import AgentError
 from agents.host.local import LocalHost
 from agents.kube.access import read_kubeconfig_access
 from agents.kube.api import Document, KubeApi
-from tests.kubernetes.assets import add_kubernetes_release, kubernetes_version
-from tests.kubernetes.control_plane import ADDRESS, ASSETS_URL, KubernetesSite
-from tests.kubernetes.write_state_store import sha256, write_kubeconfig
+from tests.kubernetes.control_plane import ADDRESS, KubernetesSite
+from tests.kubernetes.write_state_store import write_kubeconfig
 from tests.machines.harness.bed import Bed
 from tests.machines.harness.shell import eventually
 from tests.machines.harness.site import BUCKET, ROOT, S3_ENVIRONMENT
@@ -103,24 +100,6 @@ class Workstation:
             document = load_yaml(content, where=key)
             edit(document)
             self._site.write_object(key, dump_yaml(document))
-
-    def upgrade_kubernetes(self, programs: Path) -> None:
-        """Publish a Kubernetes release, and change the stored configurations to use it."""
-        assets = self._bed.directory / "web/assets"
-        new = kubernetes_version(programs)
-        add_kubernetes_release(assets, programs)
-
-        def locate(url: str) -> Path:
-            return assets / url.removeprefix(f"{ASSETS_URL}/")
-
-        def edit(config: dict[str, Any]) -> None:
-            config.update(json.loads(json.dumps(config).replace(config["KubernetesVersion"], new)))
-            urls = [asset.partition("@")[2] for asset in config["Assets"]["amd64"]]
-            config["Assets"]["amd64"] = [f"{sha256(locate(url))}@{url}" for url in urls]
-            for image in config["images"]["amd64"]:
-                image["hash"] = f"sha256:{sha256(locate(image['sources'][0]))}"
-
-        self.update_cluster(edit)
 
     def _read_configurations(self) -> dict[str, str]:
         return {key: self._site.read_object(key) for key in self._site.list_objects("igconfig")}
